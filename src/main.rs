@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use urd_base::{manual, output};
-use urd_config::{Config, Loaded};
+use urd_config::{Config, LoadedCommand};
 use urd_proxy as proxy;
 use urd_server as server;
 use urd_server::carrier::{self, Carrier};
@@ -31,8 +31,10 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     match Config::load(arguments.clone(), std::env::vars_os()) {
-        Ok(Loaded::Run { config, warnings }) => run(&config, &warnings, Carrier::of(&config, None)),
-        Ok(Loaded::Help(text) | Loaded::Version(text)) => {
+        Ok(LoadedCommand::Run { config, warnings }) => {
+            run(&config, &warnings, Carrier::of(&config, None))
+        }
+        Ok(LoadedCommand::Help(text) | LoadedCommand::Version(text)) => {
             let Err(error) = output::print(text) else { return ExitCode::SUCCESS };
             output::complain(format_args!("urd: cannot write the result: {error}"));
             ExitCode::FAILURE

@@ -6,7 +6,7 @@ use fastrand::Rng;
 use futures_lite::future::block_on;
 use tempfile::TempDir;
 use urd_benches::micro::{Hash, Micro};
-use urd_engine::{ChangeId, Engine, Snapshot, Wanted};
+use urd_engine::{AllowedJobs, ChangeId, Engine, EngineSnapshot};
 use urd_wal::disk::plain::PlainDisk;
 
 const KEYS: u64 = 10_000_000;
@@ -70,18 +70,18 @@ impl Data {
                     keys[index..].iter().take(PREFETCHED).map(|key| &key[..]),
                     urd_engine::Residence::Memory,
                 );
-                engine.adopt(found);
+                engine.cache_look_ups(found);
             }
             self.revision += 1;
-            let place = engine.place(key).0;
+            let place = engine.look_up_for_write(key).0;
             engine.put(place, ChangeId::first_of(self.revision), key, &[0, 0, 1, 64], &VALUE);
             if self.revision.is_multiple_of(BATCH) {
                 engine.publish();
                 if engine.statistics().unwritten_bytes >= CHECKPOINT_BYTES {
                     let compacted =
                         Some((self.revision / (KEYS / 2)).saturating_sub(1) * (KEYS / 2));
-                    let wanted = Wanted { checkpoint: true, compacted, merges: true };
-                    block_on(engine.settle(&self.disk, wanted)).expect("a disk with space");
+                    let wanted = AllowedJobs { checkpoint: true, compacted, merges: true };
+                    block_on(engine.run_all_jobs(&self.disk, wanted)).expect("a disk with space");
                 }
             }
         }
@@ -89,13 +89,13 @@ impl Data {
     }
 }
 
-fn get(snapshot: &Snapshot, gets: u64) -> u64 {
+fn get(snapshot: &EngineSnapshot, gets: u64) -> u64 {
     let mut rng = Rng::with_seed(1);
     let found = (0..gets).filter_map(|_| snapshot.find(&key(rng.u64(..gets)), ChangeId::MAX));
     found.filter_map(|entry| snapshot.change(entry.id)).map(|it| u64::from(it.value[0])).sum()
 }
 
-fn list(snapshot: &Snapshot, keys: u64) -> u64 {
+fn list(snapshot: &EngineSnapshot, keys: u64) -> u64 {
     let mut rng = Rng::with_seed(1);
     let mut hash = Hash::default();
     for _ in 0..keys / LIST_KEYS as u64 {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 use urd_benches::micro::{Hash, Micro};
 use urd_tools::runtime::{self, Executor};
-use urd_wal::{Entry, Log, Options};
+use urd_wal::{Log, LogOptions, NewEntry};
 
 const SALT: u64 = 1;
 /// Small segments, so that new ones are needed.
@@ -29,7 +29,7 @@ fn main() {
 
 async fn append(directory: &Path, operations: u64, in_flight: usize) -> u64 {
     let disk = runtime::open_disk(directory, &[]).await.expect("the directory opens");
-    let options = Options { segment_bytes: SEGMENT_BYTES, ..Options::new(SALT) };
+    let options = LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(SALT) };
     let (mut log, _) = Log::open(disk, options).await.expect("an empty log opens");
     let payload = [7; ENTRY_BYTES];
     let mut writes = VecDeque::new();
@@ -44,7 +44,7 @@ async fn append(directory: &Path, operations: u64, in_flight: usize) -> u64 {
         {
             log.prepared(prepare.await).expect("a segment is made");
         }
-        let entry = Entry { index, payload: [&payload, &[]] };
+        let entry = NewEntry { index, payload: [&payload, &[]] };
         let write = log.append(None, &[entry]).expect("the log has space");
         writes.push_back(runtime::spawn_local(write.done));
         log.trim_prefix(index.saturating_sub(operations / 4));

@@ -7,7 +7,7 @@ use urd_base::ids::{Index, Revision, Term};
 use urd_benches::micro::{Hash, Micro};
 use urd_proto::etcdserverpb::PutRequest;
 use urd_store::Store;
-use urd_store::command::{Batch, BatchBuilder, Kind};
+use urd_store::command::{Batch, BatchBuilder, CommandKind};
 
 const SEED: u64 = 1;
 const KEY_SPACE: u64 = 100_000;
@@ -33,7 +33,7 @@ fn entries(puts: u64, batch: u64) -> Vec<Bytes> {
         .map(|_| {
             let mut builder = BatchBuilder::with_capacity(0);
             for _ in 0..batch {
-                builder.append(Kind::Put, &put().encode_to_vec());
+                builder.append(CommandKind::Put, &put().encode_to_vec());
             }
             builder.finish()
         })

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use urd_proto::etcdserverpb::StatusResponse;
 use urd_tools::certificates::Certificates;
 use urd_tools::grpc::endpoint::Endpoint;
-use urd_tools::member::{self, Member};
+use urd_tools::member::{self, MemberProcess};
 use urd_tools::runtime::Executor;
 use urd_tools::{members, process};
 
@@ -55,8 +55,8 @@ impl Program {
         self.command.as_ref().is_some_and(|it| it.contains("$PORT") || it.contains("${PORT}"))
     }
 
-    /// See [`Member::through`].
-    fn through(&self, member: &Member) -> Vec<String> {
+    /// See [`MemberProcess::through`].
+    fn through(&self, member: &MemberProcess) -> Vec<String> {
         let Some(command) = &self.command else { return Vec::new() };
         let port = member.client.rsplit(':').next().unwrap_or_default();
         let data = member.data.display();
@@ -79,7 +79,7 @@ pub enum Security {
 pub struct Cluster {
     program: Program,
     flags: Vec<String>,
-    members: Vec<Member>,
+    members: Vec<MemberProcess>,
     certificates: Option<Certificates>,
     /// Dropped after the members, which write there.
     _directory: TempDir,
@@ -105,13 +105,13 @@ impl Cluster {
         count: usize,
         flags: &[&str],
         security: Security,
-        place: impl Fn(usize, &mut Member),
+        place: impl Fn(usize, &mut MemberProcess),
     ) -> io::Result<Cluster> {
         fs::create_dir_all(root)?;
         let directory =
             tempfile::Builder::new().prefix("data-").tempdir_in(std::path::absolute(root)?)?;
-        let mut members: Vec<Member> =
-            (0..count).map(|nth| Member::new(directory.path(), nth)).collect();
+        let mut members: Vec<MemberProcess> =
+            (0..count).map(|nth| MemberProcess::new(directory.path(), nth)).collect();
         for (nth, member) in members.iter_mut().enumerate() {
             place(nth, member);
             let command = program.through(member);
@@ -127,7 +127,7 @@ impl Cluster {
         for member in &mut members {
             member.certificates.clone_from(&certificates);
         }
-        Member::join(&mut members);
+        MemberProcess::join(&mut members);
         let flags =
             flags.iter().map(|flag| (*flag).to_owned()).chain(program.flags.clone()).collect();
         // Members run in another directory.
@@ -179,7 +179,7 @@ impl Cluster {
 
     /// The members' URLs for clients.
     pub fn endpoints(&self) -> Vec<String> {
-        self.members.iter().map(Member::client_url).collect()
+        self.members.iter().map(MemberProcess::client_url).collect()
     }
 
     /// Flags for `benchmark` to connect.
@@ -358,7 +358,7 @@ mod tests {
     #[test]
     fn a_peer_gets_either_etcds_flags_or_a_port() {
         let root = tempfile::tempdir().unwrap();
-        let member = Member::new(root.path(), 0);
+        let member = MemberProcess::new(root.path(), 0);
         let output = |peer: &str| {
             let through = Program::peer(peer).unwrap().through(&member);
             let mut command = urd_tools::server::command(Path::new("peer"), &through);

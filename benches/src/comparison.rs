@@ -6,12 +6,12 @@ use std::path::Path;
 use crate::cluster::{Program, Security};
 use crate::floor;
 use crate::statistics::Sample;
-use crate::trial::{Generator, Trial};
+use crate::trial::{LoadGenerator, Trial};
 use crate::workload::Workload;
 
 pub struct Comparison<'a> {
     pub programs: &'a [Program],
-    pub generator: &'a Generator,
+    pub generator: &'a LoadGenerator,
     /// The directory for data.
     pub root: &'a Path,
     pub rounds: u32,

@@ -28,11 +28,11 @@ const PACE: Duration = Duration::from_millis(6);
 const UNDER_WAY_MAX: usize = 1500;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const VALUE_BYTES: usize = 256;
-/// The methods, in the order of [`Kind`].
+/// The methods, in the order of [`ProbeKind`].
 const METHODS: [&str; 2] = ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ProbeKind {
     Put,
     Get,
 }
@@ -43,7 +43,7 @@ struct Outcome {
     /// The number of the client, which is that of its member.
     client: usize,
     /// `None` if the request has failed.
-    success: Option<Kind>,
+    success: Option<ProbeKind>,
     at: Instant,
 }
 
@@ -93,8 +93,8 @@ impl Prober {
         let thread = thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
                 let success = match line.as_str() {
-                    "put" => Some(Kind::Put),
-                    "get" => Some(Kind::Get),
+                    "put" => Some(ProbeKind::Put),
+                    "get" => Some(ProbeKind::Get),
                     _ => None,
                 };
                 recorded.outcomes().push(Outcome { client: 0, success, at: Instant::now() });
@@ -140,11 +140,13 @@ impl Prober {
     pub fn are_served(&self, clients: &[usize], begin: Instant) -> bool {
         let outcomes = self.shared.outcomes();
         let is_served = |client, kind| successes(&outcomes, client, kind).any(|at| at > begin);
-        clients.iter().all(|client| is_served(*client, Kind::Put) && is_served(*client, Kind::Get))
+        clients
+            .iter()
+            .all(|client| is_served(*client, ProbeKind::Put) && is_served(*client, ProbeKind::Get))
     }
 
     /// The longest time from `begin` to now in which one of `clients` had no successful request of this kind.
-    pub fn longest_pause(&self, clients: &[usize], kind: Kind, begin: Instant) -> Duration {
+    pub fn longest_pause(&self, clients: &[usize], kind: ProbeKind, begin: Instant) -> Duration {
         let outcomes = self.shared.outcomes();
         let pause = |client: &usize| {
             longest_gap(successes(&outcomes, *client, kind), begin, Instant::now())
@@ -171,7 +173,11 @@ impl Drop for Prober {
     }
 }
 
-fn successes(outcomes: &[Outcome], client: usize, kind: Kind) -> impl Iterator<Item = Instant> {
+fn successes(
+    outcomes: &[Outcome],
+    client: usize,
+    kind: ProbeKind,
+) -> impl Iterator<Item = Instant> {
     outcomes
         .iter()
         .filter(move |it| it.client == client && it.success == Some(kind))
@@ -191,15 +197,15 @@ fn dial(endpoint: &str) -> io::Result<Dial> {
     endpoint.dial(&METHODS, CONNECT_TIMEOUT).map_err(io::Error::other)
 }
 
-fn request(kind: Kind, key: String) -> Vec<u8> {
+fn request(kind: ProbeKind, key: String) -> Vec<u8> {
     let key = key.into();
     match kind {
-        Kind::Put => framed(&PutRequest {
+        ProbeKind::Put => framed(&PutRequest {
             key,
             value: vec![b'v'; VALUE_BYTES].into(),
             ..PutRequest::default()
         }),
-        Kind::Get => framed(&RangeRequest { key, ..RangeRequest::default() }),
+        ProbeKind::Get => framed(&RangeRequest { key, ..RangeRequest::default() }),
     }
 }
 
@@ -207,7 +213,7 @@ fn request(kind: Kind, key: String) -> Vec<u8> {
 async fn probe(channel: Rc<Channel>, client: usize, shared: Arc<Shared>) {
     let under_way = Rc::new(Cell::new(0));
     while !channel.is_dead() && !shared.is_stopped() {
-        for kind in [Kind::Put, Kind::Get] {
+        for kind in [ProbeKind::Put, ProbeKind::Get] {
             if under_way.get() >= 2 * UNDER_WAY_MAX {
                 break;
             }
@@ -233,10 +239,10 @@ async fn burden(channel: Rc<Channel>, puts: usize, shared: Arc<Shared>) {
     for nth in 0..puts {
         let channel = Rc::clone(&channel);
         runtime::spawn_local(async move {
-            let message = request(Kind::Put, format!("load{nth}"));
+            let message = request(ProbeKind::Put, format!("load{nth}"));
             while !channel.is_dead() {
                 let response =
-                    channel.call(Kind::Put as usize, message.clone(), Keep::Nothing).await;
+                    channel.call(ProbeKind::Put as usize, message.clone(), Keep::Nothing).await;
                 if response.outcome.is_err() {
                     Timer::new(PACE).await;
                 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use urd_tools::report::{Report, latency_histogram};
+use urd_tools::report::{BenchmarkReport, latency_histogram};
 
 use crate::judge::{Ratio, Verdict};
 use crate::statistics::median;
@@ -22,7 +22,7 @@ pub struct Round {
 }
 
 impl Round {
-    pub fn add(&mut self, report: &Report) {
+    pub fn add(&mut self, report: &BenchmarkReport) {
         self.histogram.extend(&report.histogram);
         self.requests += report.requests;
     }
@@ -64,14 +64,14 @@ const METRICS: [Metric; 4] = [
 const HEADING: [&str; 7] = ["load", "metric", "base", "head", "ratio", "interval", "verdict"];
 
 /// One metric of one load.
-pub struct Row {
+pub struct MetricRow {
     cells: [String; HEADING.len()],
     verdict: Verdict,
     is_tail: bool,
 }
 
 /// `is_paired` says that the rounds with the same index ran at the same time.
-pub fn judge(load: &str, base: &[Round], head: &[Round], is_paired: bool) -> Vec<Row> {
+pub fn judge(load: &str, base: &[Round], head: &[Round], is_paired: bool) -> Vec<MetricRow> {
     let row = |Metric { name, value, tolerance, is_tail }| {
         let base: Vec<_> = base.iter().map(value).collect();
         let head: Vec<_> = head.iter().map(value).collect();
@@ -91,18 +91,18 @@ pub fn judge(load: &str, base: &[Round], head: &[Round], is_paired: bool) -> Vec
         let interval = format!("{low:.3} to {high:.3}");
         let cells =
             [load.into(), name.into(), base, head, estimate, interval, verdict.name().into()];
-        Row { cells, verdict, is_tail }
+        MetricRow { cells, verdict, is_tail }
     };
     METRICS.into_iter().map(row).collect()
 }
 
 /// The worst verdict, without noisy tails.
-pub fn verdict(rows: &[Row]) -> Verdict {
+pub fn verdict(rows: &[MetricRow]) -> Verdict {
     let counted = rows.iter().filter(|row| !row.is_tail || row.verdict == Verdict::Slower);
     counted.map(|row| row.verdict).max().unwrap_or(Verdict::TooNoisy)
 }
 
-pub fn table(rows: &[Row]) -> Table {
+pub fn table(rows: &[MetricRow]) -> Table {
     let mut table = Table::new(HEADING);
     for row in rows {
         table.row(row.cells.clone());
@@ -116,8 +116,8 @@ pub fn page_name(load: &str, side: &str) -> String {
 }
 
 /// The table as HTML. With `has_plots`, each load links to its page.
-pub fn page(rows: &[Row], has_plots: bool) -> String {
-    let row = |Row { cells: [load, rest @ ..], verdict, .. }: &Row| {
+pub fn page(rows: &[MetricRow], has_plots: bool) -> String {
+    let row = |MetricRow { cells: [load, rest @ ..], verdict, .. }: &MetricRow| {
         let link = format!("<a href=\"{}\">{load}</a>", page_name(load, "head"));
         let load = if has_plots { &link } else { load };
         let rest = rest.join("<td>");

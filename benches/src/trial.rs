@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use urd_tools::process::{Child, proc_number};
-use urd_tools::report::Report;
+use urd_tools::report::BenchmarkReport;
 
 /// Without it, lasting loads would use up the default quota.
 pub const QUOTA: &str = "--quota-backend-bytes=107374182400";
@@ -42,7 +42,7 @@ pub struct Trial {
 
 // Flags of `compare` and `regress`. A doc comment would become their help text.
 #[derive(Debug, clap::Args)]
-pub struct Flags {
+pub struct TrialArgs {
     /// A built load generator [default: built from the working tree]
     #[arg(long)]
     benchmark: Option<PathBuf>,
@@ -57,12 +57,12 @@ pub struct Flags {
     pub quick: bool,
 }
 
-impl Flags {
-    pub fn generator(&self) -> io::Result<Generator> {
+impl TrialArgs {
+    pub fn generator(&self) -> io::Result<LoadGenerator> {
         let repository = cargo::repository();
         let target = cargo::target_directory();
         let build = || cargo::build(&repository, &target, "benchmark", "benchmark");
-        self.benchmark.clone().map_or_else(build, Ok).map(Generator)
+        self.benchmark.clone().map_or_else(build, Ok).map(LoadGenerator)
     }
 
     /// The chosen ones of `all` loads. Fails if there are none.
@@ -78,9 +78,9 @@ impl Flags {
 }
 
 /// The program `benchmark`.
-pub struct Generator(pub PathBuf);
+pub struct LoadGenerator(pub PathBuf);
 
-impl Generator {
+impl LoadGenerator {
     /// Starts a cluster of `program` with fresh data under `root`, fills it, loads it, and stops it. CPU and memory are the
     /// members' sums. An overloaded etcd refuses some requests, so that is a figure, and not an error.
     pub fn trial(
@@ -141,12 +141,17 @@ impl Generator {
         server: &Cluster,
         workload: &Workload,
         flags: &[String],
-    ) -> io::Result<Report> {
+    ) -> io::Result<BenchmarkReport> {
         self.run(server, workload, &[&workload.arguments(), flags].concat())
             .and_then(without_errors)
     }
 
-    fn run(&self, server: &Cluster, workload: &Workload, command: &[String]) -> io::Result<Report> {
+    fn run(
+        &self,
+        server: &Cluster,
+        workload: &Workload,
+        command: &[String],
+    ) -> io::Result<BenchmarkReport> {
         let arguments = [&server_flags(server), command, &["--output=json".into()]].concat();
         generate_any(&self.0, &arguments, time_max(workload)).map_err(|error| {
             let load = workload.name;
@@ -200,11 +205,15 @@ pub fn server_flags(server: &Cluster) -> Vec<String> {
 }
 
 /// Runs the load generator, whose `arguments` must ask for JSON. Fails if a request does.
-pub fn generate(benchmark: &Path, arguments: &[String], timeout: Duration) -> io::Result<Report> {
+pub fn generate(
+    benchmark: &Path,
+    arguments: &[String],
+    timeout: Duration,
+) -> io::Result<BenchmarkReport> {
     generate_any(benchmark, arguments, timeout).and_then(without_errors)
 }
 
-fn without_errors(report: Report) -> io::Result<Report> {
+fn without_errors(report: BenchmarkReport) -> io::Result<BenchmarkReport> {
     match report.errors {
         0 => Ok(report),
         _ => Err(io::Error::other(format!("requests have failed: {:?}", report.error_counts))),
@@ -212,7 +221,11 @@ fn without_errors(report: Report) -> io::Result<Report> {
 }
 
 /// Fails if most requests do.
-fn generate_any(benchmark: &Path, arguments: &[String], timeout: Duration) -> io::Result<Report> {
+fn generate_any(
+    benchmark: &Path,
+    arguments: &[String],
+    timeout: Duration,
+) -> io::Result<BenchmarkReport> {
     // Files need no reader while the program runs, unlike pipes.
     let directory = tempfile::tempdir()?;
     let output = directory.path().join("output");
@@ -229,7 +242,7 @@ fn generate_any(benchmark: &Path, arguments: &[String], timeout: Duration) -> io
         Some(status) => {
             let mut what = fs::read_to_string(&errors)?;
             // The report has the errors, if there is one.
-            if let Ok(report) = serde_json::from_slice::<Report>(&fs::read(&output)?) {
+            if let Ok(report) = serde_json::from_slice::<BenchmarkReport>(&fs::read(&output)?) {
                 if (1..report.requests).contains(&report.errors) {
                     return Ok(report);
                 }

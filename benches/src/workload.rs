@@ -31,7 +31,7 @@ pub enum Operation {
 
 /// Where connections go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum ConnectTo {
     Leader,
     /// Distributed over all members.
     All,
@@ -51,7 +51,7 @@ pub struct Workload {
     /// Also part of file names.
     pub name: &'static str,
     pub operation: Operation,
-    pub target: Target,
+    pub target: ConnectTo,
     pub conns: u32,
     pub clients: u32,
     /// Requests a second. 0: as many as the server takes.
@@ -73,7 +73,7 @@ impl Workload {
         Workload {
             name,
             operation,
-            target: Target::All,
+            target: ConnectTo::All,
             conns,
             clients,
             rate: 0,
@@ -108,7 +108,7 @@ impl Workload {
 
     /// The same load on the leader only.
     pub const fn to_leader(self) -> Workload {
-        Workload { target: Target::Leader, ..self }
+        Workload { target: ConnectTo::Leader, ..self }
     }
 
     pub const fn at_rate(self, rate: u64) -> Workload {
@@ -149,7 +149,7 @@ impl Workload {
             Extent::Burst(total) => format!("--total={total}"),
             Extent::Lasting(time) => format!("--duration={}ms", time.as_millis()),
         };
-        let target = if self.target == Target::Leader { "--target-leader" } else { "" };
+        let target = if self.target == ConnectTo::Leader { "--target-leader" } else { "" };
         words(&format!(
             "{command} --conns={conns} --clients={clients} --rate={rate} {extent} {target}"
         ))

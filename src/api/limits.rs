@@ -6,7 +6,7 @@ use urd_base::limits;
 
 /// The configured limits that the services check.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct ServiceLimits {
     /// `--max-request-bytes`.
     pub request_bytes: usize,
     /// `--max-txn-ops`.
@@ -49,7 +49,7 @@ pub struct Roles {
     pub is_arbiter: bool,
 }
 
-impl Limits {
+impl ServiceLimits {
     /// Timeout of a request that waits for raft.
     pub fn request_timeout(&self) -> Duration {
         limits::request_timeout(self.election_timeout)

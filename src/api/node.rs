@@ -1,6 +1,6 @@
 //! The interface between the services and the member. `server` implements it for each shard.
 //!
-//! Each trait is one kind of need, so that a function's bounds show what it does to the member. [`Node`] is all of
+//! Each trait is one kind of need, so that a function's bounds show what it does to the member. [`ApiNode`] is all of
 //! them.
 
 use std::rc::Rc;
@@ -20,16 +20,16 @@ use urd_proto::etcdserverpb::ResponseHeader;
 use urd_rpc::Call;
 use urd_rpc::fair::Share;
 use urd_rpc::reply::{Reply, Respond};
-use urd_store::command::Kind;
+use urd_store::command::CommandKind;
 use urd_store::{HashKv, v2};
 
-use super::read::Read;
-use super::samples::Sample;
+use super::read::WaitingRead;
+use super::samples::LoadSample;
 use super::state::ShardState;
 use crate::member_report::Reported;
 
 /// Access to the member's newest published state, and to the state that a shard's services share.
-pub trait State: Sized + 'static {
+pub trait StateAccess: Sized + 'static {
     fn state(&self) -> &ShardState;
     fn published(&self) -> Arc<Published>;
     /// Whether the member does not accept clients yet. Until then only probes and other members reach it.
@@ -66,7 +66,7 @@ pub trait State: Sized + 'static {
 }
 
 /// Gives the services access to tasks, worker threads and the clock.
-pub trait Tasks: State {
+pub trait Tasks: StateAccess {
     /// Starts a task on this shard.
     fn spawn(&self, task: impl Future<Output = ()> + 'static);
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static;
@@ -93,25 +93,25 @@ pub trait Tasks: State {
 }
 
 /// Lets the services propose entries to the raft log, and make linearizable reads.
-pub trait Log: Tasks {
+pub trait LogAccess: Tasks {
     /// Proposes a validated request to raft, on behalf of the user that `reply` names. The response goes to `reply`.
-    fn propose(&self, kind: Kind, message: &Bytes, reply: Box<dyn Respond>);
+    fn propose(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Respond>);
     /// Proposes a validated put, deletion or transaction, whose response may be large. The outcome goes to
     /// [`answer_write`](super::v3::txn::answer_write).
-    fn propose_write(&self, kind: Kind, message: &Bytes, reply: Box<dyn Reply>);
+    fn propose_write(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Reply>);
     /// Proposes a change of v2's keys. The implementor adds the value of `--v2-history` to the request.
     fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response>;
     /// Proposes a change of the members: an encoded batch with one request.
     fn reconfigure(&self, change: Bytes, reply: Box<dyn Respond>);
     /// Passes `read` to [`resume`](super::v3::resume) once this member has applied all writes acknowledged before this call.
-    fn read(&self, read: Read);
+    fn read(&self, read: WaitingRead);
 }
 
 /// The outcome of a change of v2's keys. Errors of the v2 API are in the `Ok` value.
 pub type V2Response = Result<v2::Outcome, Error>;
 
 /// Requests that need the leader, and what this member knows about the leader.
-pub trait Leader: Log {
+pub trait LeaderAccess: LogAccess {
     /// Sends a request about a lease to the leader.
     fn request_lease(&self, request: LeaseRequest) -> oneshot::Receiver<LeaseResponse>;
     /// A random id for a new lease.
@@ -125,7 +125,7 @@ pub trait Leader: Log {
 }
 
 /// Lets a shard's watchers subscribe to changes of the store, and delay the compaction of events that they need.
-pub trait Watching: State {
+pub trait WatchAccess: StateAccess {
     /// Sets whether v3's [`deliver_events`](super::v3::watch::deliver_events) is called after each change of the published state.
     fn set_watching(&self, watching: bool);
     /// Sets whether v2's [`deliver_events`](super::v2::deliver_events) is called after each change of the published state.
@@ -136,7 +136,7 @@ pub trait Watching: State {
 
 /// The kinds of store reads whose durations are recorded in the metrics.
 #[derive(Clone, Copy, Debug)]
-pub enum Measured {
+pub enum MeasuredRead {
     Range { is_success: bool },
     Hash,
     HashKv,
@@ -156,7 +156,7 @@ pub trait Upkeep: Tasks {
     /// Counts a range request in the metrics.
     fn count_range(&self);
     /// Records the duration of a read in the metrics.
-    fn measure(&self, read: Measured, took: Duration);
+    fn measure(&self, read: MeasuredRead, took: Duration);
     /// Records in the metrics that a client begins to download a snapshot. Returns an id for [`Upkeep::snapshot_ended`].
     fn snapshot_begun(&self) -> u64;
     fn snapshot_ended(&self, number: u64);
@@ -165,7 +165,7 @@ pub trait Upkeep: Tasks {
     /// The newest status report of each member. A call requests newer ones, so there are none until shortly after the first call.
     fn member_reports(&self) -> Arc<Vec<Reported>>;
     /// The request rates and put latencies sampled later than `after` (Unix time in milliseconds), the oldest first.
-    fn samples(&self, after: i64) -> Vec<Sample>;
+    fn samples(&self, after: i64) -> Vec<LoadSample>;
     /// The text of `/metrics`.
     fn metrics(&self) -> String;
     /// Changes the log level of the process. The error lists the levels.
@@ -173,9 +173,9 @@ pub trait Upkeep: Tasks {
 }
 
 /// Everything that the API needs of a member.
-pub trait Node: Leader + Watching + Upkeep {}
+pub trait ApiNode: LeaderAccess + WatchAccess + Upkeep {}
 
-impl<N: Leader + Watching + Upkeep> Node for N {}
+impl<N: LeaderAccess + WatchAccess + Upkeep> ApiNode for N {}
 
 /// A function that serves a gRPC call after an admission check, such as authentication, has passed it.
 pub trait Serve<N>: Fn(&Rc<N>, Call) + 'static {}
@@ -192,9 +192,9 @@ pub async fn next_turn<N: Tasks>(node: &N, share: &Share) -> Result<(), Unavaila
 }
 
 /// Waits until this member has applied all writes that the cluster acknowledged before this call.
-pub async fn linearizable<N: Log>(node: &Rc<N>) -> Result<(), Unavailable> {
+pub async fn linearizable<N: LogAccess>(node: &Rc<N>) -> Result<(), Unavailable> {
     let (sender, receiver) = oneshot::channel();
-    node.read(Read::Wake(sender));
+    node.read(WaitingRead::Wake(sender));
     receiver.await.unwrap_or(Err(Unavailable::Stopped))
 }
 

@@ -1,7 +1,7 @@
 //! Counts of operations, for the metrics.
 
 use urd_proto::etcdserverpb::{TxnResponse, response_op};
-use urd_store::Response;
+use urd_store::CommandResponse;
 
 /// Numbers of puts, deletions, transactions and ranges inside transactions, for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,29 +17,29 @@ pub struct Operations {
 }
 
 impl Operations {
-    pub fn add(&mut self, response: &Response) {
+    pub fn add(&mut self, response: &CommandResponse) {
         match response {
-            Response::Put(_) => self.puts += 1,
-            Response::DeleteRange(_) => self.deletes += 1,
-            Response::Txn(txn) => self.add_txn(txn),
-            Response::Draft(draft) => self.add_operation(draft.response()),
-            Response::Compaction(_)
-            | Response::LeaseGrant(_)
-            | Response::LeaseRevoke(_)
-            | Response::LeaseCheckpoints
-            | Response::LeaseExpiry
-            | Response::Alarm(_)
-            | Response::MemberAdd(_)
-            | Response::MemberRemove(_)
-            | Response::MemberPromote(_)
-            | Response::MemberUpdate(_)
-            | Response::MemberPublish
-            | Response::ClusterVersion
-            | Response::Auth(_)
-            | Response::V2(_)
-            | Response::V2Expiry(_)
-            | Response::Mirror
-            | Response::Downgrade(_) => {}
+            CommandResponse::Put(_) => self.puts += 1,
+            CommandResponse::DeleteRange(_) => self.deletes += 1,
+            CommandResponse::Txn(txn) => self.add_txn(txn),
+            CommandResponse::Draft(draft) => self.add_operation(draft.response()),
+            CommandResponse::Compaction(_)
+            | CommandResponse::LeaseGrant(_)
+            | CommandResponse::LeaseRevoke(_)
+            | CommandResponse::LeaseCheckpoints
+            | CommandResponse::LeaseExpiry
+            | CommandResponse::Alarm(_)
+            | CommandResponse::MemberAdd(_)
+            | CommandResponse::MemberRemove(_)
+            | CommandResponse::MemberPromote(_)
+            | CommandResponse::MemberUpdate(_)
+            | CommandResponse::MemberPublish
+            | CommandResponse::ClusterVersion
+            | CommandResponse::Auth(_)
+            | CommandResponse::V2(_)
+            | CommandResponse::V2Expiry(_)
+            | CommandResponse::Mirror
+            | CommandResponse::Downgrade(_) => {}
         }
     }
 

@@ -18,10 +18,10 @@ use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, RequestOp, TxnRequest};
 use urd_rpc::reply::{Respond, callback};
-use urd_store::command::{Command, Kind};
+use urd_store::command::{Command, CommandKind};
 use urd_store::{View, v2};
 
-use crate::node::{Log, State};
+use crate::node::{LogAccess, StateAccess};
 
 /// Bytes that each put counts against the quota, in addition to the lengths of its key and its value.
 const KEY_COST: u64 = 256;
@@ -82,18 +82,18 @@ pub fn alarm_to_raise(view: &View, member: MemberId) -> Option<AlarmRequest> {
 }
 
 /// Whether a request of `cost` bytes exceeds the quota, or the space on the disks.
-pub fn is_exceeded<N: State>(node: &Rc<N>, cost: u64) -> bool {
+pub fn is_exceeded<N: StateAccess>(node: &Rc<N>, cost: u64) -> bool {
     exceeds(node.state().limits.quota_bytes, node.bytes_in_use(), cost)
         || cost > 0 && node.refuses_growth()
 }
 
 /// The error for a request that [`is_exceeded`] has found.
-pub fn refusal<N: State>(node: &Rc<N>) -> Unavailable {
+pub fn refusal<N: StateAccess>(node: &Rc<N>) -> Unavailable {
     if node.refuses_growth() { Unavailable::DiskFull } else { Unavailable::NoSpace }
 }
 
 /// Rejects a request that [`is_exceeded`] has found. If the quota is the cause, first tries to raise the NOSPACE alarm.
-pub fn refuse<N: Log>(node: &Rc<N>, reply: Box<dyn Respond>) {
+pub fn refuse<N: LogAccess>(node: &Rc<N>, reply: Box<dyn Respond>) {
     if node.refuses_growth() {
         return reply.fail(Unavailable::DiskFull.into());
     }
@@ -106,7 +106,7 @@ pub fn refuse<N: Log>(node: &Rc<N>, reply: Box<dyn Respond>) {
         "the space quota is used up: raising the NOSPACE alarm; delete keys and compact (with --auto-disarm=false, then disarm it)"
     );
     let refuse = callback(|_| reply.fail(Unavailable::NoSpace.into()));
-    node.propose(Kind::Alarm, &raise.encode_to_vec().into(), refuse);
+    node.propose(CommandKind::Alarm, &raise.encode_to_vec().into(), refuse);
 }
 
 #[cfg(test)]

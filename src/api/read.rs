@@ -6,7 +6,7 @@ use urd_proto::etcdserverpb::{RangeRequest, TxnRequest};
 use urd_rpc::reply::Reply;
 
 /// A linearizable read, which waits until this member has applied all writes that were acknowledged before the read began.
-pub enum Read {
+pub enum WaitingRead {
     Range(RangeRequest, Box<dyn Reply>),
     RangeStream(RangeRequest, Box<dyn Reply>),
     /// A transaction that writes nothing.

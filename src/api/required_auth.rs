@@ -6,7 +6,7 @@
 use urd_rpc::method::Method;
 use urd_rpc::status::{Code, Status};
 
-use crate::node::State;
+use crate::node::StateAccess;
 
 /// Why requests and probes fail.
 pub(super) const REASON: &str = "authentication is disabled, so a member with --initial-root-password-file serves no client. \
@@ -14,7 +14,7 @@ pub(super) const REASON: &str = "authentication is disabled, so a member with --
 
 /// Whether the member must refuse clients because authentication is disabled.
 #[inline]
-pub(super) fn is_unmet<N: State>(node: &N) -> bool {
+pub(super) fn is_unmet<N: StateAccess>(node: &N) -> bool {
     node.state().limits.requires_auth && !node.is_auth_enabled()
 }
 

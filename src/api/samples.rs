@@ -11,7 +11,7 @@ const SAMPLES_MAX: usize = 360;
 
 /// Request rates and put latencies in the interval since the previous sample.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Sample {
+pub struct LoadSample {
     /// End of the interval that this sample covers, in milliseconds of Unix time.
     pub time: i64,
     /// gRPC calls a second to this member.
@@ -26,11 +26,11 @@ pub struct Sample {
 
 /// The last hour of request rates and put latencies, for the web console's plots. All shards share it.
 #[derive(Debug, Default)]
-pub struct Samples(Mutex<VecDeque<Sample>>);
+pub struct LoadSamples(Mutex<VecDeque<LoadSample>>);
 
-impl Samples {
+impl LoadSamples {
     /// Adds the newest sample. If the clock was set back, samples of later times are dropped.
-    pub fn push(&self, sample: Sample) {
+    pub fn push(&self, sample: LoadSample) {
         let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         samples.retain(|known| known.time < sample.time);
         if samples.len() == SAMPLES_MAX {
@@ -40,7 +40,7 @@ impl Samples {
     }
 
     /// The samples after a time in milliseconds of Unix time, the oldest first.
-    pub fn after(&self, time: i64) -> Vec<Sample> {
+    pub fn after(&self, time: i64) -> Vec<LoadSample> {
         let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         samples.iter().filter(|sample| sample.time > time).copied().collect()
     }
@@ -52,8 +52,8 @@ mod tests {
 
     #[test]
     fn keeps_the_newest_samples_in_order() {
-        let samples = Samples::default();
-        let push = |time| samples.push(Sample { time, ..Sample::default() });
+        let samples = LoadSamples::default();
+        let push = |time| samples.push(LoadSample { time, ..LoadSample::default() });
         let after = |time| samples.after(time).iter().map(|it| it.time).collect::<Vec<_>>();
         (1..=1000).for_each(push);
         assert_eq!(after(0), (641..=1000).collect::<Vec<_>>());

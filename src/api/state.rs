@@ -4,23 +4,23 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use urd_base::identity::Identity;
+use urd_base::identity::MemberIdentity;
 use urd_rpc::cors::Origins;
 use urd_rpc::fair::Turns;
 use urd_rpc::slow::SlowCalls;
 
 use super::busiest::Sampler;
-use super::limits::Limits;
+use super::limits::ServiceLimits;
 use super::scrubs::Scrubs;
 use super::v2::{hub as v2_hub, logins::Logins};
-use super::v3::watch::hub::Hub;
+use super::v3::watch::hub::WatchHub;
 use crate::auth::Authenticator;
 use crate::migrate::Migration;
 
 /// The state that all services of one shard share.
 pub struct ShardState {
-    pub identity: Identity,
-    pub limits: Limits,
+    pub identity: MemberIdentity,
+    pub limits: ServiceLimits,
     /// Time of the member's start, in nanoseconds of Unix time.
     pub started: i64,
     pub origins: Origins,
@@ -34,12 +34,12 @@ pub struct ShardState {
     /// Number of long lease listings that the shard is encoding.
     pub large_responses: Cell<usize>,
     /// The shard's watchers of the v3 API.
-    pub watchers: RefCell<Hub>,
-    pub v2_watchers: RefCell<v2_hub::Hub>,
+    pub watchers: RefCell<WatchHub>,
+    pub v2_watchers: RefCell<v2_hub::V2WatchHub>,
     /// Passwords of v2's users that this shard has verified.
     pub v2_logins: Logins,
     /// Counters for v2's statistics. All shards share them.
-    pub v2_tally: Arc<v2_hub::Tally>,
+    pub v2_tally: Arc<v2_hub::V2Tally>,
     /// The progress of scrubs, and the damage found in the member's files. All shards share this state.
     pub scrubs: Arc<Scrubs>,
     /// The queue in which this shard's large reads take turns, one slice at a time.

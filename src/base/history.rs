@@ -9,7 +9,7 @@
 //! | [`Timeline`] | a cluster is formed; also after a restore, by `--force-new-cluster`, and when a standby takes over | the same |
 //! | [`DiskId`] | a data directory is first used | that directory, the directories of its peers, and the store |
 //!
-//! A [`History`] has these bytes, all little-endian:
+//! A [`ClusterHistory`] has these bytes, all little-endian:
 //!
 //! ```text
 //! origin 8 | timeline 8 | for each branch, the oldest first: parent 8 | index 8 | revision 8
@@ -93,14 +93,14 @@ pub struct Branch {
 
 /// The origin and the timeline of a store's data, with the timelines that they descend from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct History {
+pub struct ClusterHistory {
     pub origin: Origin,
     pub timeline: Timeline,
     /// The branches that led to `timeline`, the oldest first. At most [`BRANCHES_MAX`].
     pub branches: Vec<Branch>,
 }
 
-impl History {
+impl ClusterHistory {
     /// A history without a parent.
     #[must_use]
     pub fn new(origin: Origin, timeline: Timeline) -> Self {
@@ -155,7 +155,7 @@ impl History {
 }
 
 /// Writes `origin 1f…, timeline 9c…`.
-impl fmt::Display for History {
+impl fmt::Display for ClusterHistory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "origin {}, timeline {}", self.origin, self.timeline)
     }
@@ -212,8 +212,8 @@ impl fmt::Display for LogId {
 mod tests {
     use super::*;
 
-    fn with_branches(count: u64) -> History {
-        let mut history = History::new(Origin(7), Timeline(1));
+    fn with_branches(count: u64) -> ClusterHistory {
+        let mut history = ClusterHistory::new(Origin(7), Timeline(1));
         for number in 1..=count {
             history = history.branch(Timeline(number + 1), Index(10 * number), Revision(3));
         }
@@ -241,12 +241,12 @@ mod tests {
         for count in [0, 1, 100] {
             let history = with_branches(count);
             let bytes = history.encode();
-            assert_eq!(History::decode(&bytes), Some(history));
-            assert_eq!(History::decode(&bytes[..bytes.len() - 1]), None);
+            assert_eq!(ClusterHistory::decode(&bytes), Some(history));
+            assert_eq!(ClusterHistory::decode(&bytes[..bytes.len() - 1]), None);
         }
         let too_long = [with_branches(100).encode(), vec![1; 24]].concat();
-        assert_eq!(History::decode(&too_long), None);
-        assert_eq!(History::decode(&[0; 16]), None);
+        assert_eq!(ClusterHistory::decode(&too_long), None);
+        assert_eq!(ClusterHistory::decode(&[0; 16]), None);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::ids::{ClusterId, MemberId};
 
 /// The ids of this member and its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
+pub struct MemberIdentity {
     pub member: MemberId,
     pub cluster: ClusterId,
 }

@@ -32,14 +32,14 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 );
 
 /// A parsed PEM file. Damaged blocks are left out.
-pub struct File<'a> {
+pub struct PemFile<'a> {
     pub bytes: &'a [u8],
-    pub blocks: Vec<Block>,
+    pub blocks: Vec<PemBlock>,
     /// Why a PEM block was skipped, if one was. The text does not quote the file, which may contain a private key.
     pub damage: Option<&'static str>,
 }
 
-pub struct Block {
+pub struct PemBlock {
     pub label: String,
     /// The PEM block's header lines, such as the `DEK-Info: ...` of a key with legacy encryption.
     pub headers: Vec<String>,
@@ -47,11 +47,11 @@ pub struct Block {
     pub contents: Vec<u8>,
 }
 
-impl<'a> File<'a> {
+impl<'a> PemFile<'a> {
     pub fn parse(bytes: &'a [u8]) -> Self {
         const NO_END: &str = "a PEM block has no end";
         let mut file = Self { bytes, blocks: Vec::new(), damage: None };
-        let mut open: Option<Block> = None;
+        let mut open: Option<PemBlock> = None;
         for line in String::from_utf8_lossy(bytes).split(['\n', '\r']) {
             let line = line.trim_end_matches([' ', '\t']);
             let label = |start: &str| line.strip_prefix(start)?.strip_suffix("-----");
@@ -60,13 +60,13 @@ impl<'a> File<'a> {
                     file.damage = Some(NO_END);
                 }
                 let label = label.to_owned();
-                open = Some(Block { label, headers: Vec::new(), contents: Vec::new() });
+                open = Some(PemBlock { label, headers: Vec::new(), contents: Vec::new() });
             } else if line.starts_with("-----END ")
                 && let Some(block) = open.take()
             {
                 match BASE64.decode(&block.contents) {
                     _ if label("-----END ") != Some(&block.label) => file.damage = Some(NO_END),
-                    Ok(contents) => file.blocks.push(Block { contents, ..block }),
+                    Ok(contents) => file.blocks.push(PemBlock { contents, ..block }),
                     Err(_) => file.damage = Some("a PEM block is not base64"),
                 }
             } else if let Some(block) = &mut open {
@@ -93,13 +93,13 @@ impl<'a> File<'a> {
 /// Decodes the first non-empty PEM block in `bytes`, with any label. Its lines may be indented. `None` without a valid block.
 pub fn first_block(bytes: &[u8]) -> Option<Vec<u8>> {
     let text = String::from_utf8_lossy(bytes).lines().map(str::trim).collect::<Vec<_>>().join("\n");
-    let blocks = File::parse(text.as_bytes()).blocks.into_iter();
+    let blocks = PemFile::parse(text.as_bytes()).blocks.into_iter();
     blocks.map(|block| block.contents).find(|contents| !contents.is_empty())
 }
 
 /// The certificates in a file of system CAs, in DER. Skips blocks with headers, as Go does.
 fn plain_certificates(bytes: &[u8]) -> Vec<Vec<u8>> {
-    let blocks = File::parse(bytes).blocks.into_iter();
+    let blocks = PemFile::parse(bytes).blocks.into_iter();
     let plain = blocks.filter(|block| block.label == CERTIFICATE && block.headers.is_empty());
     plain.map(|block| block.contents).collect()
 }

@@ -11,7 +11,7 @@ use std::{io, mem};
 ///
 /// The owner chooses the unit of all sizes, such as bytes.
 #[derive(Debug)]
-pub struct Queue<T> {
+pub struct WriterQueue<T> {
     size_max: usize,
     state: Mutex<State<T>>,
     /// Notified when `is_busy` or `is_ending` changes, and when `size` reaches `wake_size`.
@@ -23,17 +23,17 @@ struct State<T> {
     items: Vec<T>,
     /// Size of the items that were pushed and not released yet.
     size: usize,
-    /// Total size of the queued items at which a push wakes the writer thread from `Queue::pause`.
+    /// Total size of the queued items at which a push wakes the writer thread from `WriterQueue::pause`.
     wake_size: Option<usize>,
-    /// Pushes that found the queue full since the last [`Queue::take`].
+    /// Pushes that found the queue full since the last [`WriterQueue::take`].
     lost: u64,
     /// Whether the writer thread has work: set by a push, and cleared once the thread has written all items.
     is_busy: bool,
     is_ending: bool,
 }
 
-impl<T: Send + 'static> Queue<T> {
-    /// Starts a thread with this name that runs `write`, which calls [`Queue::take`] in a loop.
+impl<T: Send + 'static> WriterQueue<T> {
+    /// Starts a thread with this name that runs `write`, which calls [`WriterQueue::take`] in a loop.
     pub fn start(
         name: &str,
         size_max: usize,
@@ -73,20 +73,21 @@ impl<T: Send + 'static> Queue<T> {
         fits
     }
 
-    /// Waits until the writer has written all items and calls [`Queue::wait`]. Returns false after `timeout`.
+    /// Waits until the writer has written all items and calls [`WriterQueue::wait`]. Returns false after `timeout`.
     pub fn flush(&self, timeout: Duration) -> bool {
         let wait = self.changed.wait_timeout_while(self.lock(), timeout, |state| state.is_busy);
         let (_state, result) = wait.unwrap_or_else(PoisonError::into_inner);
         !result.timed_out()
     }
 
-    /// Notifies the writer thread that the process ends: its current and all later calls of [`Queue::pause`] return at once.
+    /// Notifies the writer thread that the process ends: its current and all later calls of [`WriterQueue::pause`] return at
+    /// once.
     pub fn end(&self) {
         self.lock().is_ending = true;
         self.changed.notify_all();
     }
 
-    /// Whether the process is ending, as announced by [`Queue::end`].
+    /// Whether the process is ending, as announced by [`WriterQueue::end`].
     pub fn is_ending(&self) -> bool {
         self.lock().is_ending
     }
@@ -144,7 +145,7 @@ mod tests {
 
     #[test]
     fn taken_items_count_until_they_are_released() {
-        let queue = Queue::start("test", 3, drop).unwrap();
+        let queue = WriterQueue::start("test", 3, drop).unwrap();
         let push = |size| queue.push(size, |items| items.push(size));
         assert_eq!([2, 2, 1].map(push), [true, false, true]);
         let mut batch = Vec::new();
@@ -157,7 +158,7 @@ mod tests {
     #[test]
     fn a_pause_lasts_until_its_size_is_reached_or_the_process_ends() {
         let (sender, batches) = mpsc::channel();
-        let write = move |queue: Arc<Queue<u8>>| loop {
+        let write = move |queue: Arc<WriterQueue<u8>>| loop {
             queue.wait();
             queue.pause(10 * PATIENCE, 2);
             let mut batch = Vec::new();
@@ -165,7 +166,7 @@ mod tests {
             queue.release(batch.len());
             sender.send(batch).unwrap();
         };
-        let queue = Queue::start("test", 10, write).unwrap();
+        let queue = WriterQueue::start("test", 10, write).unwrap();
         let push = |item| queue.push(1, |items| items.push(item));
         push(1);
         assert!(!queue.flush(Duration::from_millis(20)));

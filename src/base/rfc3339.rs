@@ -6,16 +6,16 @@ use chrono::DateTime;
 
 /// Unix time in nanoseconds. Printed in UTC, without trailing zeros in the fraction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Time(pub i64);
+pub struct Rfc3339Time(pub i64);
 
-impl fmt::Display for Time {
+impl fmt::Display for Rfc3339Time {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = DateTime::from_timestamp_nanos(self.0).format("%FT%T%.9f").to_string();
         write!(f, "{}Z", text.trim_end_matches('0').trim_end_matches('.'))
     }
 }
 
-impl Time {
+impl Rfc3339Time {
     /// Parses a time. A time out of the range of an `i64` becomes the nearest one within it. Returns `None` if the text is
     /// invalid.
     #[must_use]
@@ -42,8 +42,8 @@ mod tests {
             (i64::MAX, "2262-04-11T23:47:16.854775807Z"),
             (i64::MIN, "1677-09-21T00:12:43.145224192Z"),
         ] {
-            assert_eq!(Time(time).to_string(), text);
-            assert_eq!(Time::parse(text), Some(Time(time)), "{text}");
+            assert_eq!(Rfc3339Time(time).to_string(), text);
+            assert_eq!(Rfc3339Time::parse(text), Some(Rfc3339Time(time)), "{text}");
         }
         for (text, time) in [
             ("1970-01-01T01:00:00.5+01:00", SECOND / 2),
@@ -51,7 +51,7 @@ mod tests {
             ("0001-01-01T00:00:00Z", i64::MIN),
             ("9999-12-31T23:59:59Z", i64::MAX),
         ] {
-            assert_eq!(Time::parse(text), Some(Time(time)), "{text}");
+            assert_eq!(Rfc3339Time::parse(text), Some(Rfc3339Time(time)), "{text}");
         }
     }
 
@@ -69,7 +69,7 @@ mod tests {
             "+970-01-01T00:00:00Z",
             "99999999999-01-01T00:00:00Z",
         ] {
-            assert_eq!(Time::parse(text), None, "{text}");
+            assert_eq!(Rfc3339Time::parse(text), None, "{text}");
         }
     }
 }

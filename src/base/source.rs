@@ -9,7 +9,7 @@ use crate::url::Url;
 
 /// A running cluster of etcd or Urd, and how to connect to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Source {
+pub struct SourceCluster {
     /// Client URLs of the members of the cluster to connect to.
     pub endpoints: Vec<Url>,
     /// Certificates for `https` and `unixs` endpoints.

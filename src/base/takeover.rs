@@ -2,9 +2,9 @@
 //!
 //! | key after `urd-takeover/CLUSTER/` | value | written by |
 //! |---|---|---|
-//! | `order` | `urd` or `etcd`: the [`Program`] that all members shall run | `urdctl`, or a member with `--takeover-after` |
+//! | `order` | `urd` or `etcd`: the [`MemberProgram`] that all members shall run | `urdctl`, or a member with `--takeover-after` |
 //! | `roll-call` | nothing. Each member that runs puts its revision into its report | `urdctl`, before an order |
-//! | `members/MEMBER` | a [`Report`] as JSON, with a lease | that member |
+//! | `members/MEMBER` | a [`TakeoverReport`] as JSON, with a lease | that member |
 //!
 //! The ids are hexadecimal. The cluster's id keeps a mirror of the keys from switching another cluster.
 
@@ -16,12 +16,12 @@ use crate::ids::{ClusterId, MemberId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Program {
+pub enum MemberProgram {
     Etcd,
     Urd,
 }
 
-impl Program {
+impl MemberProgram {
     /// The value of the key `order`.
     pub fn order(self) -> &'static str {
         match self {
@@ -35,7 +35,7 @@ impl Program {
     }
 }
 
-impl fmt::Display for Program {
+impl fmt::Display for MemberProgram {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Etcd => "etcd",
@@ -46,18 +46,18 @@ impl fmt::Display for Program {
 
 /// A member's program, and whether the member can switch to the other one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
-    pub runs: Program,
+pub struct TakeoverReport {
+    pub runs: MemberProgram,
     pub version: String,
-    pub checks: Vec<Check>,
+    pub checks: Vec<TakeoverCheck>,
     /// Whether the member has read an order to switch, and waits only for the other members.
     pub is_prepared: bool,
     /// The revision of the newest roll call that the member has read, or 0.
     pub roll_call: i64,
 }
 
-impl Report {
-    pub fn new(runs: Program, version: String, checks: Vec<Check>) -> Self {
+impl TakeoverReport {
+    pub fn new(runs: MemberProgram, version: String, checks: Vec<TakeoverCheck>) -> Self {
         Self { runs, version, checks, is_prepared: false, roll_call: 0 }
     }
 
@@ -67,14 +67,14 @@ impl Report {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Check {
+pub struct TakeoverCheck {
     pub name: String,
     pub has_passed: bool,
     /// The finding. If the check has failed, it includes the remedy.
     pub text: String,
 }
 
-impl Check {
+impl TakeoverCheck {
     pub fn new(name: &str, outcome: Result<String, String>) -> Self {
         let has_passed = outcome.is_ok();
         Self { name: name.to_owned(), has_passed, text: outcome.unwrap_or_else(|text| text) }
@@ -83,9 +83,9 @@ impl Check {
 
 /// The keys of one cluster.
 #[derive(Clone, Copy, Debug)]
-pub struct Keys(pub ClusterId);
+pub struct TakeoverKeys(pub ClusterId);
 
-impl Keys {
+impl TakeoverKeys {
     /// The first key of the range that has all keys, and its exclusive end.
     pub fn range(self) -> [String; 2] {
         ['/', '0'].map(|last| format!("urd-takeover/{}{last}", self.0))

@@ -11,15 +11,16 @@ pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Joi
     Builder::new().name(name.to_owned()).spawn(work)
 }
 
-/// The boxed return value of a [`Work`] closure that ran on another thread.
-pub type Output = Box<dyn Any + Send>;
+/// The boxed return value of a [`BoxedWork`] closure that ran on another thread.
+pub type BoxedOutput = Box<dyn Any + Send>;
 /// Work for another thread, with a result of any type.
-pub type Work = Box<dyn FnOnce() -> Output + Send>;
+pub type BoxedWork = Box<dyn FnOnce() -> BoxedOutput + Send>;
 
 /// Hides the type of a result, so that the channel which carries it is compiled once. The returned function restores the type.
 pub fn erase<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
-) -> (Work, fn(Output) -> T) {
-    let restore = |output: Output| *output.downcast().expect("invariant: the work returned a T");
+) -> (BoxedWork, fn(BoxedOutput) -> T) {
+    let restore =
+        |output: BoxedOutput| *output.downcast().expect("invariant: the work returned a T");
     (Box::new(|| Box::new(work())), restore)
 }

@@ -35,8 +35,8 @@ pub struct Settings {
     pub local_address: Option<IpAddr>,
     /// Cipher suites of TLS 1.2 that may be used. Empty: all that are supported.
     pub cipher_suites: Vec<CipherSuite>,
-    pub min_version: Version,
-    pub max_version: Version,
+    pub min_version: TlsVersion,
+    pub max_version: TlsVersion,
 }
 
 /// The domain in which DNS discovery has found the servers. Their certificates are checked against this domain, because a forged
@@ -65,8 +65,8 @@ impl Default for Settings {
             server_domain: None,
             local_address: None,
             cipher_suites: Vec::new(),
-            min_version: Version::Tls12,
-            max_version: Version::Tls13,
+            min_version: TlsVersion::Tls12,
+            max_version: TlsVersion::Tls13,
         }
     }
 }
@@ -96,12 +96,12 @@ impl Settings {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Version {
+pub enum TlsVersion {
     Tls12,
     Tls13,
 }
 
-impl Version {
+impl TlsVersion {
     /// Parses the value of `--tls-min-version` or `--tls-max-version`. An unknown value gives etcd's error text.
     pub fn parse(text: &str) -> Result<Self, String> {
         match text {
@@ -112,7 +112,7 @@ impl Version {
     }
 }
 
-impl fmt::Display for Version {
+impl fmt::Display for TlsVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Tls12 => "TLS1.2",

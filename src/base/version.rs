@@ -4,7 +4,7 @@
 //!
 //! Members are upgraded one by one, so a cluster has two releases for a while. A [`Version`] covers all data
 //! that members exchange: frames, entries, records of the store and files. A release understands all versions of its
-//! [`Range`].
+//! [`VersionRange`].
 //!
 //! - **On a connection** two members use the highest version that both understand (`urd_peer::Transport`).
 //! - **The cluster version** is one that all members understand. It is replicated: the store has it with the members
@@ -67,7 +67,7 @@ pub const FIRST: Version = Version(2);
 pub const PREVIOUS_RELEASE: Version = Version(11);
 
 /// The versions of the protocol between members that this release understands.
-pub const UNDERSTOOD: Range = Range { lowest: FIRST, highest: Version(12) };
+pub const UNDERSTOOD: VersionRange = VersionRange { lowest: FIRST, highest: Version(12) };
 
 /// A feature that needs a minimum protocol version; see "How to add a feature" in the module's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,13 +152,13 @@ impl fmt::Display for Version {
 
 /// The versions of the protocol between members that a release understands, both bounds included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Range {
+pub struct VersionRange {
     pub lowest: Version,
     /// The highest protocol version that the release understands. It is never below `lowest`.
     pub highest: Version,
 }
 
-impl Range {
+impl VersionRange {
     /// The highest version that is in both ranges, or `None` if they do not overlap.
     #[must_use]
     pub fn common(self, other: Self) -> Option<Version> {
@@ -169,7 +169,7 @@ impl Range {
 }
 
 /// Writes "version 2" or "versions 2 to 3".
-impl fmt::Display for Range {
+impl fmt::Display for VersionRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.lowest == self.highest {
             true => write!(f, "version {}", self.highest),
@@ -182,8 +182,8 @@ impl fmt::Display for Range {
 mod tests {
     use super::*;
 
-    fn range(lowest: u8, highest: u8) -> Range {
-        Range { lowest: Version(lowest), highest: Version(highest) }
+    fn range(lowest: u8, highest: u8) -> VersionRange {
+        VersionRange { lowest: Version(lowest), highest: Version(highest) }
     }
 
     #[test]

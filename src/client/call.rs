@@ -49,7 +49,7 @@ impl Metadata {
 
 /// An HTTP/2 connection to one endpoint, with its auth token. `T` identifies the endpoint. Clones share the connection.
 #[derive(Clone)]
-pub struct Link<T> {
+pub struct EndpointConnection<T> {
     pub target: T,
     /// The gRPC metadata for calls on this connection, with the auth token if there is one.
     pub metadata: Metadata,
@@ -60,13 +60,19 @@ pub struct Link<T> {
     grpc: Grpc<Channel>,
 }
 
-impl<T> Link<T> {
+impl<T> EndpointConnection<T> {
     /// Wraps `channel`, a connection to `target`. Calls carry no auth token until one is set.
-    pub fn new(target: T, channel: Channel, response_bytes_max: usize) -> Link<T> {
+    pub fn new(target: T, channel: Channel, response_bytes_max: usize) -> EndpointConnection<T> {
         let grpc = Grpc::new(channel)
             .max_decoding_message_size(response_bytes_max)
             .max_encoding_message_size(usize::MAX);
-        Link { target, metadata: Metadata::default(), since: Instant::now(), number: 0, grpc }
+        EndpointConnection {
+            target,
+            metadata: Metadata::default(),
+            since: Instant::now(),
+            number: 0,
+            grpc,
+        }
     }
 
     /// Stores a new auth token for calls on this connection, and records the current time as the time of the login.

@@ -26,7 +26,7 @@ use tower_service::Service;
 use urd_base::source::Timing;
 use urd_base::url::Url;
 
-use crate::tls::{self, Stream};
+use crate::tls::{self, MaybeTlsStream};
 
 /// Timeout of the connection and TLS handshake with which `verified` checks one endpoint's certificate.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,11 +50,11 @@ pub struct Encryption {
 
 impl Encryption {
     /// Does the client's side of the TLS handshake on `stream`.
-    pub async fn connect<S>(self, stream: S) -> io::Result<Stream<S>>
+    pub async fn connect<S>(self, stream: S) -> io::Result<MaybeTlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let connected = Stream::connect(stream, self.config, self.name).await;
+        let connected = MaybeTlsStream::connect(stream, self.config, self.name).await;
         connected.map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), NO_HANDSHAKE),
             _ => error,
@@ -141,7 +141,7 @@ impl Connector {
         self.server.authority()
     }
 
-    pub(super) async fn connect(self) -> io::Result<Stream<Socket>> {
+    pub(super) async fn connect(self) -> io::Result<MaybeTlsStream<Socket>> {
         let socket = self.open_socket(Duration::MAX).await?;
         self.handshake(socket).await
     }
@@ -165,18 +165,18 @@ impl Connector {
     }
 
     /// Does the TLS handshake, if the connector uses TLS.
-    pub(super) async fn handshake(&self, socket: Socket) -> io::Result<Stream<Socket>> {
+    pub(super) async fn handshake(&self, socket: Socket) -> io::Result<MaybeTlsStream<Socket>> {
         match self.encryption.clone() {
             Some(encryption) => encryption.connect(socket).await,
-            None => Ok(Stream::Plain(socket)),
+            None => Ok(MaybeTlsStream::Plain(socket)),
         }
     }
 }
 
 impl Service<Uri> for Connector {
-    type Response = Connection;
+    type Response = HyperConnection;
     type Error = io::Error;
-    type Future = Boxed<io::Result<Connection>>;
+    type Future = Boxed<io::Result<HyperConnection>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -184,7 +184,7 @@ impl Service<Uri> for Connector {
 
     fn call(&mut self, _: Uri) -> Self::Future {
         let connecting = self.clone().connect();
-        Box::pin(async { connecting.await.map(Connection) })
+        Box::pin(async { connecting.await.map(HyperConnection) })
     }
 }
 
@@ -198,8 +198,8 @@ pub(super) struct Socket(Pin<Box<dyn TokioSocket>>);
 
 impl Socket {
     /// A socket whose bytes go through `stream`, a tunnel through an HTTP proxy.
-    pub(super) fn tunnel(stream: Stream<Socket>) -> Socket {
-        Socket(Box::pin(TokioIo::new(Connection(stream))))
+    pub(super) fn tunnel(stream: MaybeTlsStream<Socket>) -> Socket {
+        Socket(Box::pin(TokioIo::new(HyperConnection(stream))))
     }
 }
 
@@ -234,9 +234,9 @@ impl AsyncWrite for Socket {
 }
 
 /// Adapts a plain or TLS connection to hyper's `Read` and `Write`.
-pub struct Connection(Stream<Socket>);
+pub struct HyperConnection(MaybeTlsStream<Socket>);
 
-impl Read for Connection {
+impl Read for HyperConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -250,7 +250,7 @@ impl Read for Connection {
     }
 }
 
-impl Write for Connection {
+impl Write for HyperConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -276,7 +276,7 @@ impl Write for Connection {
 pub fn verified(endpoints: Vec<String>, ca: Option<&Path>) -> Result<Vec<String>, String> {
     let settings =
         tls::Settings { trusted_ca_file: ca.map(Path::to_owned), ..tls::Settings::default() };
-    let config = tls::Identity::load(&settings).map_err(|error| error.to_string())?.client();
+    let config = tls::TlsIdentity::load(&settings).map_err(|error| error.to_string())?.client();
     let runtime = runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("check certificates: {error}"))?;
     let mut reasons = Vec::new();

@@ -21,7 +21,7 @@ use prost::Message;
 use tokio::sync::Mutex;
 use tonic::{Code, Status};
 
-use crate::call::{Link, is_broken, needs_login};
+use crate::call::{EndpointConnection, is_broken, needs_login};
 use crate::raw::Raw;
 
 /// Maximum number of logins for one request. Each change of users and roles makes a new login necessary.
@@ -49,13 +49,13 @@ pub trait Policy {
     async fn dial(
         &self,
         target: &Self::Target,
-    ) -> Result<Link<Self::Target>, Unusable<Self::Error>>;
+    ) -> Result<EndpointConnection<Self::Target>, Unusable<Self::Error>>;
 
     /// Runs before `link` becomes the current connection. `skipped` lists the endpoints that were tried first, with their errors.
     /// `skipped` is empty if all endpoints had failed once before `link` connected.
     async fn accept(
         &self,
-        link: &mut Link<Self::Target>,
+        link: &mut EndpointConnection<Self::Target>,
         skipped: &[(Self::Target, String)],
     ) -> Result<(), Self::Error>;
 
@@ -68,11 +68,11 @@ pub trait Policy {
     /// Requests a token, within a timeout. `None` without a user, or if authentication is not enabled.
     async fn log_in(
         &self,
-        link: &Link<Self::Target>,
+        link: &EndpointConnection<Self::Target>,
     ) -> Result<Option<Bytes>, Unusable<Self::Error>>;
 
     /// The cause of a failed call, for messages.
-    fn reason(&self, link: &Link<Self::Target>, status: &Status) -> String;
+    fn reason(&self, link: &EndpointConnection<Self::Target>, status: &Status) -> String;
 
     /// Whether the member has refused the request and changed nothing, so that the next endpoint should get it.
     fn is_for_another(&self, _status: &Status) -> bool {
@@ -80,12 +80,12 @@ pub trait Policy {
     }
 
     /// Runs when the client gives up its current connection.
-    fn report_leaving(&self, _link: &Link<Self::Target>, _reason: &str) {}
+    fn report_leaving(&self, _link: &EndpointConnection<Self::Target>, _reason: &str) {}
 
     /// Decides whether to repeat a read whose connection has broken `breaks` times so far. An error ends the call instead.
     fn check_repeat(
         &self,
-        _link: &Link<Self::Target>,
+        _link: &EndpointConnection<Self::Target>,
         _reason: &str,
         _breaks: usize,
     ) -> Result<(), Self::Error> {
@@ -102,13 +102,13 @@ pub enum Unusable<E> {
 }
 
 /// Why a call has no response.
-pub enum Failed<P: Policy> {
+pub enum CallFailure<P: Policy> {
     /// The call has failed with an error of the client's `Policy`, for example because no endpoint can be reached.
     Ended(P::Error),
     /// The server has responded with this error.
     Refused(Status),
     /// No response arrived in time on this link. The request may have been carried out.
-    TimedOut(Box<Link<P::Target>>),
+    TimedOut(Box<EndpointConnection<P::Target>>),
     /// The connection broke for this reason during a write, which may have been carried out.
     Broken(P::Target, String),
 }
@@ -146,7 +146,7 @@ pub struct Failover<P: Policy> {
     pub policy: P,
     /// Index of the connected endpoint, or of the one to try first, modulo the number of endpoints.
     next: Cell<usize>,
-    current: RefCell<Option<Link<P::Target>>>,
+    current: RefCell<Option<EndpointConnection<P::Target>>>,
     /// Number of connections so far, which is also the serial number of the newest one.
     links: Cell<u64>,
     /// Held during a connection attempt or a login, so that waiting calls share its result.
@@ -175,11 +175,11 @@ impl<P: Policy> Failover<P> {
         path: &'static str,
         is_read: bool,
         request: &impl Message,
-    ) -> Result<A, Failed<P>> {
+    ) -> Result<A, CallFailure<P>> {
         // Box the retry loop, so that it is not inlined into the future of each gRPC method.
         let called: Pin<Box<dyn Future<Output = _>>> =
             Box::pin(self.call_raw(timeout, path, is_read, Raw::of(request)));
-        called.await?.parse().map_err(Failed::Refused)
+        called.await?.parse().map_err(CallFailure::Refused)
     }
 
     async fn call_raw(
@@ -188,30 +188,30 @@ impl<P: Policy> Failover<P> {
         path: &'static str,
         is_read: bool,
         request: Raw,
-    ) -> Result<Raw, Failed<P>> {
+    ) -> Result<Raw, CallFailure<P>> {
         let mut logins = 0;
         let mut breaks = 0;
         loop {
-            let link = self.link(timeout).await.map_err(Failed::Ended)?;
+            let link = self.link(timeout).await.map_err(CallFailure::Ended)?;
             let called = timeout.limit(link.unary_raw(path, &link.metadata, request.clone())).await;
             let status = match called {
                 Some(Ok(response)) => return Ok(response),
                 Some(Err(status)) => status,
-                None => return Err(Failed::TimedOut(Box::new(link))),
+                None => return Err(CallFailure::TimedOut(Box::new(link))),
             };
             if needs_login(status.message(), self.policy.has_password()) && logins < LOGINS_MAX {
                 logins += 1;
-                self.renew(&link).await.map_err(Failed::Ended)?;
+                self.renew(&link).await.map_err(CallFailure::Ended)?;
             } else if self.policy.is_for_another(&status) {
                 self.leave(&link, status.message());
             } else if is_broken(&status) {
                 let reason = self.policy.reason(&link, &status);
                 self.leave(&link, &reason);
                 if !is_read {
-                    return Err(Failed::Broken(link.target, reason));
+                    return Err(CallFailure::Broken(link.target, reason));
                 }
                 breaks += 1;
-                self.policy.check_repeat(&link, &reason, breaks).map_err(Failed::Ended)?;
+                self.policy.check_repeat(&link, &reason, breaks).map_err(CallFailure::Ended)?;
             } else {
                 // A read may be repeated after a temporary error, such as "leader changed".
                 let is_temporary = is_read && status.code() == Code::Unavailable;
@@ -221,13 +221,13 @@ impl<P: Policy> Failover<P> {
                         continue;
                     }
                 }
-                return Err(Failed::Refused(status));
+                return Err(CallFailure::Refused(status));
             }
         }
     }
 
     /// The current connection, or a new one.
-    pub async fn link(&self, timeout: Timeout) -> Result<Link<P::Target>, P::Error> {
+    pub async fn link(&self, timeout: Timeout) -> Result<EndpointConnection<P::Target>, P::Error> {
         if let Some(link) = &*self.current.borrow() {
             return Ok(link.clone());
         }
@@ -241,7 +241,10 @@ impl<P: Policy> Failover<P> {
     }
 
     /// The current connection or a new one, with a token that is young enough for a new stream.
-    pub async fn link_for_stream(&self, timeout: Timeout) -> Result<Link<P::Target>, P::Error> {
+    pub async fn link_for_stream(
+        &self,
+        timeout: Timeout,
+    ) -> Result<EndpointConnection<P::Target>, P::Error> {
         let link = self.link(timeout).await?;
         if link.metadata.token.is_none() || link.since.elapsed() <= TOKEN_AGE_MAX {
             return Ok(link);
@@ -251,7 +254,10 @@ impl<P: Policy> Failover<P> {
     }
 
     /// Tries the endpoints in turn until one connects. `None` if all have failed and `timeout` has passed.
-    async fn connect(&self, timeout: Duration) -> Option<Result<Link<P::Target>, P::Error>> {
+    async fn connect(
+        &self,
+        timeout: Duration,
+    ) -> Option<Result<EndpointConnection<P::Target>, P::Error>> {
         let begin = Instant::now();
         let _connecting = self.connecting.lock().await;
         if let Some(link) = &*self.current.borrow() {
@@ -286,9 +292,9 @@ impl<P: Policy> Failover<P> {
     async fn make_current(
         &self,
         at: usize,
-        mut link: Link<P::Target>,
+        mut link: EndpointConnection<P::Target>,
         skipped: &[(P::Target, String)],
-    ) -> Result<Link<P::Target>, P::Error> {
+    ) -> Result<EndpointConnection<P::Target>, P::Error> {
         self.policy.accept(&mut link, skipped).await?;
         self.links.set(self.links.get() + 1);
         link.number = self.links.get();
@@ -299,9 +305,10 @@ impl<P: Policy> Failover<P> {
     }
 
     /// Replaces the token of `link`, unless another call has already done so.
-    async fn renew(&self, link: &Link<P::Target>) -> Result<(), P::Error> {
+    async fn renew(&self, link: &EndpointConnection<P::Target>) -> Result<(), P::Error> {
         let _connecting = self.connecting.lock().await;
-        let is_current = |it: &Link<P::Target>| it.number == link.number && it.since == link.since;
+        let is_current =
+            |it: &EndpointConnection<P::Target>| it.number == link.number && it.since == link.since;
         if !self.current.borrow().as_ref().is_some_and(is_current) {
             return Ok(());
         }
@@ -318,7 +325,7 @@ impl<P: Policy> Failover<P> {
     }
 
     /// Gives up the connection, unless another call has already done so. The next call connects to the next endpoint.
-    pub fn leave(&self, link: &Link<P::Target>, reason: &str) {
+    pub fn leave(&self, link: &EndpointConnection<P::Target>, reason: &str) {
         if self.current.borrow().as_ref().is_some_and(|current| current.number == link.number) {
             self.policy.report_leaving(link, reason);
             self.advance();

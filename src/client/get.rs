@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::connect::Connector;
 use super::failover::{Timeout, within};
-use super::http1::{Cause, HttpRequest, Session};
+use super::http1::{HttpCause, HttpRequest, HttpSession};
 use super::link::{Endpoints, Target};
 use super::{CALL_TIMEOUT, Client};
 
@@ -48,9 +48,9 @@ impl Endpoints {
 }
 
 /// Fetches the page at `path` without a timeout: the caller must limit the time.
-async fn fetch(connector: Connector, path: &str) -> Result<Bytes, Cause> {
+async fn fetch(connector: Connector, path: &str) -> Result<Bytes, HttpCause> {
     let request = HttpRequest::new("GET", path).encode(connector.authority())?;
-    let answer = Session::new(connector.connect().await?).send(&request, usize::MAX).await?;
+    let answer = HttpSession::new(connector.connect().await?).send(&request, usize::MAX).await?;
     match StatusCode::from_u16(answer.status)? {
         status if status.is_success() => Ok(answer.body.into()),
         status => Err(status.to_string().into()),

@@ -71,10 +71,10 @@ use urd_proto::etcdserverpb::{
 pub use self::call::Metadata;
 use self::call::{AUTH_NOT_ENABLED, AUTHENTICATE};
 use self::failover::Timeout;
-use self::link::{Endpoints, KEEP_ALIVE, Link, NO_LEADER, ServerPolicy};
+use self::link::{Endpoints, KEEP_ALIVE, NO_LEADER, ServerPolicy, TargetLink};
 pub use self::link::{LEARNER, StartError};
 pub use self::raw::Raw;
-pub use urd_base::source::{Login, Password, Source, Timing};
+pub use urd_base::source::{Login, Password, SourceCluster, Timing};
 
 /// Timeout of [`Client::unary`].
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(7);
@@ -98,22 +98,26 @@ impl Client {
     ///
     /// # Errors
     /// A file cannot be used, or the thread cannot be started.
-    pub fn start(source: &Source) -> Result<Client, StartError> {
+    pub fn start(source: &SourceCluster) -> Result<Client, StartError> {
         Client::start_with(source, false, Timing::default())
     }
 
     /// Starts a client with the timeouts of `timing`, in place of those of [`Client::start`].
-    pub fn start_timed(source: &Source, timing: Timing) -> Result<Client, StartError> {
+    pub fn start_timed(source: &SourceCluster, timing: Timing) -> Result<Client, StartError> {
         Client::start_with(source, false, timing)
     }
 
     /// Starts a client that forwards the calls of other clients ([`Client::pass`]). All streams share one connection, because
     /// there may be thousands.
-    pub fn start_passing(source: &Source) -> Result<Client, StartError> {
+    pub fn start_passing(source: &SourceCluster) -> Result<Client, StartError> {
         Client::start_with(source, true, Timing::default())
     }
 
-    fn start_with(source: &Source, passes: bool, timing: Timing) -> Result<Client, StartError> {
+    fn start_with(
+        source: &SourceCluster,
+        passes: bool,
+        timing: Timing,
+    ) -> Result<Client, StartError> {
         let endpoints = Endpoints::new(ServerPolicy::new(source, passes, timing)?);
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let (jobs, mut arrived) = mpsc::unbounded_channel::<Job>();
@@ -243,7 +247,7 @@ impl Client {
         &self,
         path: &'static str,
         request: Q,
-    ) -> Result<Responses<A>, Status>
+    ) -> Result<ResponseReceiver<A>, Status>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
@@ -257,7 +261,7 @@ impl Client {
         &self,
         path: &'static str,
         first: Q,
-    ) -> Result<(Requests<Q>, Responses<A>), Status>
+    ) -> Result<(RequestSender<Q>, ResponseReceiver<A>), Status>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
@@ -271,7 +275,7 @@ impl Client {
         &self,
         path: &'static str,
         requests: impl Stream<Item = Q> + Send + 'static,
-    ) -> Result<Responses<A>, Status>
+    ) -> Result<ResponseReceiver<A>, Status>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
@@ -283,7 +287,7 @@ impl Client {
             Ok(())
         })
         .await?;
-        Ok(Responses(receiver))
+        Ok(ResponseReceiver(receiver))
     }
 
     /// Starts `work` on the client's thread.
@@ -339,20 +343,20 @@ fn ended() -> Status {
 }
 
 /// Creates the request channel of a streaming call: a sender for the caller, and the stream that tonic reads.
-fn requests<Q: Send + 'static>() -> (Requests<Q>, impl Stream<Item = Q> + Send + 'static) {
+fn requests<Q: Send + 'static>() -> (RequestSender<Q>, impl Stream<Item = Q> + Send + 'static) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let later = stream::unfold(receiver, async |mut receiver| {
         let request = receiver.recv().await?;
         Some((request, receiver))
     });
-    (Requests(sender), later)
+    (RequestSender(sender), later)
 }
 
 /// Forwards the messages of a stream until the stream ends or its reader is dropped. `_link` keeps the connection open. Returns
 /// whether the member has ended the stream because it knows no leader.
 async fn forward<A>(
     mut responses: Streaming<A>,
-    _link: Link,
+    _link: TargetLink,
     sender: mpsc::Sender<Result<A, Status>>,
 ) -> bool {
     loop {
@@ -370,25 +374,25 @@ async fn forward<A>(
 }
 
 /// The request side of a stream. Dropping it ends the requests.
-pub struct Requests<Q>(mpsc::UnboundedSender<Q>);
+pub struct RequestSender<Q>(mpsc::UnboundedSender<Q>);
 
-impl<Q> Requests<Q> {
-    /// Sends another request. Has no effect after the end of the stream, which [`Responses`] reports.
+impl<Q> RequestSender<Q> {
+    /// Sends another request. Has no effect after the end of the stream, which [`ResponseReceiver`] reports.
     pub fn send(&self, request: Q) {
         self.0.send(request).ok();
     }
 }
 
 /// The response side of a stream. Dropping it ends the stream.
-pub struct Responses<A>(mpsc::Receiver<Result<A, Status>>);
+pub struct ResponseReceiver<A>(mpsc::Receiver<Result<A, Status>>);
 
-impl<A> Responses<A> {
+impl<A> ResponseReceiver<A> {
     /// The next message, or `None` after the last one. No message follows an error.
     pub async fn next(&mut self) -> Option<Result<A, Status>> {
         self.0.recv().await
     }
 
-    /// Polls for the next response, which [`Responses::next`] awaits.
+    /// Polls for the next response, which [`ResponseReceiver::next`] awaits.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<A, Status>>> {
         self.0.poll_recv(context)
     }

@@ -19,15 +19,15 @@ use prost::Message;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
 use tonic::{Code, Status, Streaming};
-use urd_base::source::{Login, Password, Source, Timing};
+use urd_base::source::{Login, Password, SourceCluster, Timing};
 use urd_base::url::{Scheme, Url};
 use urd_proto::etcdserverpb as pb;
 
 use super::connect::{Connector, Encryption, ServerAddress};
 use crate::call::{self, Metadata, causes, is_broken};
 use crate::failover::Timeout::Deadline;
-use crate::failover::{Failed, Failover, Policy, Unusable, within};
-use crate::tls::{Failure, Identity};
+use crate::failover::{CallFailure, Failover, Policy, Unusable, within};
+use crate::tls::{TlsFailure, TlsIdentity};
 
 /// End of the status text if etcd may have carried out the request.
 const OUTCOME_UNKNOWN: &str = "; it is not known whether the request was carried out";
@@ -74,7 +74,7 @@ pub(super) fn is_read(path: &str) -> bool {
 }
 
 pub(super) type Endpoints = Failover<ServerPolicy>;
-pub(super) type Link = call::Link<Arc<Target>>;
+pub(super) type TargetLink = call::EndpointConnection<Arc<Target>>;
 
 pub(super) struct Target {
     pub(super) url: Url,
@@ -99,10 +99,14 @@ pub(super) struct ServerPolicy {
 
 impl ServerPolicy {
     /// Prepares the endpoints of `source`, and reads the certificates if one of them uses TLS.
-    pub(super) fn new(source: &Source, passes: bool, timing: Timing) -> Result<Self, StartError> {
+    pub(super) fn new(
+        source: &SourceCluster,
+        passes: bool,
+        timing: Timing,
+    ) -> Result<Self, StartError> {
         let is_encrypted = source.endpoints.iter().any(Url::is_encrypted);
         let config = if is_encrypted {
-            let identity = Identity::load(&source.tls)?;
+            let identity = TlsIdentity::load(&source.tls)?;
             for warning in identity.warnings() {
                 tracing::warn!("{warning}; handshakes that need it fail");
             }
@@ -132,7 +136,7 @@ impl ServerPolicy {
     }
 
     /// Connects to an endpoint, logs in, and checks by `Status` that it is usable, such as having a leader. Has no timeout.
-    async fn open(&self, target: &Arc<Target>) -> Result<Link, Unusable<Status>> {
+    async fn open(&self, target: &Arc<Target>) -> Result<TargetLink, Unusable<Status>> {
         let connector = Connector::new(target.server.clone(), target.encryption.clone());
         let endpoint = connector.endpoint(self.timing).map_err(unusable)?;
         let endpoint = match self.passes {
@@ -143,7 +147,7 @@ impl ServerPolicy {
         };
         let channel = connector.channel(endpoint).await;
         let channel = channel.map_err(|error| unusable(self.explain(innermost(&error))))?;
-        let mut link = Link::new(Arc::clone(target), channel, usize::MAX);
+        let mut link = TargetLink::new(Arc::clone(target), channel, usize::MAX);
         link.metadata.token = self.token(&link).await?;
         let status = match link.status().await {
             Ok(status) => status,
@@ -170,7 +174,7 @@ impl ServerPolicy {
     }
 
     /// Logs in, without a timeout, and returns the auth token. `None` if no user is configured, or authentication is disabled.
-    async fn token(&self, link: &Link) -> Result<Option<Bytes>, Unusable<Status>> {
+    async fn token(&self, link: &TargetLink) -> Result<Option<Bytes>, Unusable<Status>> {
         let Some(login) = &self.login else { return Ok(None) };
         link.authenticate(login.clone()).await.map_err(|status| match status {
             _ if self.is_of_learner(&status) => unusable(LEARNER),
@@ -227,11 +231,15 @@ impl Policy for ServerPolicy {
         self.targets.borrow().clone()
     }
 
-    async fn dial(&self, target: &Arc<Target>) -> Result<Link, Unusable<Status>> {
+    async fn dial(&self, target: &Arc<Target>) -> Result<TargetLink, Unusable<Status>> {
         within_or_unusable(Instant::now() + self.timing.dial_timeout, self.open(target)).await
     }
 
-    async fn accept(&self, link: &mut Link, _: &[(Arc<Target>, String)]) -> Result<(), Status> {
+    async fn accept(
+        &self,
+        link: &mut TargetLink,
+        _: &[(Arc<Target>, String)],
+    ) -> Result<(), Status> {
         tracing::info!(endpoint = %link.target.url, "connected to etcd");
         Ok(())
     }
@@ -249,11 +257,11 @@ impl Policy for ServerPolicy {
         self.login.is_some()
     }
 
-    async fn log_in(&self, link: &Link) -> Result<Option<Bytes>, Unusable<Status>> {
+    async fn log_in(&self, link: &TargetLink) -> Result<Option<Bytes>, Unusable<Status>> {
         within_or_unusable(Instant::now() + self.timing.dial_timeout, self.token(link)).await
     }
 
-    fn reason(&self, _: &Link, status: &Status) -> String {
+    fn reason(&self, _: &TargetLink, status: &Status) -> String {
         reason(status)
     }
 
@@ -261,7 +269,7 @@ impl Policy for ServerPolicy {
         status.message() == NO_LEADER || self.is_of_learner(status)
     }
 
-    fn report_leaving(&self, link: &Link, reason: &str) {
+    fn report_leaving(&self, link: &TargetLink, reason: &str) {
         tracing::warn!(endpoint = %link.target.url, reason, "switching to another endpoint of etcd");
     }
 }
@@ -276,9 +284,9 @@ impl Endpoints {
     ) -> Result<A, Status> {
         let called = self.call(Deadline(Instant::now() + timeout), path, is_read(path), &request);
         called.await.map_err(|failed| match failed {
-            Failed::Ended(status) | Failed::Refused(status) => status,
-            Failed::Broken(target, reason) => target.broken(path, &reason),
-            Failed::TimedOut(link) => {
+            CallFailure::Ended(status) | CallFailure::Refused(status) => status,
+            CallFailure::Broken(target, reason) => target.broken(path, &reason),
+            CallFailure::TimedOut(link) => {
                 self.leave(&link, NO_RESPONSE);
                 link.target.broken(path, NO_RESPONSE)
             }
@@ -291,7 +299,7 @@ impl Endpoints {
         timeout: Duration,
         path: &'static str,
         requests: impl Stream<Item = Q> + Send + 'static,
-    ) -> Result<(Streaming<A>, Link), Status> {
+    ) -> Result<(Streaming<A>, TargetLink), Status> {
         let deadline = Instant::now() + timeout;
         let (shared, link) = if path == KEEP_ALIVE {
             let shared = self.link_for_stream(Deadline(deadline)).await?;
@@ -316,7 +324,7 @@ impl Endpoints {
     }
 
     /// Stops using `link` after a stream could not be opened on it. Returns the `Unavailable` status for the caller.
-    pub(super) fn lost(&self, link: &Link, reason: &str) -> Status {
+    pub(super) fn lost(&self, link: &TargetLink, reason: &str) -> Status {
         self.leave(link, reason);
         Status::unavailable(format!("etcd at {}: {reason}", link.target.url))
     }
@@ -419,8 +427,8 @@ pub(super) fn reason(status: &Status) -> String {
 
 /// The text of an error's root cause, such as `Connection refused` instead of `transport error`.
 fn innermost(error: &(dyn Error + 'static)) -> String {
-    match causes(error).find_map(Failure::of) {
-        Some(Failure(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer))) => {
+    match causes(error).find_map(TlsFailure::of) {
+        Some(TlsFailure(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer))) => {
             UNTRUSTED.to_owned()
         }
         Some(failure) => format!("TLS: {failure}"),

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use tokio::sync::oneshot;
 
-use crate::tls::{Names, Resolver, check_remote};
+use crate::tls::{CertificateNames, Resolver, check_remote};
 
 /// Limit of concurrent DNS lookups in this process. Further ones fail at once: they would wait for the same name servers.
 const LOOKUPS_MAX: usize = 64;
@@ -45,7 +45,7 @@ pub async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
 
 /// Checks that a certificate with `names` is for the address `remote`. Any DNS lookups use the system's resolver, on a new
 /// thread.
-pub async fn check_host(names: &Names, remote: IpAddr) -> Result<(), String> {
+pub async fn check_host(names: &CertificateNames, remote: IpAddr) -> Result<(), String> {
     let forward = |name: &str| -> io::Result<Vec<IpAddr>> {
         Ok((name, 0).to_socket_addrs()?.map(|address| address.ip()).collect())
     };

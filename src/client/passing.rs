@@ -11,8 +11,10 @@ use futures_lite::stream::Stream;
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
-use super::link::{Endpoints, Link, NO_LEADER, PAUSE, is_read, reason};
-use super::{CALL_TIMEOUT, Client, RESPONSES_MAX, Raw, Requests, Responses, forward, requests};
+use super::link::{Endpoints, NO_LEADER, PAUSE, TargetLink, is_read, reason};
+use super::{
+    CALL_TIMEOUT, Client, RESPONSES_MAX, Raw, RequestSender, ResponseReceiver, forward, requests,
+};
 use crate::call::{Metadata, causes, is_broken};
 use crate::failover::{Policy, Timeout};
 
@@ -41,7 +43,7 @@ impl Client {
         &self,
         path: &'static str,
         metadata: Metadata,
-    ) -> (Requests<Raw>, Responses<Raw>) {
+    ) -> (RequestSender<Raw>, ResponseReceiver<Raw>) {
         let (requests, later) = requests();
         let (sender, receiver) = mpsc::channel(RESPONSES_MAX);
         self.spawn(async move |endpoints: Rc<Endpoints>| {
@@ -60,7 +62,7 @@ impl Client {
                 Err(status) => drop(sender.send(Err(status)).await),
             }
         });
-        (requests, Responses(receiver))
+        (requests, ResponseReceiver(receiver))
     }
 }
 
@@ -110,7 +112,7 @@ impl Endpoints {
         path: &'static str,
         metadata: &Metadata,
         requests: impl Stream<Item = Raw> + Send + 'static,
-    ) -> Result<(Streaming<Raw>, Link), Status> {
+    ) -> Result<(Streaming<Raw>, TargetLink), Status> {
         let deadline = Instant::now() + CALL_TIMEOUT;
         let link = self.link(Timeout::Deadline(deadline)).await?;
         match link.streaming(path, metadata, requests).await {

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use urd_base::ids::Revision;
 use urd_base::values;
-use urd_formats::archive::bucket::{Address, Recipients};
-use urd_formats::archive::catalogue::Target;
-use urd_formats::archive::{Source, Time};
+use urd_formats::archive::bucket::{BucketAddress, Recipients};
+use urd_formats::archive::catalogue::RestoreTarget;
+use urd_formats::archive::{ArchiveSource, UtcTime};
 
-use super::failure::Failure;
-use super::settings::Settings;
+use super::failure::ConfigFailure;
+use super::settings::FlagValues;
 
 /// Minimum of `--archive-interval`, since the archive file written in each interval costs a disk flush.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -30,7 +30,7 @@ pub enum Destination {
     /// The archive is in the directory of `--archive-dir`.
     Directory(PathBuf),
     /// The archive is in the bucket of `--archive-url`, encrypted for the public keys of `--archive-recipient`, if any.
-    Bucket(Address, Recipients),
+    Bucket(BucketAddress, Recipients),
 }
 
 /// Writes the directory or the URL, in the form that `urdutl` accepts.
@@ -52,20 +52,20 @@ pub struct Restore {
     /// `--restore-timeline`: the name of the timeline to restore. `None` for the archive's default.
     pub timeline: Option<String>,
     /// `--restore-to`: the state of the archive to restore.
-    pub target: Target,
+    pub target: RestoreTarget,
 }
 
 pub(super) fn restore(
-    settings: &Settings,
+    settings: &FlagValues,
     warnings: &mut Vec<String>,
-) -> Result<Option<Restore>, Failure> {
+) -> Result<Option<Restore>, ConfigFailure> {
     let has_discovery =
         ["discovery-srv", "discovery-token"].iter().any(|it| !settings.text(it).is_empty());
     let place = settings.read_optional("restore-from", |text| match text {
         _ if has_discovery => {
             Err("it needs --initial-cluster, and cannot be used with discovery".to_owned())
         }
-        _ if Source::is_url(text) => Address::parse(text).map(|it| it.to_string()),
+        _ if ArchiveSource::is_url(text) => BucketAddress::parse(text).map(|it| it.to_string()),
         _ => Ok(text.to_owned()),
     })?;
     if place.is_none() {
@@ -74,23 +74,23 @@ pub(super) fn restore(
         settings.warn_without("restore-to", "restore-from", warnings);
     }
     let timeline = settings.read_optional("restore-timeline", |text| Ok(text.to_owned()))?;
-    let target = settings.read_optional("restore-to", target)?.unwrap_or(Target::Newest);
+    let target = settings.read_optional("restore-to", target)?.unwrap_or(RestoreTarget::Newest);
     let identity = settings.path("restore-identity");
     Ok(place.map(|place| Restore { place, identity, timeline, target }))
 }
 
-fn target(text: &str) -> Result<Target, String> {
+fn target(text: &str) -> Result<RestoreTarget, String> {
     if let Ok(revision @ 1..) = text.parse() {
-        return Ok(Target::Revision(Revision(revision)));
+        return Ok(RestoreTarget::Revision(Revision(revision)));
     }
-    let time = Time::parse(text).map(Target::Time);
+    let time = UtcTime::parse(text).map(RestoreTarget::Time);
     time.map_err(|_| "write a revision, or a time like 2026-03-01T12:00:00Z".to_owned())
 }
 
 pub(super) fn build(
-    settings: &Settings,
+    settings: &FlagValues,
     warnings: &mut Vec<String>,
-) -> Result<Option<Archive>, Failure> {
+) -> Result<Option<Archive>, ConfigFailure> {
     let interval =
         settings.read("archive-interval", |text| match values::duration_with_days(text)? {
             interval if interval >= INTERVAL_MIN => Ok(interval),
@@ -100,7 +100,7 @@ pub(super) fn build(
     let directory = settings.path("archive-dir");
     let address = settings.read_optional("archive-url", |text| match directory {
         Some(_) => Err("a member has one archive: leave out --archive-dir".to_owned()),
-        None => Address::parse(text),
+        None => BucketAddress::parse(text),
     })?;
     let recipients = settings.read("archive-recipient", |text| {
         match Recipients::parse(&values::list(text))? {

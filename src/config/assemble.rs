@@ -10,9 +10,9 @@ use urd_base::url::Url;
 use urd_base::{limits, values};
 use urd_runtime::Io;
 
-use super::failure::Failure;
-use super::origin::Origin;
-use super::settings::Settings;
+use super::failure::ConfigFailure;
+use super::origin::FlagOrigin;
+use super::settings::FlagValues;
 use super::{
     AutoCompaction, ClusterState, Config, InitialCluster, Keepalive, ListenUrl, archive, discovery,
     features, gates, logging, migration, monitoring, network, tls,
@@ -20,7 +20,10 @@ use super::{
 use crate::auth::{self, TokenOptions};
 use crate::{takeover, unattended};
 
-pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<Config, Failure> {
+pub(super) fn config(
+    settings: &FlagValues,
+    warnings: &mut Vec<String>,
+) -> Result<Config, ConfigFailure> {
     let initial_advertise_peer_urls = settings.read("initial-advertise-peer-urls", values::urls)?;
     let advertise_client_urls = advertise_client_urls(settings, warnings)?;
     features::warn(settings, warnings)?;
@@ -91,7 +94,7 @@ pub(super) fn config(settings: &Settings, warnings: &mut Vec<String>) -> Result<
     })
 }
 
-fn default_data_dir(settings: &Settings) -> PathBuf {
+fn default_data_dir(settings: &FlagValues) -> PathBuf {
     format!("{}.urd", settings.text("name")).into()
 }
 
@@ -100,7 +103,7 @@ fn not_negative(text: &str) -> Result<u64, String> {
 }
 
 /// `--leader-priority`. That of an arbiter is 0.
-fn leader_priority(settings: &Settings) -> Result<u32, Failure> {
+fn leader_priority(settings: &FlagValues) -> Result<u32, ConfigFailure> {
     let is_arbiter = settings.read("arbiter", values::boolean)?;
     if is_arbiter && !settings.is_set("leader-priority") {
         return Ok(0);
@@ -112,7 +115,7 @@ fn leader_priority(settings: &Settings) -> Result<u32, Failure> {
     })
 }
 
-fn keepalive(settings: &Settings) -> Result<Keepalive, Failure> {
+fn keepalive(settings: &FlagValues) -> Result<Keepalive, ConfigFailure> {
     Ok(Keepalive {
         min_time: settings.read("grpc-keepalive-min-time", values::duration_or_off)?,
         interval: settings.read("grpc-keepalive-interval", values::duration_or_off)?,
@@ -121,14 +124,14 @@ fn keepalive(settings: &Settings) -> Result<Keepalive, Failure> {
 }
 
 /// Reads `--quota-backend-bytes`. As in etcd, zero means the default.
-fn quota_bytes(settings: &Settings) -> Result<i64, Failure> {
+fn quota_bytes(settings: &FlagValues) -> Result<i64, ConfigFailure> {
     match settings.read("quota-backend-bytes", values::integer)? {
         0 => Ok(limits::QUOTA_BYTES_DEFAULT),
         bytes => Ok(bytes),
     }
 }
 
-fn cluster_state(settings: &Settings) -> ClusterState {
+fn cluster_state(settings: &FlagValues) -> ClusterState {
     match settings.text("initial-cluster-state") {
         "existing" => ClusterState::Existing,
         _ => ClusterState::New,
@@ -136,7 +139,7 @@ fn cluster_state(settings: &Settings) -> ClusterState {
 }
 
 /// Reads `--compact-hash-check-time`; zero means no checks. Unlike in etcd, the flag also works if its feature gate is not set.
-fn compact_hash_check_time(settings: &Settings) -> Result<Duration, Failure> {
+fn compact_hash_check_time(settings: &FlagValues) -> Result<Duration, ConfigFailure> {
     match features::value(settings, gates::COMPACT_HASH_CHECK)? {
         Some(false) => Ok(Duration::ZERO),
         Some(true) if !settings.is_set("compact-hash-check-time") => {
@@ -147,7 +150,10 @@ fn compact_hash_check_time(settings: &Settings) -> Result<Duration, Failure> {
 }
 
 /// Reads `--max-request-bytes`. A value above Urd's maximum is capped with a warning, not refused: many etcd setups set it high.
-fn max_request_bytes(settings: &Settings, warnings: &mut Vec<String>) -> Result<usize, Failure> {
+fn max_request_bytes(
+    settings: &FlagValues,
+    warnings: &mut Vec<String>,
+) -> Result<usize, ConfigFailure> {
     let bytes: usize = number(settings, "max-request-bytes")?;
     if bytes > limits::REQUEST_BYTES_MAX {
         let max = limits::REQUEST_BYTES_MAX;
@@ -158,7 +164,7 @@ fn max_request_bytes(settings: &Settings, warnings: &mut Vec<String>) -> Result<
 
 /// Warns that flag `name` is out of range, so that `bound` is used. `side` is "above the maximum" or "below the minimum".
 fn warn_of_bound(
-    settings: &Settings,
+    settings: &FlagValues,
     name: &'static str,
     side: &str,
     bound: impl Display,
@@ -171,9 +177,9 @@ fn warn_of_bound(
 
 /// Reads `--watch-progress-notify-interval`. As in etcd, zero means the default, and there is a lower bound.
 fn watch_progress_notify_interval(
-    settings: &Settings,
+    settings: &FlagValues,
     warnings: &mut Vec<String>,
-) -> Result<Duration, Failure> {
+) -> Result<Duration, ConfigFailure> {
     const NAME: &str = "watch-progress-notify-interval";
     let interval = settings.read_nonzero(NAME, values::duration_or_off)?;
     if interval < limits::WATCH_PROGRESS_INTERVAL_MIN {
@@ -183,7 +189,7 @@ fn watch_progress_notify_interval(
 }
 
 /// Reads the flags for authentication. As in etcd, a token TTL of zero and a bcrypt cost out of range mean the default.
-fn auth(settings: &Settings, warnings: &mut Vec<String>) -> Result<auth::Options, Failure> {
+fn auth(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<auth::Options, ConfigFailure> {
     let ttl = settings.read_nonzero("auth-token-ttl", values::unsigned)?;
     let tokens =
         settings.read("auth-token", |text| TokenOptions::parse(text, Duration::from_secs(ttl)))?;
@@ -210,7 +216,7 @@ fn auth(settings: &Settings, warnings: &mut Vec<String>) -> Result<auth::Options
 }
 
 /// Reads `--v2-history`. The minimum is the number of events that etcd keeps, because clients rely on it.
-fn v2_history(settings: &Settings) -> Result<u64, Failure> {
+fn v2_history(settings: &FlagValues) -> Result<u64, ConfigFailure> {
     let bounds = limits::V2_HISTORY_EVENTS_DEFAULT..=limits::V2_HISTORY_EVENTS_MAX;
     settings.read("v2-history", |text| match values::unsigned(text)? {
         events if bounds.contains(&events) => Ok(events),
@@ -220,15 +226,15 @@ fn v2_history(settings: &Settings) -> Result<u64, Failure> {
 
 /// Reads `--auto-compaction-retention`. A plain number means hours or revisions, depending on the mode. 0 turns compaction off.
 fn auto_compaction(
-    settings: &Settings,
+    settings: &FlagValues,
     warnings: &mut Vec<String>,
-) -> Result<AutoCompaction, Failure> {
+) -> Result<AutoCompaction, ConfigFailure> {
     const HOUR: Duration = Duration::from_secs(3600);
     let text = settings.text("auto-compaction-retention");
     let number = text.parse::<i64>().ok();
     let invalid = |reason: &str| {
         let text = format!("--auto-compaction-retention {text:?} {reason}");
-        Err(Failure::Invalid(text))
+        Err(ConfigFailure::Invalid(text))
     };
     let mut off = |reason: &str| {
         let from = settings.origin("auto-compaction-retention").suffix();
@@ -258,23 +264,25 @@ fn auto_compaction(
 }
 
 /// The value of `--data-dir`. `None` if the directory follows from the name of the member.
-fn given_data_dir(settings: &Settings) -> Option<PathBuf> {
+fn given_data_dir(settings: &FlagValues) -> Option<PathBuf> {
     if settings.is_set("data-dir") { settings.path("data-dir") } else { None }
 }
 
-fn listen(settings: &Settings, name: &'static str) -> Result<Vec<ListenUrl>, Failure> {
+fn listen(settings: &FlagValues, name: &'static str) -> Result<Vec<ListenUrl>, ConfigFailure> {
     let urls = settings.read(name, values::urls)?;
     urls.into_iter()
-        .map(|url| url.try_into().map_err(|reason| Failure::Invalid(format!("--{name}: {reason}"))))
+        .map(|url| {
+            url.try_into().map_err(|reason| ConfigFailure::Invalid(format!("--{name}: {reason}")))
+        })
         .collect()
 }
 
 /// Reads `--advertise-client-urls`, which is required if `--listen-client-urls` is set. As in etcd, a configuration file may omit
 /// it. That gives a warning if the listen URLs differ from the default.
 fn advertise_client_urls(
-    settings: &Settings,
+    settings: &FlagValues,
     warnings: &mut Vec<String>,
-) -> Result<Vec<Url>, Failure> {
+) -> Result<Vec<Url>, ConfigFailure> {
     let missing =
         settings.is_set("listen-client-urls") && !settings.is_set("advertise-client-urls");
     let urls = settings.read("advertise-client-urls", values::urls)?;
@@ -282,8 +290,8 @@ fn advertise_client_urls(
         return Ok(urls);
     }
     let origin = settings.origin("listen-client-urls");
-    if !matches!(origin, Origin::File { .. }) {
-        return Err(Failure::Invalid(
+    if !matches!(origin, FlagOrigin::File { .. }) {
+        return Err(ConfigFailure::Invalid(
             "--advertise-client-urls is required when --listen-client-urls is set explicitly"
                 .to_owned(),
         ));
@@ -298,7 +306,7 @@ fn advertise_client_urls(
     Ok(urls)
 }
 
-fn initial_cluster(settings: &Settings, peer_urls: &[Url]) -> InitialCluster {
+fn initial_cluster(settings: &FlagValues, peer_urls: &[Url]) -> InitialCluster {
     match settings.text("initial-cluster") {
         "" => InitialCluster {
             members: BTreeMap::from([(settings.text("name").to_owned(), peer_urls.to_vec())]),
@@ -326,18 +334,18 @@ impl InitialCluster {
     }
 }
 
-fn milliseconds(settings: &Settings, name: &'static str) -> Result<Duration, Failure> {
+fn milliseconds(settings: &FlagValues, name: &'static str) -> Result<Duration, ConfigFailure> {
     Ok(Duration::from_millis(settings.read(name, values::milliseconds)?))
 }
 
-fn number<T: TryFrom<u64>>(settings: &Settings, name: &'static str) -> Result<T, Failure> {
+fn number<T: TryFrom<u64>>(settings: &FlagValues, name: &'static str) -> Result<T, ConfigFailure> {
     settings.read(name, |text| {
         T::try_from(values::unsigned(text)?).map_err(|_| "value out of range".to_owned())
     })
 }
 
 /// Reads `--max-concurrent-streams`; 0 and the default mean "no limit", `u32::MAX`. Warns of other values above Urd's maximum.
-fn streams(settings: &Settings, warnings: &mut Vec<String>) -> Result<u32, Failure> {
+fn streams(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<u32, ConfigFailure> {
     let streams: u32 = number(settings, "max-concurrent-streams")?;
     let bound = limits::STREAMS_PER_CONNECTION_MAX;
     if streams > bound && streams != u32::MAX {
@@ -354,7 +362,7 @@ fn memory_limit(text: &str) -> Result<u64, String> {
 }
 
 /// Reads `--io`. `None` for `auto`.
-fn io(settings: &Settings) -> Option<Io> {
+fn io(settings: &FlagValues) -> Option<Io> {
     match settings.text("io") {
         "uring" => Some(Io::Uring),
         "epoll" => Some(Io::Epoll),
@@ -370,7 +378,7 @@ fn shards(text: &str) -> Result<NonZeroUsize, String> {
     NonZeroUsize::new(shards).ok_or_else(|| "must be at least 1".to_owned())
 }
 
-fn snapshot_catchup_entries(settings: &Settings) -> Result<usize, Failure> {
+fn snapshot_catchup_entries(settings: &FlagValues) -> Result<usize, ConfigFailure> {
     let entries: usize = number(settings, "snapshot-catchup-entries")?;
     Ok(entries.clamp(1, limits::WINDOW_ENTRIES_MAX))
 }

@@ -3,7 +3,7 @@
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, Command, ValueHint};
 
-use super::flag::{Flag, Kind, Support};
+use super::flag::{Flag, FlagKind, Support};
 use super::table::FLAGS;
 
 const ABOUT: &str = "A durable, distributed key-value store for metadata that speaks etcd's APIs";
@@ -41,8 +41,8 @@ fn argument(flag: &'static Flag, order: usize) -> Option<Arg> {
         .value_name(value_name(flag.kind))
         .value_hint(value_hint(flag.name));
     let arg = match flag.kind {
-        Kind::Bool => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
-        Kind::Choice(words) => {
+        FlagKind::Bool => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
+        FlagKind::Choice(words) => {
             let words = words.iter().filter(|word| !word.is_empty());
             arg.value_parser(PossibleValuesParser::new(words)).hide_possible_values(true)
         }
@@ -51,17 +51,17 @@ fn argument(flag: &'static Flag, order: usize) -> Option<Arg> {
     Some(if flag.default.is_empty() { arg } else { arg.default_value(flag.default) })
 }
 
-fn value_name(kind: Kind) -> &'static str {
+fn value_name(kind: FlagKind) -> &'static str {
     match kind {
-        Kind::Bool => "BOOL",
-        Kind::Unsigned | Kind::Integer => "NUMBER",
-        Kind::Milliseconds => "MILLISECONDS",
-        Kind::Duration | Kind::Days => "DURATION",
-        Kind::List | Kind::Choices(_) | Kind::Gates => "LIST",
-        Kind::Urls => "URLS",
-        Kind::Choice(_) => "WORD",
-        Kind::Level => "LEVEL",
-        Kind::Text | Kind::Ignored => "VALUE",
+        FlagKind::Bool => "BOOL",
+        FlagKind::Unsigned | FlagKind::Integer => "NUMBER",
+        FlagKind::Milliseconds => "MILLISECONDS",
+        FlagKind::Duration | FlagKind::Days => "DURATION",
+        FlagKind::List | FlagKind::Choices(_) | FlagKind::Gates => "LIST",
+        FlagKind::Urls => "URLS",
+        FlagKind::Choice(_) => "WORD",
+        FlagKind::Level => "LEVEL",
+        FlagKind::Text | FlagKind::Ignored => "VALUE",
     }
 }
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use urd_base::source::{Login, Password, Source, Timing};
+use urd_base::source::{Login, Password, SourceCluster, Timing};
 use urd_base::url::Url;
 use urd_base::values;
 
-use super::failure::Failure;
-use super::settings::Settings;
+use super::failure::ConfigFailure;
+use super::settings::FlagValues;
 use super::tls;
 
 const SRV: &str = "discovery-srv";
@@ -53,18 +53,18 @@ pub struct Registry {
     /// `--discovery-token`, which identifies the new cluster.
     pub token: String,
     /// `--discovery-endpoints` and the settings for connecting to them.
-    pub cluster: Source,
+    pub cluster: SourceCluster,
     /// Dial and keepalive timeouts of the connection to the discovery cluster.
     pub timing: Timing,
     pub request_timeout: Duration,
 }
 
 pub(super) fn build(
-    settings: &Settings,
+    settings: &FlagValues,
     warnings: &mut Vec<String>,
-) -> Result<Option<Discovery>, Failure> {
+) -> Result<Option<Discovery>, ConfigFailure> {
     let given = |name: &'static str| settings.is_set(name) && !text(settings, name).is_empty();
-    let invalid = |reason: &str| Err(Failure::Invalid(reason.to_owned()));
+    let invalid = |reason: &str| Err(ConfigFailure::Invalid(reason.to_owned()));
     if !given(SRV) {
         settings.warn_without(SRV_NAME, SRV, warnings);
     }
@@ -94,7 +94,7 @@ pub(super) fn build(
 
 /// An error if the only flag for finding the members is unusable: `--discovery`, which etcd has removed, or
 /// `--discovery-srv-name` without `--discovery-srv`. If the flag were ignored, each member would create a separate cluster.
-pub(super) fn first_start_error(settings: &Settings) -> Option<String> {
+pub(super) fn first_start_error(settings: &FlagValues) -> Option<String> {
     let given = |name: &'static str| !text(settings, name).is_empty();
     if ["initial-cluster", SRV, ENDPOINTS].into_iter().any(given) {
         None
@@ -113,11 +113,11 @@ pub(super) fn first_start_error(settings: &Settings) -> Option<String> {
     }
 }
 
-fn text(settings: &Settings, name: &'static str) -> String {
+fn text(settings: &FlagValues, name: &'static str) -> String {
     settings.text(name).trim().to_owned()
 }
 
-fn registry(settings: &Settings, endpoints: &[String]) -> Result<Registry, Failure> {
+fn registry(settings: &FlagValues, endpoints: &[String]) -> Result<Registry, ConfigFailure> {
     let mut tls = tls::of_client(settings, [CERT, KEY, CA])?;
     tls.skip_server_verification = settings.read(SKIP_VERIFY, values::boolean)?;
     let is_encrypted = tls != Default::default() || !settings.read(INSECURE, values::boolean)?;
@@ -128,12 +128,12 @@ fn registry(settings: &Settings, endpoints: &[String]) -> Result<Registry, Failu
             false => "http://",
         };
         Url::parse(&format!("{scheme}{}", endpoint.trim_end_matches('/')))
-            .map_err(|reason| Failure::Invalid(format!("--{ENDPOINTS}: {reason}")))
+            .map_err(|reason| ConfigFailure::Invalid(format!("--{ENDPOINTS}: {reason}")))
     });
     let duration = |name| settings.read(name, values::duration);
     Ok(Registry {
         token: text(settings, TOKEN),
-        cluster: Source {
+        cluster: SourceCluster {
             endpoints: endpoints.collect::<Result<_, _>>()?,
             tls,
             login: login(settings)?,
@@ -149,7 +149,7 @@ fn registry(settings: &Settings, endpoints: &[String]) -> Result<Registry, Failu
 }
 
 /// Reads the login for the discovery cluster. As in etcd, `--discovery-user` may contain the password after a colon.
-fn login(settings: &Settings) -> Result<Option<Login>, Failure> {
+fn login(settings: &FlagValues) -> Result<Option<Login>, ConfigFailure> {
     let user = settings.text(USER);
     let password = settings.text(PASSWORD);
     let (user, password) = match password {
@@ -162,7 +162,7 @@ fn login(settings: &Settings) -> Result<Option<Login>, Failure> {
             let password = Password::Text(password.to_owned());
             Ok(Some(Login { user: user.to_owned(), password }))
         }
-        _ => Err(Failure::Invalid(format!(
+        _ => Err(ConfigFailure::Invalid(format!(
             "--{USER} and --{PASSWORD} must both be present or both absent; set the password with the \
              variable ETCD_DISCOVERY_PASSWORD to keep it out of the list of processes"
         ))),
@@ -172,11 +172,11 @@ fn login(settings: &Settings) -> Result<Option<Login>, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Config, Loaded};
+    use crate::{Config, LoadedCommand};
 
     fn read(flags: &str) -> Result<(Option<Discovery>, Vec<String>), String> {
         match Config::load(flags.split_whitespace().map(Into::into), []) {
-            Ok(Loaded::Run { config, warnings }) => Ok((config.discovery, warnings)),
+            Ok(LoadedCommand::Run { config, warnings }) => Ok((config.discovery, warnings)),
             Ok(other) => panic!("{other:?}"),
             Err(failure) => Err(failure.to_string()),
         }

@@ -10,10 +10,10 @@ use thiserror::Error;
 use urd_base::ownership;
 
 use super::names;
-use super::origin::Origin;
+use super::origin::FlagOrigin;
 
 #[derive(Debug, Error)]
-pub enum Failure {
+pub enum ConfigFailure {
     #[error("flag provided but not defined: -{name}{}", did_you_mean("--", *nearest))]
     UnknownFlag {
         /// The unknown flag's name, without the leading dashes.
@@ -42,7 +42,7 @@ pub enum Failure {
         boolean: bool,
         value: String,
         /// Where the value was set.
-        origin: Origin,
+        origin: FlagOrigin,
         /// Why the value is invalid.
         reason: String,
     },
@@ -65,7 +65,7 @@ pub enum Failure {
     #[error("{} cannot be used: {why}", named(flags))]
     Refused {
         /// The flags that are refused for one common reason, and where each was set.
-        flags: Vec<(&'static str, Origin)>,
+        flags: Vec<(&'static str, FlagOrigin)>,
         /// Why the flags are refused, and what to use instead.
         why: &'static str,
     },
@@ -80,7 +80,7 @@ pub(super) fn did_you_mean(prefix: &str, nearest: Option<&str>) -> String {
 }
 
 /// Lists `flags` and where they were set, for an error message: `--a, --b (from ETCD_B)`.
-fn named(flags: &[(&str, Origin)]) -> String {
+fn named(flags: &[(&str, FlagOrigin)]) -> String {
     let names = flags.iter().map(|(name, origin)| format!("--{name}{}", origin.suffix()));
     names.collect::<Vec<_>>().join(", ")
 }
@@ -103,18 +103,24 @@ fn without_flag(after: Option<&str>, word: &str) -> String {
     format!("; a boolean takes its value after an equals sign: --{name}={value}")
 }
 
-fn invalid_value(name: &str, boolean: &bool, value: &str, origin: &Origin, reason: &str) -> String {
+fn invalid_value(
+    name: &str,
+    boolean: &bool,
+    value: &str,
+    origin: &FlagOrigin,
+    reason: &str,
+) -> String {
     match origin {
-        Origin::CommandLine if *boolean => {
+        FlagOrigin::CommandLine if *boolean => {
             format!("invalid boolean value {value:?} for -{name}: {reason}")
         }
-        Origin::CommandLine | Origin::Default => {
+        FlagOrigin::CommandLine | FlagOrigin::Default => {
             format!("invalid value {value:?} for flag -{name}: {reason}")
         }
-        Origin::Environment(variable) => {
+        FlagOrigin::Environment(variable) => {
             format!("invalid value {value:?} for {variable}: {reason}")
         }
-        Origin::File { path, key, line } => {
+        FlagOrigin::File { path, key, line } => {
             format!(
                 "configuration file {}, line {line}: invalid value {value:?} for {key}: {reason}",
                 path.display()

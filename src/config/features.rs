@@ -1,27 +1,27 @@
 //! The effect of `--feature-gates` on the configuration.
 
 use super::Config;
-use super::failure::Failure;
-use super::gates::Effect::{Fixed, Used};
+use super::failure::ConfigFailure;
+use super::gates::GateEffect::{Fixed, Used};
 use super::gates::{
     ALL_ALPHA, AUTO_PROMOTE, COMPACT_HASH_CHECK, GATES, INITIAL_CORRUPT_CHECK, LOCAL_ADDRESS, parse,
 };
-use super::settings::Settings;
+use super::settings::FlagValues;
 
 /// The value of `gate` in `--feature-gates`, by name or through `AllAlpha`; `None` if unset. `gate` must have an effect in Urd.
-pub(super) fn value(settings: &Settings, gate: &str) -> Result<Option<bool>, Failure> {
+pub(super) fn value(settings: &FlagValues, gate: &str) -> Result<Option<bool>, ConfigFailure> {
     let gates = settings.read("feature-gates", parse)?;
     let all = if gate == AUTO_PROMOTE { None } else { gates.get(ALL_ALPHA) };
     Ok(gates.get(gate).or(all).copied())
 }
 
 /// Whether `--feature-gates` sets `gate` to true. `gate` must be one that has an effect in Urd.
-pub(super) fn is_on(settings: &Settings, gate: &str) -> Result<bool, Failure> {
+pub(super) fn is_on(settings: &FlagValues, gate: &str) -> Result<bool, ConfigFailure> {
     Ok(value(settings, gate)? == Some(true))
 }
 
 /// Warns of each feature gate that is set to a value that Urd ignores, because its behaviour is fixed.
-pub(super) fn warn(settings: &Settings, warnings: &mut Vec<String>) -> Result<(), Failure> {
+pub(super) fn warn(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<(), ConfigFailure> {
     let gates = settings.read("feature-gates", parse)?;
     let from = settings.origin("feature-gates");
     for (gate, _, effect) in GATES {

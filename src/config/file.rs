@@ -13,11 +13,11 @@ use std::path::Path;
 
 use urd_base::values::{self, hints};
 
-use super::failure::{Failure, did_you_mean};
-use super::flag::{Flag, Kind};
-use super::origin::Origin;
-use super::settings::Settings;
-use super::yaml::{self, Entry, Node, Value};
+use super::failure::{ConfigFailure, did_you_mean};
+use super::flag::{Flag, FlagKind};
+use super::origin::FlagOrigin;
+use super::settings::FlagValues;
+use super::yaml::{self, YamlEntry, YamlNode, YamlValue};
 use super::{encoding, names};
 
 /// Keys of the configuration file, with their sections, that differ from the name of the flag that they set: (key, flag).
@@ -78,18 +78,18 @@ pub(super) fn read(
     path: &Path,
     read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
     warnings: &mut Vec<String>,
-) -> Result<Settings, Failure> {
+) -> Result<FlagValues, ConfigFailure> {
     let bytes = read_file(path)
-        .map_err(|error| Failure::FileUnreadable { path: path.to_owned(), error })?;
-    let mut reader = Reader { path, settings: Settings::default(), warnings };
+        .map_err(|error| ConfigFailure::FileUnreadable { path: path.to_owned(), error })?;
+    let mut reader = Reader { path, settings: FlagValues::default(), warnings };
     let text = encoding::decode(&bytes).map_err(|(line, reason)| reader.invalid(line, reason))?;
     let document = yaml::parse(&text)
         .map_err(|error| reader.invalid(error.line, with_advice(error.reason, &text)))?;
     match document.root.value {
         // An empty file is valid and sets no flags.
-        Value::Null => {}
-        Value::Map(entries) => reader.section("", entries)?,
-        Value::Scalar(_) | Value::List(_) => {
+        YamlValue::Null => {}
+        YamlValue::Map(entries) => reader.section("", entries)?,
+        YamlValue::Scalar(_) | YamlValue::List(_) => {
             let reason = "the file has no keys; write \"key: value\" on each line, with a space after the \
                           colon";
             return Err(reader.invalid(document.root.line, with_advice(reason.to_owned(), &text)));
@@ -126,13 +126,13 @@ fn with_advice(reason: String, text: &str) -> String {
 
 struct Reader<'a> {
     path: &'a Path,
-    settings: Settings,
+    settings: FlagValues,
     warnings: &'a mut Vec<String>,
 }
 
 impl Reader<'_> {
-    fn invalid(&self, line: usize, reason: impl Into<String>) -> Failure {
-        Failure::FileInvalid { path: self.path.to_owned(), line, reason: reason.into() }
+    fn invalid(&self, line: usize, reason: impl Into<String>) -> ConfigFailure {
+        ConfigFailure::FileInvalid { path: self.path.to_owned(), line, reason: reason.into() }
     }
 
     fn warn(&mut self, line: usize, text: impl AsRef<str>) {
@@ -141,7 +141,7 @@ impl Reader<'_> {
     }
 
     /// Reads the top level of the file (with an empty prefix) or a section.
-    fn section(&mut self, prefix: &str, entries: Vec<Entry>) -> Result<(), Failure> {
+    fn section(&mut self, prefix: &str, entries: Vec<YamlEntry>) -> Result<(), ConfigFailure> {
         let keys: Vec<String> =
             entries.iter().map(|entry| entry.key.to_ascii_lowercase()).collect();
         for (at, entry) in entries.into_iter().enumerate() {
@@ -159,9 +159,9 @@ impl Reader<'_> {
                 self.set(flag, key, entry.line, entry.node)?;
             } else if SECTIONS.iter().any(|(place, _)| starts_section(place, &key)) {
                 match entry.node.value {
-                    Value::Null => {}
-                    Value::Map(entries) => self.section(&format!("{key}."), entries)?,
-                    Value::Scalar(_) | Value::List(_) => {
+                    YamlValue::Null => {}
+                    YamlValue::Map(entries) => self.section(&format!("{key}."), entries)?,
+                    YamlValue::Scalar(_) | YamlValue::List(_) => {
                         let reason =
                             format!("{key} is a section; write its keys below it, indented");
                         return Err(self.invalid(entry.line, reason));
@@ -179,19 +179,19 @@ impl Reader<'_> {
         flag: &'static Flag,
         key: String,
         line: usize,
-        node: Node,
-    ) -> Result<(), Failure> {
+        node: YamlNode,
+    ) -> Result<(), ConfigFailure> {
         if flag.name == "config-file" {
             self.warn(line, "config-file has no effect here: this is the configuration file");
             return Ok(());
         }
         let value = match node.value {
-            Value::Null => return Ok(()),
-            Value::Scalar(text) => in_flag_syntax(flag.kind, text),
-            Value::List(items) => join(items).map_err(|line| {
+            YamlValue::Null => return Ok(()),
+            YamlValue::Scalar(text) => in_flag_syntax(flag.kind, text),
+            YamlValue::List(items) => join(items).map_err(|line| {
                 self.invalid(line, format!("{key} must be a list of plain values"))
             })?,
-            Value::Map(_) => {
+            YamlValue::Map(_) => {
                 return Err(self.invalid(
                     line,
                     format!("{key} is not a section; write its value after the colon"),
@@ -201,12 +201,12 @@ impl Reader<'_> {
         if value.is_empty() {
             return Ok(());
         }
-        self.settings.set(flag, &value, Origin::File { path: self.path.to_owned(), key, line })
+        self.settings.set(flag, &value, FlagOrigin::File { path: self.path.to_owned(), key, line })
     }
 
     /// Fails for an unknown key that looks misspelt or concerns security, and warns of any other. A key without a value only
     /// gives a warning, because old sample files have many of those.
-    fn unknown(&mut self, key: &str, line: usize, node: &Node) -> Result<(), Failure> {
+    fn unknown(&mut self, key: &str, line: usize, node: &YamlNode) -> Result<(), ConfigFailure> {
         let nearest = nearest(key);
         let text = format!("unknown key {key:?}{}", did_you_mean("", nearest));
         let is_harmful = nearest.is_some_and(|known| names::is_misspelt(key, known))
@@ -219,23 +219,23 @@ impl Reader<'_> {
     }
 }
 
-fn has_value(value: &Value) -> bool {
+fn has_value(value: &YamlValue) -> bool {
     match value {
-        Value::Null => false,
-        Value::Scalar(text) => !text.is_empty() && yaml_boolean(text) != Some(false),
-        Value::List(items) => items.iter().any(|item| has_value(&item.value)),
-        Value::Map(entries) => entries.iter().any(|entry| has_value(&entry.node.value)),
+        YamlValue::Null => false,
+        YamlValue::Scalar(text) => !text.is_empty() && yaml_boolean(text) != Some(false),
+        YamlValue::List(items) => items.iter().any(|item| has_value(&item.value)),
+        YamlValue::Map(entries) => entries.iter().any(|entry| has_value(&entry.node.value)),
     }
 }
 
 /// Converts booleans and numbers from YAML, which allows more spellings, to the syntax of flags.
-fn in_flag_syntax(kind: Kind, text: String) -> String {
+fn in_flag_syntax(kind: FlagKind, text: String) -> String {
     match kind {
-        Kind::Bool => yaml_boolean(&text).map(|value| value.to_string()),
-        Kind::Unsigned | Kind::Integer | Kind::Milliseconds => {
+        FlagKind::Bool => yaml_boolean(&text).map(|value| value.to_string()),
+        FlagKind::Unsigned | FlagKind::Integer | FlagKind::Milliseconds => {
             whole_number(&text).map(|number| number.to_string())
         }
-        Kind::Duration => whole_number(&text).map(|number| format!("{number}ns")),
+        FlagKind::Duration => whole_number(&text).map(|number| format!("{number}ns")),
         _ => None,
     }
     .unwrap_or(text)
@@ -271,13 +271,13 @@ fn starts_section(place: &str, key: &str) -> bool {
 }
 
 /// Joins a list to a comma-separated text. The error is the line of the first item that is not a plain value.
-fn join(items: Vec<Node>) -> Result<String, usize> {
+fn join(items: Vec<YamlNode>) -> Result<String, usize> {
     let mut words = Vec::with_capacity(items.len());
     for item in items {
         match item.value {
-            Value::Null => {}
-            Value::Scalar(text) => words.push(text),
-            Value::List(_) | Value::Map(_) => return Err(item.line),
+            YamlValue::Null => {}
+            YamlValue::Scalar(text) => words.push(text),
+            YamlValue::List(_) | YamlValue::Map(_) => return Err(item.line),
         }
     }
     Ok(words.join(","))

@@ -7,7 +7,7 @@ use crate::log::Level;
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum FlagKind {
     /// `--flag` means `--flag=true`.
     Bool,
     Unsigned,
@@ -34,28 +34,28 @@ pub(super) enum Kind {
     Ignored,
 }
 
-impl Kind {
+impl FlagKind {
     /// Checks the syntax of a flag's value, and returns the value, with a boolean spelled as `true` or `false`.
     pub(super) fn check(self, value: &str) -> Result<String, String> {
         match self {
-            Kind::Bool => return values::boolean(value).map(|value| value.to_string()),
-            Kind::Unsigned => drop(values::unsigned(value)?),
-            Kind::Integer => drop(values::integer(value)?),
-            Kind::Milliseconds => drop(values::milliseconds(value)?),
-            Kind::Duration => drop(values::nanoseconds(value)?),
-            Kind::Days => drop(values::duration_with_days(value)?),
-            Kind::Urls => drop(values::urls(value)?),
-            Kind::Level => drop(value.parse::<Level>()?),
-            Kind::Gates => drop(gates::parse(value)?),
-            Kind::Text | Kind::List | Kind::Ignored => {}
-            Kind::Choice(words) => {
+            FlagKind::Bool => return values::boolean(value).map(|value| value.to_string()),
+            FlagKind::Unsigned => drop(values::unsigned(value)?),
+            FlagKind::Integer => drop(values::integer(value)?),
+            FlagKind::Milliseconds => drop(values::milliseconds(value)?),
+            FlagKind::Duration => drop(values::nanoseconds(value)?),
+            FlagKind::Days => drop(values::duration_with_days(value)?),
+            FlagKind::Urls => drop(values::urls(value)?),
+            FlagKind::Level => drop(value.parse::<Level>()?),
+            FlagKind::Gates => drop(gates::parse(value)?),
+            FlagKind::Text | FlagKind::List | FlagKind::Ignored => {}
+            FlagKind::Choice(words) => {
                 if !words.contains(&value) {
                     let words = words.join(", ");
                     let words = words.trim_end_matches(", ");
                     return Err(format!("invalid value; must be one of {words}"));
                 }
             }
-            Kind::Choices(words) => {
+            FlagKind::Choices(words) => {
                 if let Some(wrong) = value.split(',').find(|word| !words.contains(word)) {
                     let known = words.join(", ");
                     return Err(format!("invalid value {wrong:?}; must be one of {known}"));
@@ -67,13 +67,13 @@ impl Kind {
 
     /// Whether a value must follow an equals sign. After `--flag` the next argument is then not its value.
     pub(super) fn needs_equals_sign(self) -> bool {
-        matches!(self, Kind::Bool | Kind::Ignored)
+        matches!(self, FlagKind::Bool | FlagKind::Ignored)
     }
 }
 
 /// The sections of `--help`, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Group {
+pub(super) enum HelpSection {
     Member,
     Clustering,
     Discovery,
@@ -84,28 +84,28 @@ pub(super) enum Group {
     Placement,
 }
 
-impl Group {
-    pub(super) const ALL: [Group; 8] = [
-        Group::Member,
-        Group::Clustering,
-        Group::Discovery,
-        Group::Tls,
-        Group::Auth,
-        Group::Migration,
-        Group::Logging,
-        Group::Placement,
+impl HelpSection {
+    pub(super) const ALL: [HelpSection; 8] = [
+        HelpSection::Member,
+        HelpSection::Clustering,
+        HelpSection::Discovery,
+        HelpSection::Tls,
+        HelpSection::Auth,
+        HelpSection::Migration,
+        HelpSection::Logging,
+        HelpSection::Placement,
     ];
 
     pub(super) fn title(self) -> &'static str {
         match self {
-            Group::Member => "Member",
-            Group::Clustering => "Clustering",
-            Group::Discovery => "Discovery of the other members at the first start",
-            Group::Tls => "TLS",
-            Group::Auth => "Authentication",
-            Group::Migration => "Migration from a running etcd (not in etcd)",
-            Group::Logging => "Logging",
-            Group::Placement => "Placement on CPUs (not in etcd)",
+            HelpSection::Member => "Member",
+            HelpSection::Clustering => "Clustering",
+            HelpSection::Discovery => "Discovery of the other members at the first start",
+            HelpSection::Tls => "TLS",
+            HelpSection::Auth => "Authentication",
+            HelpSection::Migration => "Migration from a running etcd (not in etcd)",
+            HelpSection::Logging => "Logging",
+            HelpSection::Placement => "Placement on CPUs (not in etcd)",
         }
     }
 }
@@ -114,7 +114,7 @@ impl Group {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Support {
     Used {
-        group: Group,
+        group: HelpSection,
         help: &'static str,
     },
     /// A flag of etcd 3.7 that has no effect in Urd.
@@ -142,7 +142,7 @@ pub(super) enum Support {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flag {
     pub(super) name: &'static str,
-    pub(super) kind: Kind,
+    pub(super) kind: FlagKind,
     /// The default, which is parsed like a value that the user has set.
     pub(super) default: &'static str,
     pub(super) support: Support,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use urd_base::values;
 
-use self::Effect::{Fixed, Used};
+use self::GateEffect::{Fixed, Used};
 
 pub(super) const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
 /// A feature gate that is proposed for etcd 3.8. `--feature-gates=AllAlpha=true` leaves it off, because etcd 3.7 lacks it.
@@ -15,7 +15,7 @@ pub(super) const ALL_ALPHA: &str = "AllAlpha";
 
 /// The effect of a feature gate in Urd.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Effect {
+pub(super) enum GateEffect {
     /// Urd implements the feature gate, which is off by default. The text describes the gate in the generated docs.
     Used(
         #[cfg_attr(not(test), expect(dead_code, reason = "the docs are generated from it"))]
@@ -29,7 +29,7 @@ const TTLS: &str = "the remaining TTLs of leases are always saved";
 
 /// The feature gates of etcd 3.7, and [`AUTO_PROMOTE`]: (name, maturity such as `ALPHA`, effect in Urd).
 #[rustfmt::skip] // Keeps the form of a table.
-pub(super) const GATES: &[(&str, &str, Effect)] = &[
+pub(super) const GATES: &[(&str, &str, GateEffect)] = &[
     (ALL_ALPHA, "ALPHA", Used("Turns on CompactHashCheck, InitialCorruptCheck and SetMemberLocalAddr.")),
     ("AllBeta", "BETA", Fixed(true, "none of the beta gates has an effect")),
     (AUTO_PROMOTE, "ALPHA", Used("Learners become voters once they have caught up. Not in etcd 3.7.")),

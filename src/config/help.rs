@@ -2,7 +2,7 @@
 
 use urd_base::version::{ETCD_VERSION, UNDERSTOOD};
 
-use super::flag::{Flag, Group, Kind, Support};
+use super::flag::{Flag, FlagKind, HelpSection, Support};
 use super::table::FLAGS;
 
 const USAGE: &str = "\
@@ -33,7 +33,7 @@ pub(super) fn version() -> String {
 
 pub(super) fn help() -> String {
     let mut text = USAGE.to_owned();
-    for group in Group::ALL {
+    for group in HelpSection::ALL {
         text.push_str(&format!("\n{}:\n", group.title()));
         for flag in FLAGS {
             if let Support::Used { group: of, help } = flag.support
@@ -76,7 +76,9 @@ pub(super) fn help() -> String {
 
 fn shown_default(flag: &Flag) -> String {
     match (flag.kind, flag.default) {
-        (Kind::Bool | Kind::Unsigned | Kind::Integer | Kind::Gates, "") => String::new(),
+        (FlagKind::Bool | FlagKind::Unsigned | FlagKind::Integer | FlagKind::Gates, "") => {
+            String::new()
+        }
         (_, default) => format!(" '{default}'"),
     }
 }

@@ -55,17 +55,17 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use urd_base::identity::{self, Identity, InitialMember};
+use urd_base::identity::{self, InitialMember, MemberIdentity};
 use urd_base::ids::MemberId;
-use urd_base::source::Source;
+use urd_base::source::SourceCluster;
 use urd_base::url::{Url, texts};
 
 pub use self::command::command;
 pub use self::discovery::Discovery;
-pub use self::failure::Failure;
+pub use self::failure::ConfigFailure;
 pub use self::listen_url::{ListenAddress, ListenUrl};
-pub use self::load::Loaded;
-pub use self::origin::Origin;
+pub use self::load::LoadedCommand;
+pub use self::origin::FlagOrigin;
 pub use self::tls::Tls;
 
 /// The configuration of a member. Each field is a flag or a group of flags.
@@ -183,7 +183,7 @@ pub struct Config {
     pub auth: auth::Options,
 
     /// The etcd to migrate from.
-    pub migrate_from: Option<Source>,
+    pub migrate_from: Option<SourceCluster>,
     /// The settings of a member that carries etcd.
     pub takeover: takeover::Takeover,
 
@@ -200,7 +200,7 @@ pub struct Config {
     /// Settings of logging (not of the write-ahead log).
     pub log: log::Options,
 
-    pub network: network::Network,
+    pub network: network::NetworkConfig,
 
     /// Settings of profiles and warnings about slow requests.
     pub monitoring: monitoring::Monitoring,
@@ -282,17 +282,17 @@ impl Config {
     }
 
     /// The directory of the storage engine's files.
-    pub fn tree_dir(&self) -> PathBuf {
-        tree_dir(&self.state_dir())
+    pub fn engine_dir(&self) -> PathBuf {
+        engine_dir(&self.state_dir())
     }
 
     /// Computes the ids of this member and its cluster for the first start.
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> MemberIdentity {
         let ids: Vec<_> = self.initial_members().iter().map(|member| MemberId(member.id)).collect();
         let cluster = &self.initial_cluster.members;
         let own = cluster.get(&self.name).unwrap_or(&self.initial_advertise_peer_urls);
         let member = identity::member_id(own, &self.initial_cluster_token);
-        Identity { member, cluster: identity::cluster_id(&ids) }
+        MemberIdentity { member, cluster: identity::cluster_id(&ids) }
     }
 
     /// The rank, by peer port, of this member among the initial members with the same peer host. `None` if it is the only one.
@@ -360,6 +360,6 @@ pub fn log_dir(data_dir: &Path, wal_dir: Option<&Path>) -> PathBuf {
 }
 
 /// The directory of the storage engine's files, for a [`state_dir`].
-pub fn tree_dir(state_dir: &Path) -> PathBuf {
+pub fn engine_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("tree")
 }

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::parse::{self, Command, Environment};
-use super::settings::Settings;
-use super::{Config, Failure, assemble, file, help, names, takeover};
+use super::settings::FlagValues;
+use super::{Config, ConfigFailure, assemble, file, help, names, takeover};
 
 /// The action that the command line selects.
 #[derive(Debug)]
-pub enum Loaded {
+pub enum LoadedCommand {
     /// Start a member.
     Run {
         config: Box<Config>,
@@ -28,7 +28,7 @@ impl Config {
     pub fn load(
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
-    ) -> Result<Loaded, Failure> {
+    ) -> Result<LoadedCommand, ConfigFailure> {
         Self::load_with(arguments, environment, |path| fs::read(path))
     }
 
@@ -37,7 +37,7 @@ impl Config {
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
         read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
-    ) -> Result<Loaded, Failure> {
+    ) -> Result<LoadedCommand, ConfigFailure> {
         Self::load_some(arguments, environment, read_file, |_| true)
     }
 
@@ -48,7 +48,7 @@ impl Config {
     ) -> Option<Box<Config>> {
         match Self::load_some(arguments, environment, |path| fs::read(path), takeover::is_essential)
         {
-            Ok(Loaded::Run { config, .. }) => Some(config),
+            Ok(LoadedCommand::Run { config, .. }) => Some(config),
             _ => None,
         }
     }
@@ -58,10 +58,10 @@ impl Config {
         environment: impl IntoIterator<Item = (OsString, OsString)>,
         read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
         is_read: fn(&str) -> bool,
-    ) -> Result<Loaded, Failure> {
+    ) -> Result<LoadedCommand, ConfigFailure> {
         let mut settings = match parse::command_line(arguments)? {
-            Command::Help => return Ok(Loaded::Help(help::help())),
-            Command::Version => return Ok(Loaded::Version(help::version())),
+            Command::Help => return Ok(LoadedCommand::Help(help::help())),
+            Command::Version => return Ok(LoadedCommand::Version(help::version())),
             Command::Run(settings) => settings,
         };
         let mut environment = Environment::read(environment)?;
@@ -77,10 +77,13 @@ impl Config {
         let config = Self::checked(&mut settings, &mut warnings)
             .map_err(|failure| settings.with_origins(failure))?;
         let config = Config { config_file, ..config };
-        Ok(Loaded::Run { config: Box::new(config), warnings })
+        Ok(LoadedCommand::Run { config: Box::new(config), warnings })
     }
 
-    fn checked(settings: &mut Settings, warnings: &mut Vec<String>) -> Result<Config, Failure> {
+    fn checked(
+        settings: &mut FlagValues,
+        warnings: &mut Vec<String>,
+    ) -> Result<Config, ConfigFailure> {
         settings.apply_renames(warnings)?;
         settings.check_support(warnings)?;
         let config = assemble::config(settings, warnings)?;
@@ -93,12 +96,12 @@ impl Config {
 impl Default for Config {
     /// The configuration without any flags.
     fn default() -> Config {
-        let config = assemble::config(&Settings::default(), &mut Vec::new());
+        let config = assemble::config(&FlagValues::default(), &mut Vec::new());
         config.expect("invariant: the defaults are valid")
     }
 }
 
-fn config_file(settings: &Settings, environment: &mut Environment) -> Option<PathBuf> {
+fn config_file(settings: &FlagValues, environment: &mut Environment) -> Option<PathBuf> {
     let flag = names::find("config-file").expect("invariant: the table has config-file");
     let variable = environment.take(flag);
     if settings.is_set("config-file") {
@@ -108,7 +111,7 @@ fn config_file(settings: &Settings, environment: &mut Environment) -> Option<Pat
 }
 
 /// A warning that lists the flags and variables which the configuration file overrides, as in etcd. `None` if none is set.
-fn ignored(path: &Path, settings: &Settings, environment: &Environment) -> Option<String> {
+fn ignored(path: &Path, settings: &FlagValues, environment: &Environment) -> Option<String> {
     let flags = settings.names().filter(|name| *name != "config-file");
     let mut ignored: Vec<String> = flags.map(|name| format!("--{name}")).collect();
     ignored.extend(environment.names().map(str::to_owned));

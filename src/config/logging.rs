@@ -5,16 +5,19 @@ use std::time::Duration;
 use serde_json::Value;
 use urd_base::values;
 
-use super::failure::Failure;
-use super::settings::Settings;
+use super::failure::ConfigFailure;
+use super::settings::FlagValues;
 use crate::log::{Options, Output, Rotation};
 
 const ENABLE_ROTATION: &str = "enable-log-rotation";
 const ROTATION: &str = "log-rotation-config-json";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-pub(super) fn build(settings: &Settings, warnings: &mut Vec<String>) -> Result<Options, Failure> {
-    let invalid = |reason: String| Err(Failure::Invalid(reason));
+pub(super) fn build(
+    settings: &FlagValues,
+    warnings: &mut Vec<String>,
+) -> Result<Options, ConfigFailure> {
+    let invalid = |reason: String| Err(ConfigFailure::Invalid(reason));
     match settings.text("logger") {
         "zap" => {}
         // `capnslog` was the default of etcd 3.4, so it gives a warning and no error.
@@ -49,10 +52,10 @@ pub(super) fn build(settings: &Settings, warnings: &mut Vec<String>) -> Result<O
 
 /// Reads the flags for log rotation. `None` if the outputs are not rotated.
 fn rotation(
-    settings: &Settings,
+    settings: &FlagValues,
     outputs: &[Output],
     warnings: &mut Vec<String>,
-) -> Result<Option<Rotation>, Failure> {
+) -> Result<Option<Rotation>, ConfigFailure> {
     if !settings.read(ENABLE_ROTATION, values::boolean)? {
         // Warn of unused rotation settings only if they differ from etcd's default, which many unit files contain.
         if parse_rotation(settings.text(ROTATION)).ok() != Some(Rotation::default()) {

@@ -2,25 +2,25 @@
 
 use urd_base::source::{Login, Password};
 
-use super::failure::Failure;
+use super::failure::ConfigFailure;
 use super::names;
-use super::origin::Origin;
-use super::settings::Settings;
+use super::origin::FlagOrigin;
+use super::settings::FlagValues;
 
 /// The names of the flags of one login.
-pub(super) struct Flags {
+pub(super) struct LoginFlagNames {
     pub(super) user: &'static str,
     pub(super) password: &'static str,
     pub(super) password_file: &'static str,
 }
 
-impl Flags {
+impl LoginFlagNames {
     /// Fails if the password is on the command line.
-    pub(super) fn check(&self, settings: &Settings) -> Result<(), Failure> {
-        if settings.origin(self.password) != Origin::CommandLine {
+    pub(super) fn check(&self, settings: &FlagValues) -> Result<(), ConfigFailure> {
+        if settings.origin(self.password) != FlagOrigin::CommandLine {
             return Ok(());
         }
-        Err(Failure::Invalid(format!(
+        Err(ConfigFailure::Invalid(format!(
             "--{} would show the password in the list of processes: set the variable {}, or put the password in a file and set \
              --{}",
             self.password,
@@ -29,7 +29,7 @@ impl Flags {
         )))
     }
 
-    pub(super) fn read(&self, settings: &Settings) -> Result<Option<Login>, Failure> {
+    pub(super) fn read(&self, settings: &FlagValues) -> Result<Option<Login>, ConfigFailure> {
         self.check(settings)?;
         let Self { user: user_flag, password_file: file_flag, .. } = self;
         let variable = self.variable();
@@ -43,13 +43,13 @@ impl Flags {
             (None, false) => Ok(Some(Password::Text(text))),
             (None, true) => Ok(None),
         };
-        match (user.is_empty(), password.map_err(Failure::Invalid)?) {
+        match (user.is_empty(), password.map_err(ConfigFailure::Invalid)?) {
             (true, None) => Ok(None),
             (false, Some(password)) => Ok(Some(Login { user, password })),
-            (true, Some(_)) => Err(Failure::Invalid(format!(
+            (true, Some(_)) => Err(ConfigFailure::Invalid(format!(
                 "there is a password, but no user: set --{user_flag}"
             ))),
-            (false, None) => Err(Failure::Invalid(format!(
+            (false, None) => Err(ConfigFailure::Invalid(format!(
                 "--{user_flag} needs a password: put it in a file and set --{file_flag}, or set the variable {variable}"
             ))),
         }

@@ -1,11 +1,11 @@
 //! The flags of a migration from a running etcd.
 
-use urd_base::source::Source;
+use urd_base::source::SourceCluster;
 use urd_base::url::Url;
 use urd_base::values;
 
-use super::failure::Failure;
-use super::settings::Settings;
+use super::failure::ConfigFailure;
+use super::settings::FlagValues;
 use super::{login, tls};
 
 const FROM: &str = "migrate-from";
@@ -15,16 +15,16 @@ const PASSWORD_FILE: &str = "migrate-from-password-file";
 const CA: &str = "migrate-from-cacert";
 const CERT: &str = "migrate-from-cert";
 const KEY: &str = "migrate-from-key";
-const LOGIN: login::Flags =
-    login::Flags { user: USER, password: PASSWORD, password_file: PASSWORD_FILE };
+const LOGIN: login::LoginFlagNames =
+    login::LoginFlagNames { user: USER, password: PASSWORD, password_file: PASSWORD_FILE };
 
 /// Returns the etcd to migrate from, or `None` without `--migrate-from`. `own` has the client URLs of this member.
 pub(super) fn build(
-    settings: &Settings,
+    settings: &FlagValues,
     own: &[Url],
     warnings: &mut Vec<String>,
-) -> Result<Option<Source>, Failure> {
-    let invalid = |text: String| Err(Failure::Invalid(text));
+) -> Result<Option<SourceCluster>, ConfigFailure> {
+    let invalid = |text: String| Err(ConfigFailure::Invalid(text));
     LOGIN.check(settings)?;
     let endpoints = settings.read(FROM, values::urls)?;
     if endpoints.is_empty() {
@@ -42,7 +42,7 @@ pub(super) fn build(
         ));
     }
     let tls = tls::of_client(settings, [CERT, KEY, CA])?;
-    Ok(Some(Source {
+    Ok(Some(SourceCluster {
         endpoints,
         tls,
         login: LOGIN.read(settings)?,
@@ -54,17 +54,17 @@ pub(super) fn build(
 mod tests {
     use std::path::PathBuf;
 
-    use urd_base::source::{Password, Source};
+    use urd_base::source::{Password, SourceCluster};
 
-    use crate::{Config, Loaded};
+    use crate::{Config, LoadedCommand};
 
-    type Read = Result<(Option<Source>, Vec<String>), String>;
+    type Read = Result<(Option<SourceCluster>, Vec<String>), String>;
 
     fn read(flags: &[&str], variables: &[(&str, &str)]) -> Read {
         let flags = flags.iter().map(Into::into);
         let variables = variables.iter().map(|(name, value)| (name.into(), value.into()));
         match Config::load(flags, variables) {
-            Ok(Loaded::Run { config, warnings }) => Ok((config.migrate_from, warnings)),
+            Ok(LoadedCommand::Run { config, warnings }) => Ok((config.migrate_from, warnings)),
             Ok(other) => panic!("{other:?}"),
             Err(failure) => Err(failure.to_string()),
         }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use urd_base::values;
 
-use super::failure::Failure;
-use super::settings::Settings;
+use super::failure::ConfigFailure;
+use super::settings::FlagValues;
 use super::traces;
 
 /// Settings of the web console, CPU profiles, warnings about slow requests, traces and the audit log.
@@ -27,9 +27,9 @@ pub struct Monitoring {
 }
 
 pub(super) fn build(
-    settings: &Settings,
+    settings: &FlagValues,
     warnings: &mut Vec<String>,
-) -> Result<Monitoring, Failure> {
+) -> Result<Monitoring, ConfigFailure> {
     const REQUEST: &str = "warning-unary-request-duration";
     Ok(Monitoring {
         serves_profiles: settings.read("enable-pprof", values::boolean)?,

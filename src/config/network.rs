@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use urd_base::values;
 
-use super::failure::Failure;
-use super::settings::Settings;
+use super::failure::ConfigFailure;
+use super::settings::FlagValues;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Network {
+pub struct NetworkConfig {
     /// `--socket-reuse-port`: whether listeners set `SO_REUSEPORT`.
     pub reuses_ports: bool,
     /// Timeouts of connections between members.
@@ -26,13 +26,13 @@ pub struct PeerTimeouts {
     pub write: Option<Duration>,
 }
 
-pub(super) fn build(settings: &Settings) -> Result<Network, Failure> {
+pub(super) fn build(settings: &FlagValues) -> Result<NetworkConfig, ConfigFailure> {
     let timeout = |name| {
         let timeout = settings.read(name, values::duration_or_off)?;
-        Ok::<_, Failure>(Some(timeout).filter(|timeout| !timeout.is_zero()))
+        Ok::<_, ConfigFailure>(Some(timeout).filter(|timeout| !timeout.is_zero()))
     };
     let hosts = values::list(settings.text("host-whitelist"));
-    Ok(Network {
+    Ok(NetworkConfig {
         reuses_ports: settings.read("socket-reuse-port", values::boolean)?,
         peers: PeerTimeouts {
             read: timeout("raft-read-timeout")?,

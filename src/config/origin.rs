@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 /// Where a flag's value comes from: its default, the command line, the environment or the configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum FlagOrigin {
     /// The default of the flag.
     Default,
     CommandLine,
@@ -20,14 +20,14 @@ pub enum Origin {
     },
 }
 
-impl Origin {
+impl FlagOrigin {
     /// Returns a text to append to the name of the flag, such as ` (from ETCD_NAME)`. Empty for the command line and
     /// defaults.
     pub(super) fn suffix(&self) -> String {
         match self {
-            Origin::Default | Origin::CommandLine => String::new(),
-            Origin::Environment(variable) => format!(" (from {variable})"),
-            Origin::File { path, key, line } => {
+            FlagOrigin::Default | FlagOrigin::CommandLine => String::new(),
+            FlagOrigin::Environment(variable) => format!(" (from {variable})"),
+            FlagOrigin::File { path, key, line } => {
                 format!(" ({key} in {}, line {line})", path.display())
             }
         }

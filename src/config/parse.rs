@@ -9,11 +9,11 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
-use super::failure::{Failure, did_you_mean};
-use super::flag::{Flag, Kind};
+use super::failure::{ConfigFailure, did_you_mean};
+use super::flag::{Flag, FlagKind};
 use super::names;
-use super::origin::Origin;
-use super::settings::Settings;
+use super::origin::FlagOrigin;
+use super::settings::FlagValues;
 use super::table::FLAGS;
 
 /// Variables that begin with `ETCD_` but set no flag. Container images of etcd set the first, and etcd reads the second on
@@ -22,7 +22,7 @@ const OTHER_VARIABLES: [&str; 2] = ["ETCD_VERSION", "ETCD_UNSUPPORTED_ARCH"];
 
 #[derive(Debug)]
 pub(super) enum Command {
-    Run(Settings),
+    Run(FlagValues),
     Help,
     Version,
 }
@@ -30,43 +30,43 @@ pub(super) enum Command {
 /// Parses the arguments after the program's name.
 pub(super) fn command_line(
     arguments: impl IntoIterator<Item = OsString>,
-) -> Result<Command, Failure> {
+) -> Result<Command, ConfigFailure> {
     let mut arguments = arguments.into_iter().map(unicode);
-    let mut settings = Settings::default();
+    let mut settings = FlagValues::default();
     let mut version = false;
     let mut bare_boolean = None;
     while let Some(argument) = arguments.next() {
         let argument = argument?;
         if argument == "--" {
             let Some(word) = arguments.next() else { break };
-            return Err(Failure::NotAFlag { word: word?, after: None });
+            return Err(ConfigFailure::NotAFlag { word: word?, after: None });
         }
         let Some((name, value)) = split(&argument)? else {
-            return Err(Failure::NotAFlag { word: argument, after: bare_boolean });
+            return Err(ConfigFailure::NotAFlag { word: argument, after: bare_boolean });
         };
         bare_boolean = None;
         match name {
             "help" | "h" => return Ok(Command::Help),
             "version" => {
                 version =
-                    value.is_none_or(|value| Kind::Bool.check(value).as_deref() == Ok("true"));
+                    value.is_none_or(|value| FlagKind::Bool.check(value).as_deref() == Ok("true"));
                 continue;
             }
             _ => {}
         }
         let Some(flag) = names::find(name) else {
             let nearest = names::nearest(name);
-            return Err(Failure::UnknownFlag { name: name.to_owned(), nearest });
+            return Err(ConfigFailure::UnknownFlag { name: name.to_owned(), nearest });
         };
         match (value, flag.kind) {
-            (Some(value), _) => settings.set(flag, value, Origin::CommandLine)?,
+            (Some(value), _) => settings.set(flag, value, FlagOrigin::CommandLine)?,
             (None, kind) if kind.needs_equals_sign() => {
                 bare_boolean = Some(flag.name);
-                settings.set(flag, "true", Origin::CommandLine)?;
+                settings.set(flag, "true", FlagOrigin::CommandLine)?;
             }
             (None, _) => {
-                let value = arguments.next().ok_or(Failure::MissingValue(flag.name))??;
-                settings.set(flag, &value, Origin::CommandLine)?;
+                let value = arguments.next().ok_or(ConfigFailure::MissingValue(flag.name))??;
+                settings.set(flag, &value, FlagOrigin::CommandLine)?;
             }
         }
     }
@@ -74,13 +74,13 @@ pub(super) fn command_line(
 }
 
 /// Splits a flag into its name without dashes and the value after the equals sign. Returns `None` if it is not a flag.
-pub(super) fn split(argument: &str) -> Result<Option<(&str, Option<&str>)>, Failure> {
+pub(super) fn split(argument: &str) -> Result<Option<(&str, Option<&str>)>, ConfigFailure> {
     let Some(name) = argument.strip_prefix('-').filter(|name| !name.is_empty()) else {
         return Ok(None);
     };
     let name = name.strip_prefix('-').unwrap_or(name);
     if name.is_empty() || name.starts_with(['-', '=']) {
-        return Err(Failure::FlagSyntax(argument.to_owned()));
+        return Err(ConfigFailure::FlagSyntax(argument.to_owned()));
     }
     Ok(Some(match name.split_once('=') {
         Some((name, value)) => (name, Some(value)),
@@ -88,10 +88,10 @@ pub(super) fn split(argument: &str) -> Result<Option<(&str, Option<&str>)>, Fail
     }))
 }
 
-fn unicode(argument: OsString) -> Result<String, Failure> {
+fn unicode(argument: OsString) -> Result<String, ConfigFailure> {
     argument
         .into_string()
-        .map_err(|argument| Failure::NotUnicode(format!("the argument {argument:?}")))
+        .map_err(|argument| ConfigFailure::NotUnicode(format!("the argument {argument:?}")))
 }
 
 /// The environment variables that begin with `ETCD_`.
@@ -103,7 +103,7 @@ pub(super) struct Environment {
 impl Environment {
     pub(super) fn read(
         variables: impl IntoIterator<Item = (OsString, OsString)>,
-    ) -> Result<Environment, Failure> {
+    ) -> Result<Environment, ConfigFailure> {
         let mut ours = BTreeMap::new();
         for (name, value) in variables {
             let Some(name) = name.to_str().filter(|name| name.starts_with("ETCD_")) else {
@@ -114,7 +114,7 @@ impl Environment {
             let value = match value.into_string() {
                 Ok(value) => value,
                 Err(_) if is_flag => {
-                    return Err(Failure::NotUnicode(format!("the value of {name}")));
+                    return Err(ConfigFailure::NotUnicode(format!("the value of {name}")));
                 }
                 Err(_) => String::new(),
             };
@@ -139,9 +139,9 @@ impl Environment {
     /// Sets flags from their `ETCD_` variables, unless the command line has set them. Warns of unknown variables.
     pub(super) fn apply(
         mut self,
-        settings: &mut Settings,
+        settings: &mut FlagValues,
         warnings: &mut Vec<String>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ConfigFailure> {
         for flag in FLAGS {
             let Some((variable, value)) = self.take(flag) else { continue };
             if settings.is_set(flag.name) {
@@ -152,13 +152,13 @@ impl Environment {
                 }
                 warnings.push(format!("{variable} is ignored, because --{name} is set too"));
             } else {
-                if matches!(flag.kind, Kind::Text | Kind::List) && is_quoted(&value) {
+                if matches!(flag.kind, FlagKind::Text | FlagKind::List) && is_quoted(&value) {
                     warnings.push(format!(
                         "the value of {variable} includes its quotes: remove them if it comes from a file for \
                          `docker --env-file`"
                     ));
                 }
-                settings.set(flag, &value, Origin::Environment(variable))?;
+                settings.set(flag, &value, FlagOrigin::Environment(variable))?;
             }
         }
         // Warn of each unknown `ETCD_` environment variable by its name only: its value may be a secret.

@@ -6,36 +6,36 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use super::failure::Failure;
-use super::flag::{Flag, Kind, Support};
-use super::origin::Origin;
+use super::failure::ConfigFailure;
+use super::flag::{Flag, FlagKind, Support};
+use super::origin::FlagOrigin;
 use super::table::FLAGS;
 use super::{gates, names};
 
 /// Values by the name of their flag.
 #[derive(Debug, Default)]
-pub(super) struct Settings {
+pub(super) struct FlagValues {
     values: BTreeMap<&'static str, Setting>,
 }
 
 #[derive(Clone, Debug)]
 struct Setting {
     value: String,
-    origin: Origin,
+    origin: FlagOrigin,
 }
 
-impl Settings {
+impl FlagValues {
     /// Checks the syntax of a value and sets it. Replaces an earlier value.
     pub(super) fn set(
         &mut self,
         flag: &'static Flag,
         value: &str,
-        origin: Origin,
-    ) -> Result<(), Failure> {
+        origin: FlagOrigin,
+    ) -> Result<(), ConfigFailure> {
         let value = match flag.kind.check(value) {
             Ok(value) => value,
             // As in etcd, an invalid value of a removed flag is an error only on the command line, not in a variable or a file.
-            Err(_) if flag.is_former() && origin != Origin::CommandLine => value.to_owned(),
+            Err(_) if flag.is_former() && origin != FlagOrigin::CommandLine => value.to_owned(),
             Err(reason) => return Err(invalid(flag, value, origin, reason)),
         };
         self.values.insert(flag.name, Setting { value, origin });
@@ -61,7 +61,9 @@ impl Settings {
     pub(super) fn text(&self, name: &'static str) -> &str {
         let flag = known(name);
         match self.values.get(name) {
-            Some(setting) if flag.kind != Kind::Urls || !setting.value.is_empty() => &setting.value,
+            Some(setting) if flag.kind != FlagKind::Urls || !setting.value.is_empty() => {
+                &setting.value
+            }
             _ => flag.default,
         }
     }
@@ -71,8 +73,8 @@ impl Settings {
         Some(self.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
 
-    pub(super) fn origin(&self, name: &'static str) -> Origin {
-        self.values.get(name).map_or(Origin::Default, |setting| setting.origin.clone())
+    pub(super) fn origin(&self, name: &'static str) -> FlagOrigin {
+        self.values.get(name).map_or(FlagOrigin::Default, |setting| setting.origin.clone())
     }
 
     /// Parses the value of flag `name` with `read`. An error names the flag, the value and where it was set.
@@ -80,7 +82,7 @@ impl Settings {
         &self,
         name: &'static str,
         read: impl FnOnce(&str) -> Result<T, E>,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, ConfigFailure> {
         let value = self.text(name);
         read(value)
             .map_err(|reason| invalid(known(name), value, self.origin(name), reason.to_string()))
@@ -91,9 +93,9 @@ impl Settings {
         &self,
         name: &'static str,
         read: fn(&str) -> Result<T, String>,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, ConfigFailure> {
         let value = self.read(name, read)?;
-        if value == T::default() { Settings::default().read(name, read) } else { Ok(value) }
+        if value == T::default() { FlagValues::default().read(name, read) } else { Ok(value) }
     }
 
     /// Parses the value of flag `name` with `read`. `None` if the value is empty.
@@ -101,7 +103,7 @@ impl Settings {
         &self,
         name: &'static str,
         read: impl FnOnce(&str) -> Result<T, String>,
-    ) -> Result<Option<T>, Failure> {
+    ) -> Result<Option<T>, ConfigFailure> {
         self.read(name, |text| if text.is_empty() { Ok(None) } else { read(text).map(Some) })
     }
 
@@ -115,7 +117,10 @@ impl Settings {
 
     /// Moves the values of flags with old names to the current names, as etcd 3.6 does. An old name in a variable or a file is
     /// ignored with a warning if its value is invalid or the current name is set: etcd 3.7 ignores those names altogether.
-    pub(super) fn apply_renames(&mut self, warnings: &mut Vec<String>) -> Result<(), Failure> {
+    pub(super) fn apply_renames(
+        &mut self,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), ConfigFailure> {
         for flag in FLAGS {
             let Some(setting) = self.values.get(flag.name).cloned() else { continue };
             let name = flag.name;
@@ -130,7 +135,7 @@ impl Settings {
                 checked => checked.err(),
             };
             if let Some(why) = why
-                && setting.origin != Origin::CommandLine
+                && setting.origin != FlagOrigin::CommandLine
             {
                 warnings.push(format!("--{name}{from} is ignored: {why}"));
                 self.values.remove(name);
@@ -139,7 +144,7 @@ impl Settings {
             match flag.support {
                 Support::Renamed { to } => {
                     if is_replaced {
-                        return Err(Failure::Invalid(format!(
+                        return Err(ConfigFailure::Invalid(format!(
                             "cannot set --{name} and --{to} at the same time, please use --{to} only"
                         )));
                     }
@@ -150,7 +155,7 @@ impl Settings {
                     let gates = self.text("feature-gates");
                     let new = format!("{gate}={}", setting.value);
                     if is_replaced {
-                        return Err(Failure::Invalid(format!(
+                        return Err(ConfigFailure::Invalid(format!(
                             "cannot specify both flags: --{name} and --feature-gates={gates} at the \
                              same time, please just use --feature-gates={new}"
                         )));
@@ -182,7 +187,7 @@ impl Settings {
             return Some(format!("--{trusted} replaces it"));
         }
         // Without TLS, ignore the removed flag `ca-file` in a variable or a file, as etcd does. Refuse it on the command line.
-        let is_flag = self.values.get(name)?.origin == Origin::CommandLine;
+        let is_flag = self.values.get(name)?.origin == FlagOrigin::CommandLine;
         let has_tls = self.path(certificate).is_some() || self.text(auto) == "true";
         if is_flag || has_tls {
             return None;
@@ -191,8 +196,8 @@ impl Settings {
     }
 
     /// Appends to the text of `failure` where each flag that it names was set, such as in an environment variable.
-    pub(super) fn with_origins(&self, failure: Failure) -> Failure {
-        let Failure::Invalid(text) = failure else { return failure };
+    pub(super) fn with_origins(&self, failure: ConfigFailure) -> ConfigFailure {
+        let ConfigFailure::Invalid(text) = failure else { return failure };
         let is_named = |name: &str| {
             text.split("--").skip(1).any(|rest| {
                 let after = rest.strip_prefix(name).map(|rest| rest.chars().next());
@@ -201,12 +206,12 @@ impl Settings {
         };
         let named = self.values.iter().filter(|(name, _)| is_named(name));
         let origins: String = named.map(|(_, setting)| setting.origin.suffix()).collect();
-        Failure::Invalid(text + &origins)
+        ConfigFailure::Invalid(text + &origins)
     }
 
     /// Warns of flags without effect. Fails if a flag is refused.
-    pub(super) fn check_support(&self, warnings: &mut Vec<String>) -> Result<(), Failure> {
-        let mut refused: Option<(Vec<(&'static str, Origin)>, &'static str)> = None;
+    pub(super) fn check_support(&self, warnings: &mut Vec<String>) -> Result<(), ConfigFailure> {
+        let mut refused: Option<(Vec<(&'static str, FlagOrigin)>, &'static str)> = None;
         for (&name, setting) in &self.values {
             let flag = known(name);
             if flag.harmless.contains(&setting.value.as_str()) {
@@ -235,7 +240,7 @@ impl Settings {
                 }
             }
         }
-        refused.map_or(Ok(()), |(flags, why)| Err(Failure::Refused { flags, why }))
+        refused.map_or(Ok(()), |(flags, why)| Err(ConfigFailure::Refused { flags, why }))
     }
 }
 
@@ -243,7 +248,13 @@ fn known(name: &str) -> &'static Flag {
     names::find(name).expect("invariant: the table has every flag that the code reads")
 }
 
-fn invalid(flag: &Flag, value: &str, origin: Origin, reason: String) -> Failure {
-    let boolean = flag.kind == Kind::Bool;
-    Failure::InvalidValue { name: flag.name, boolean, value: value.to_owned(), origin, reason }
+fn invalid(flag: &Flag, value: &str, origin: FlagOrigin, reason: String) -> ConfigFailure {
+    let boolean = flag.kind == FlagKind::Bool;
+    ConfigFailure::InvalidValue {
+        name: flag.name,
+        boolean,
+        value: value.to_owned(),
+        origin,
+        reason,
+    }
 }

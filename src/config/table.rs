@@ -2,33 +2,35 @@
 //!
 //! The command line, the environment, the configuration file, `--help` and `docs/compatibility.md` use this table.
 
-use super::flag::Group::{Auth, Clustering, Discovery, Logging, Member, Migration, Placement, Tls};
-use super::flag::Kind::{
+use super::flag::FlagKind::{
     self, Bool, Choice, Choices, Days, Duration, Gates, Ignored, Integer, Level, List,
     Milliseconds, Text, Unsigned, Urls,
 };
-use super::flag::{Flag, Group, Support};
+use super::flag::HelpSection::{
+    Auth, Clustering, Discovery, Logging, Member, Migration, Placement, Tls,
+};
+use super::flag::{Flag, HelpSection, Support};
 use super::gates::COMPACT_HASH_CHECK;
 
 const fn used(
-    group: Group,
+    group: HelpSection,
     name: &'static str,
-    kind: Kind,
+    kind: FlagKind,
     default: &'static str,
     help: &'static str,
 ) -> Flag {
     Flag { name, kind, default, support: Support::Used { group, help }, harmless: &[] }
 }
 
-const fn idle(name: &'static str, kind: Kind, why: &'static str) -> Flag {
+const fn idle(name: &'static str, kind: FlagKind, why: &'static str) -> Flag {
     Flag { name, kind, default: "", support: Support::Idle { why }, harmless: &[] }
 }
 
-const fn removed(name: &'static str, kind: Kind, why: &'static str) -> Flag {
+const fn removed(name: &'static str, kind: FlagKind, why: &'static str) -> Flag {
     Flag { name, kind, default: "", support: Support::Removed { why }, harmless: &[] }
 }
 
-const fn renamed(name: &'static str, kind: Kind, to: &'static str) -> Flag {
+const fn renamed(name: &'static str, kind: FlagKind, to: &'static str) -> Flag {
     Flag { name, kind, default: "", support: Support::Renamed { to }, harmless: &[] }
 }
 
@@ -42,7 +44,7 @@ const fn ignored(name: &'static str) -> Flag {
 }
 
 /// A flag that is refused unless it is empty or false.
-const fn refused(name: &'static str, kind: Kind, why: &'static str) -> Flag {
+const fn refused(name: &'static str, kind: FlagKind, why: &'static str) -> Flag {
     let harmless: &[&str] = if matches!(kind, Bool) { &["false"] } else { &[""] };
     Flag { name, kind, default: "", support: Support::Refused { why }, harmless }
 }

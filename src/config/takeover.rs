@@ -7,9 +7,9 @@ use std::time::Duration;
 use urd_base::source::Login;
 use urd_base::values;
 
-use super::failure::Failure;
+use super::failure::ConfigFailure;
 use super::flag::Flag;
-use super::settings::Settings;
+use super::settings::FlagValues;
 use super::table::OURS;
 use super::{login, names, parse, tls};
 
@@ -39,8 +39,8 @@ pub struct Takeover {
     pub login: Option<Login>,
 }
 
-pub(super) fn build(settings: &Settings) -> Result<Takeover, Failure> {
-    let flags = login::Flags {
+pub(super) fn build(settings: &FlagValues) -> Result<Takeover, ConfigFailure> {
+    let flags = login::LoginFlagNames {
         user: "takeover-user",
         password: "takeover-password",
         password_file: "takeover-password-file",

@@ -21,7 +21,7 @@ use super::*;
 use crate::log::{Format, Level, Output};
 
 /// Takes arguments separated by spaces, and variables as `NAME=value`.
-fn load(arguments: &str, variables: &[&str]) -> Result<Loaded, Failure> {
+fn load(arguments: &str, variables: &[&str]) -> Result<LoadedCommand, ConfigFailure> {
     let variables = variables.iter().map(|variable| {
         let (name, value) = variable.split_once('=').expect("NAME=value");
         (OsString::from(name), OsString::from(value))
@@ -32,7 +32,7 @@ fn load(arguments: &str, variables: &[&str]) -> Result<Loaded, Failure> {
 #[track_caller]
 fn run(arguments: &str, variables: &[&str]) -> (Config, Vec<String>) {
     match load(arguments, variables) {
-        Ok(Loaded::Run { config, warnings }) => (*config, warnings),
+        Ok(LoadedCommand::Run { config, warnings }) => (*config, warnings),
         other => panic!("{arguments:?} {variables:?} gave {other:?}"),
     }
 }
@@ -45,10 +45,10 @@ fn config(arguments: &str) -> Config {
 }
 
 #[track_caller]
-fn failure(arguments: &str, variables: &[&str]) -> Failure {
+fn failure(arguments: &str, variables: &[&str]) -> ConfigFailure {
     match load(arguments, variables) {
         Err(failure) => failure,
-        Ok(Loaded::Run { config, .. }) => match first_start(&config) {
+        Ok(LoadedCommand::Run { config, .. }) => match first_start(&config) {
             Err(failure) => failure,
             Ok(()) => panic!("{arguments:?} {variables:?} gave {config:?}"),
         },
@@ -57,7 +57,7 @@ fn failure(arguments: &str, variables: &[&str]) -> Failure {
 }
 
 /// The checks of a first start, without resolving names.
-fn first_start(config: &Config) -> Result<(), Failure> {
+fn first_start(config: &Config) -> Result<(), ConfigFailure> {
     config.validate_first_start(|urls, others| Ok(are_equivalent(urls, others)))
 }
 
@@ -654,11 +654,11 @@ fn arguments_must_be_unicode() {
 #[test]
 fn help_and_version_take_precedence() {
     for arguments in ["--help", "-h", "--name x -help", "--heartbeat-interval 0 --help"] {
-        assert!(matches!(load(arguments, &[]), Ok(Loaded::Help(_))), "{arguments}");
+        assert!(matches!(load(arguments, &[]), Ok(LoadedCommand::Help(_))), "{arguments}");
     }
     for arguments in ["--version", "-version", "--version=true", "--version --heartbeat-interval 0"]
     {
-        let Ok(Loaded::Version(text)) = load(arguments, &[]) else { panic!("{arguments}") };
+        let Ok(LoadedCommand::Version(text)) = load(arguments, &[]) else { panic!("{arguments}") };
         let lines: Vec<_> = text.lines().collect();
         let ours = format!("urd Version: {}", env!("CARGO_PKG_VERSION"));
         let understood = "Cluster: versions 2 to 12";

@@ -2,12 +2,12 @@
 
 use std::net::IpAddr;
 
-use urd_base::tls::{self, CipherSuite, Version};
+use urd_base::tls::{self, CipherSuite, TlsVersion};
 use urd_base::values;
 
-use super::failure::Failure;
-use super::origin::Origin;
-use super::settings::Settings;
+use super::failure::ConfigFailure;
+use super::origin::FlagOrigin;
+use super::settings::FlagValues;
 use super::{Config, ListenUrl, features, gates};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +67,10 @@ const PEER: Flags = Flags {
     auto: "peer-auto-tls",
 };
 
-pub(super) fn build(settings: &Settings, warnings: &mut Vec<String>) -> Result<Tls, Failure> {
+pub(super) fn build(
+    settings: &FlagValues,
+    warnings: &mut Vec<String>,
+) -> Result<Tls, ConfigFailure> {
     let common = common(settings, warnings)?;
     let (client, client_auto) = CLIENT.read(settings, &common, warnings)?;
     let (peer, peer_auto) = PEER.read(settings, &common, warnings)?;
@@ -78,7 +81,7 @@ pub(super) fn build(settings: &Settings, warnings: &mut Vec<String>) -> Result<T
         peer_auto,
         self_signed_years: settings.read("self-signed-cert-validity", |text| {
             let is_in_file =
-                matches!(settings.origin("self-signed-cert-validity"), Origin::File { .. });
+                matches!(settings.origin("self-signed-cert-validity"), FlagOrigin::File { .. });
             // As in etcd, a certificate validity of zero in the configuration file means one year.
             let years = values::unsigned(text)?.max(u64::from(is_in_file));
             u32::try_from(years).map_err(|_| "value out of range".to_owned())
@@ -89,9 +92,9 @@ pub(super) fn build(settings: &Settings, warnings: &mut Vec<String>) -> Result<T
 /// The source address of peer connections: as in etcd, the first advertised peer IP address that is neither loopback nor
 /// unspecified. `None` without such an address, or without the feature gate `SetMemberLocalAddr`.
 fn local_address(
-    settings: &Settings,
+    settings: &FlagValues,
     warnings: &mut Vec<String>,
-) -> Result<Option<IpAddr>, Failure> {
+) -> Result<Option<IpAddr>, ConfigFailure> {
     if !features::is_on(settings, gates::LOCAL_ADDRESS)? {
         return Ok(None);
     }
@@ -106,11 +109,15 @@ fn local_address(
 }
 
 /// Reads the settings that clients and peers share: versions and cipher suites.
-fn common(settings: &Settings, warnings: &mut Vec<String>) -> Result<tls::Settings, Failure> {
-    let invalid = |text: String| Err(Failure::Invalid(text));
+fn common(
+    settings: &FlagValues,
+    warnings: &mut Vec<String>,
+) -> Result<tls::Settings, ConfigFailure> {
+    let invalid = |text: String| Err(ConfigFailure::Invalid(text));
     let default = tls::Settings::default();
     let version = |name, default| {
-        settings.read(name, |text| if text.is_empty() { Ok(default) } else { Version::parse(text) })
+        settings
+            .read(name, |text| if text.is_empty() { Ok(default) } else { TlsVersion::parse(text) })
     };
     let mut min_version = version("tls-min-version", default.min_version)?;
     let max_version = version("tls-max-version", default.max_version)?;
@@ -123,7 +130,7 @@ fn common(settings: &Settings, warnings: &mut Vec<String>) -> Result<tls::Settin
     let given: Vec<CipherSuite> = settings.read("cipher-suites", |text| {
         values::list(text).iter().map(|name| CipherSuite::parse(name)).collect::<Result<_, _>>()
     })?;
-    if min_version == Version::Tls13 && !given.is_empty() {
+    if min_version == TlsVersion::Tls13 && !given.is_empty() {
         return invalid(
             "cipher suites cannot be configured when only TLS1.3 is enabled: remove \
              --cipher-suites"
@@ -135,9 +142,9 @@ fn common(settings: &Settings, warnings: &mut Vec<String>) -> Result<tls::Settin
     if !lacking.is_empty() {
         let names: Vec<&str> = lacking.iter().map(|suite| suite.name()).collect();
         let names = names.join(",");
-        if supported.is_empty() && max_version == Version::Tls13 {
+        if supported.is_empty() && max_version == TlsVersion::Tls13 {
             // No listed cipher suite is supported, so turn TLS 1.2 off: an empty list of suites would allow all of them.
-            min_version = Version::Tls13;
+            min_version = TlsVersion::Tls13;
             warnings
                 .push("--cipher-suites has no supported suite: only TLS 1.3 is used".to_owned());
         } else if supported.is_empty() {
@@ -154,14 +161,14 @@ fn common(settings: &Settings, warnings: &mut Vec<String>) -> Result<tls::Settin
 
 /// Reads the TLS settings for connecting to another cluster from the flags whose names are in `cert`, `key` and `ca`.
 pub(super) fn of_client(
-    settings: &Settings,
+    settings: &FlagValues,
     [cert, key, ca]: [&'static str; 3],
-) -> Result<tls::Settings, Failure> {
+) -> Result<tls::Settings, ConfigFailure> {
     let client_cert_file = settings.path(cert);
     let client_key_file = settings.path(key);
     if client_cert_file.is_some() != client_key_file.is_some() {
         let reason = format!("--{cert} and --{key} must both be present or both absent");
-        return Err(Failure::Invalid(reason));
+        return Err(ConfigFailure::Invalid(reason));
     }
     let trusted_ca_file = settings.path(ca);
     let default = tls::Settings::default();
@@ -173,10 +180,10 @@ impl Flags {
     /// certificate files, the flags that verify the other side have no effect, as in etcd.
     fn read(
         &self,
-        settings: &Settings,
+        settings: &FlagValues,
         common: &tls::Settings,
         warnings: &mut Vec<String>,
-    ) -> Result<(tls::Settings, bool), Failure> {
+    ) -> Result<(tls::Settings, bool), ConfigFailure> {
         let file = |name| settings.path(name);
         let list = |name| values::list(settings.text(name));
         let is_auto = settings.read(self.auto, values::boolean)?;
@@ -281,16 +288,16 @@ impl Config {
     }
 
     /// Checks the TLS flags against each other and the URLs.
-    pub(super) fn validate_tls(&self) -> Result<(), Failure> {
+    pub(super) fn validate_tls(&self) -> Result<(), ConfigFailure> {
         let Tls { client, peer, client_auto, peer_auto, self_signed_years } = &self.tls;
         if self.has_encrypted_clients() {
-            CLIENT.validate(client).map_err(Failure::Invalid)?;
+            CLIENT.validate(client).map_err(ConfigFailure::Invalid)?;
         }
-        PEER.validate(peer).map_err(Failure::Invalid)?;
+        PEER.validate(peer).map_err(ConfigFailure::Invalid)?;
         if *self_signed_years == 0 && (*client_auto || *peer_auto) {
             let text = "selfSignedCertValidity is invalid,it should be greater than 0: set \
                         --self-signed-cert-validity to a number of years";
-            return Err(Failure::Invalid(text.to_owned()));
+            return Err(ConfigFailure::Invalid(text.to_owned()));
         }
         let has_client = client.has_certificate() || *client_auto;
         let has_peer = peer.has_certificate() || *peer_auto;
@@ -316,7 +323,7 @@ impl Config {
         } else {
             return Ok(());
         };
-        Err(Failure::Invalid(text))
+        Err(ConfigFailure::Invalid(text))
     }
 
     /// Warns of TLS flags without effect.

@@ -2,8 +2,8 @@
 
 use urd_base::values;
 
-use super::failure::Failure;
-use super::settings::Settings;
+use super::failure::ConfigFailure;
+use super::settings::FlagValues;
 
 const ENABLE: &str = "enable-distributed-tracing";
 const ADDRESS: &str = "distributed-tracing-address";
@@ -29,9 +29,9 @@ pub struct Options {
 
 /// Reads the flags for tracing. `None` without `--enable-distributed-tracing`, or if the collector's address is invalid.
 pub(super) fn build(
-    settings: &Settings,
+    settings: &FlagValues,
     warnings: &mut Vec<String>,
-) -> Result<Option<Options>, Failure> {
+) -> Result<Option<Options>, ConfigFailure> {
     if !settings.read(ENABLE, values::boolean)? {
         for name in [ADDRESS, SERVICE, INSTANCE, RATE] {
             settings.warn_without(name, ENABLE, warnings);

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use urd_base::values;
 
-use super::failure::Failure;
-use super::settings::Settings;
+use super::failure::ConfigFailure;
+use super::settings::FlagValues;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unattended {
@@ -18,9 +18,9 @@ pub struct Unattended {
 }
 
 pub(super) fn build(
-    settings: &Settings,
+    settings: &FlagValues,
     warnings: &mut Vec<String>,
-) -> Result<Unattended, Failure> {
+) -> Result<Unattended, ConfigFailure> {
     Ok(Unattended {
         resets_when_removed: resets_when_removed(settings, warnings)?,
         survivor_file: settings.path("survivor-file"),
@@ -28,7 +28,10 @@ pub(super) fn build(
     })
 }
 
-fn resets_when_removed(settings: &Settings, warnings: &mut Vec<String>) -> Result<bool, Failure> {
+fn resets_when_removed(
+    settings: &FlagValues,
+    warnings: &mut Vec<String>,
+) -> Result<bool, ConfigFailure> {
     let rejoins = settings.read("auto-rejoin", values::boolean)?;
     let resets = settings.read("reset-when-removed", |text| match values::boolean(text)? {
         true if !rejoins => {
@@ -43,7 +46,7 @@ fn resets_when_removed(settings: &Settings, warnings: &mut Vec<String>) -> Resul
     Ok(resets)
 }
 
-fn requires_empty_archive(settings: &Settings) -> Result<bool, Failure> {
+fn requires_empty_archive(settings: &FlagValues) -> Result<bool, ConfigFailure> {
     let has_archive =
         ["archive-url", "archive-dir"].iter().any(|name| !settings.text(name).is_empty());
     settings.read("require-empty-archive", |text| match values::boolean(text)? {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use urd_base::limits;
 use urd_base::url::{Url, texts};
 
-use super::failure::Failure;
+use super::failure::ConfigFailure;
 use super::{ClusterState, Config, InitialCluster, ListenAddress, ListenUrl};
 
 /// etcd's maximum of `--election-timeout`.
@@ -13,7 +13,7 @@ const ELECTION_TIMEOUT_MS_MAX: u128 = 50_000;
 
 impl Config {
     /// Checks the configuration, except for flags that only the first start uses.
-    pub fn validate(&self) -> Result<(), Failure> {
+    pub fn validate(&self) -> Result<(), ConfigFailure> {
         if self.name.is_empty() {
             return invalid("--name must not be empty");
         }
@@ -30,7 +30,7 @@ impl Config {
     pub fn validate_first_start(
         &self,
         are_same: impl FnOnce(&[Url], &[Url]) -> Result<bool, String>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ConfigFailure> {
         if let Some(error) = &self.first_start_error {
             return invalid(error);
         }
@@ -84,7 +84,7 @@ impl Config {
         )
     }
 
-    fn validate_urls(&self) -> Result<(), Failure> {
+    fn validate_urls(&self) -> Result<(), ConfigFailure> {
         for (name, empty) in [
             ("listen-client-urls", self.listen_client_urls.is_empty()),
             ("listen-peer-urls", self.listen_peer_urls.is_empty()),
@@ -117,7 +117,7 @@ impl Config {
     /// Checks that no two listeners have the same address. Client URLs may have one address with and without TLS.
     ///
     /// Without this check, the error would be that another process uses the address.
-    fn validate_addresses(&self) -> Result<(), Failure> {
+    fn validate_addresses(&self) -> Result<(), ConfigFailure> {
         let flags = [
             ("listen-client-urls", &self.listen_client_urls),
             ("listen-client-http-urls", &self.listen_client_http_urls),
@@ -143,7 +143,7 @@ impl Config {
         Ok(())
     }
 
-    fn validate_timing(&self) -> Result<(), Failure> {
+    fn validate_timing(&self) -> Result<(), ConfigFailure> {
         let heartbeat = self.heartbeat_interval.as_millis();
         let election = self.election_timeout.as_millis();
         if heartbeat == 0 {
@@ -167,7 +167,7 @@ impl Config {
         Ok(())
     }
 
-    fn validate_limits(&self) -> Result<(), Failure> {
+    fn validate_limits(&self) -> Result<(), ConfigFailure> {
         if self.is_arbiter && self.learner_serves_clients {
             return invalid(
                 "an arbiter serves no clients: remove --arbiter or --learner-serves-clients",
@@ -202,8 +202,8 @@ impl Config {
     }
 }
 
-fn invalid(reason: impl Into<String>) -> Result<(), Failure> {
-    Err(Failure::Invalid(reason.into()))
+fn invalid(reason: impl Into<String>) -> Result<(), ConfigFailure> {
+    Err(ConfigFailure::Invalid(reason.into()))
 }
 
 /// Whether two sockets cannot listen on these addresses at the same time.

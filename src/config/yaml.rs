@@ -12,50 +12,50 @@ const NODES_MAX: usize = 20_000;
 
 /// The value of a key in a map, or an item of a list.
 #[derive(Clone, Debug)]
-pub(super) struct Node {
+pub(super) struct YamlNode {
     /// Line number, counted from 1.
     pub(super) line: usize,
-    pub(super) value: Value,
+    pub(super) value: YamlValue,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Value {
+pub(super) enum YamlValue {
     /// An empty value, `null` or `~`.
     Null,
     Scalar(String),
-    List(Vec<Node>),
-    Map(Vec<Entry>),
+    List(Vec<YamlNode>),
+    Map(Vec<YamlEntry>),
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
+pub(super) struct YamlEntry {
     pub(super) key: String,
     /// The line number of this map entry's key in the YAML text.
     pub(super) line: usize,
-    pub(super) node: Node,
+    pub(super) node: YamlNode,
 }
 
 #[derive(Debug)]
 pub(super) struct Document {
-    pub(super) root: Node,
+    pub(super) root: YamlNode,
     /// Line of the second document, if there is one.
     pub(super) next: Option<usize>,
 }
 
 /// Invalid YAML, or an unsupported feature.
 #[derive(Debug)]
-pub(super) struct Malformed {
+pub(super) struct MalformedYaml {
     pub(super) line: usize,
     pub(super) reason: String,
 }
 
 /// Parses the first YAML document in `text`. Its root is `Null` if there is no document.
-pub(super) fn parse(text: &str) -> Result<Document, Malformed> {
+pub(super) fn parse(text: &str) -> Result<Document, MalformedYaml> {
     let mut tree = Tree { events: Parser::new_from_str(text), anchors: BTreeMap::new(), nodes: 0 };
     let root = loop {
         match tree.next()? {
             (Event::StreamStart | Event::DocumentStart(..), _) => {}
-            (Event::StreamEnd, _) => break Node { line: 1, value: Value::Null },
+            (Event::StreamEnd, _) => break YamlNode { line: 1, value: YamlValue::Null },
             (event, span) => break tree.node(event, span)?,
         }
     };
@@ -74,13 +74,13 @@ pub(super) fn parse(text: &str) -> Result<Document, Malformed> {
 struct Tree<'a> {
     events: Parser<'a, StrInput<'a>>,
     /// By the id of the anchor: its node, and the number of nodes in it.
-    anchors: BTreeMap<usize, (Node, usize)>,
+    anchors: BTreeMap<usize, (YamlNode, usize)>,
     /// The number of nodes parsed so far. An alias counts with all nodes of its anchor.
     nodes: usize,
 }
 
 impl<'a> Tree<'a> {
-    fn next(&mut self) -> Result<(Event<'a>, Span), Malformed> {
+    fn next(&mut self) -> Result<(Event<'a>, Span), MalformedYaml> {
         match self.events.next() {
             Some(Ok(next)) => Ok(next),
             Some(Err(error)) => Err(malformed(error.marker().line(), error.info())),
@@ -89,7 +89,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Parses the node that begins with `event`. The parser limits the depth of the recursion.
-    fn node(&mut self, event: Event<'a>, span: Span) -> Result<Node, Malformed> {
+    fn node(&mut self, event: Event<'a>, span: Span) -> Result<YamlNode, MalformedYaml> {
         let line = span.start.line();
         let begin = self.nodes;
         self.count(line, 1)?;
@@ -99,19 +99,19 @@ impl<'a> Tree<'a> {
         let anchor = event.anchor_id();
         let value = match event {
             Event::Scalar(text, style, _, tag) => scalar(text.into_owned(), style, tag.as_deref()),
-            Event::SequenceStart(..) => Value::List(self.list()?),
-            Event::MappingStart(..) => Value::Map(self.map()?),
+            Event::SequenceStart(..) => YamlValue::List(self.list()?),
+            Event::MappingStart(..) => YamlValue::Map(self.map()?),
             Event::Alias(id) => return self.alias(id, line),
             _ => return Err(malformed(line, "a value is missing".to_owned())),
         };
-        let node = Node { line, value };
+        let node = YamlNode { line, value };
         if let Some(anchor) = anchor {
             self.anchors.insert(anchor, (node.clone(), self.nodes - begin));
         }
         Ok(node)
     }
 
-    fn count(&mut self, line: usize, nodes: usize) -> Result<(), Malformed> {
+    fn count(&mut self, line: usize, nodes: usize) -> Result<(), MalformedYaml> {
         self.nodes += nodes;
         if self.nodes > NODES_MAX {
             return Err(malformed(line, format!("there are more than {NODES_MAX} values")));
@@ -119,7 +119,7 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    fn alias(&mut self, id: usize, line: usize) -> Result<Node, Malformed> {
+    fn alias(&mut self, id: usize, line: usize) -> Result<YamlNode, MalformedYaml> {
         let Some((node, nodes)) = self.anchors.get(&id).cloned() else {
             return Err(malformed(line, "an alias must not be inside its own anchor".to_owned()));
         };
@@ -127,7 +127,7 @@ impl<'a> Tree<'a> {
         Ok(node)
     }
 
-    fn list(&mut self) -> Result<Vec<Node>, Malformed> {
+    fn list(&mut self) -> Result<Vec<YamlNode>, MalformedYaml> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
@@ -137,7 +137,7 @@ impl<'a> Tree<'a> {
         }
     }
 
-    fn map(&mut self) -> Result<Vec<Entry>, Malformed> {
+    fn map(&mut self) -> Result<Vec<YamlEntry>, MalformedYaml> {
         let mut entries = Vec::new();
         let mut merged = Vec::new();
         loop {
@@ -149,22 +149,25 @@ impl<'a> Tree<'a> {
             let (event, span) = self.next()?;
             let node = self.node(event, span)?;
             match key.value {
-                Value::Scalar(key) if key == "<<" => merge(node, &mut merged)?,
-                Value::Scalar(text) => entries.push(Entry { key: text, line: key.line, node }),
+                YamlValue::Scalar(key) if key == "<<" => merge(node, &mut merged)?,
+                YamlValue::Scalar(text) => {
+                    entries.push(YamlEntry { key: text, line: key.line, node })
+                }
                 _ => return Err(malformed(key.line, "a key must be a plain value".to_owned())),
             }
         }
         // A map's own keys take precedence over those that YAML's `<<` merges into it.
-        merged.retain(|entry: &Entry| entries.iter().all(|own: &Entry| own.key != entry.key));
+        merged
+            .retain(|entry: &YamlEntry| entries.iter().all(|own: &YamlEntry| own.key != entry.key));
         entries.extend(merged);
         Ok(entries)
     }
 }
 
 /// Merges the maps of `<<: *one` or `<<: [*one, *other]`. The first map with a key takes precedence.
-fn merge(node: Node, merged: &mut Vec<Entry>) -> Result<(), Malformed> {
+fn merge(node: YamlNode, merged: &mut Vec<YamlEntry>) -> Result<(), MalformedYaml> {
     match node.value {
-        Value::Map(entries) => {
+        YamlValue::Map(entries) => {
             for entry in entries {
                 if merged.iter().all(|known| known.key != entry.key) {
                     merged.push(entry);
@@ -172,20 +175,20 @@ fn merge(node: Node, merged: &mut Vec<Entry>) -> Result<(), Malformed> {
             }
             Ok(())
         }
-        Value::List(nodes) => nodes.into_iter().try_for_each(|node| merge(node, merged)),
+        YamlValue::List(nodes) => nodes.into_iter().try_for_each(|node| merge(node, merged)),
         _ => Err(malformed(node.line, "only maps can be merged with <<".to_owned())),
     }
 }
 
-fn scalar(text: String, style: ScalarStyle, tag: Option<&Tag>) -> Value {
+fn scalar(text: String, style: ScalarStyle, tag: Option<&Tag>) -> YamlValue {
     let plain = style == ScalarStyle::Plain && tag.is_none();
     if plain && matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL") {
-        return Value::Null;
+        return YamlValue::Null;
     }
     // Trim the final line breaks of a block scalar: they are layout, not part of the value.
     let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
     let text = if is_block { text.trim_end_matches('\n').to_owned() } else { text };
-    Value::Scalar(text)
+    YamlValue::Scalar(text)
 }
 
 /// Whether a tag is one of YAML's standard types.
@@ -193,6 +196,6 @@ fn is_plain_type(tag: &Tag) -> bool {
     tag.is_yaml_core_schema() || tag.original() == "!"
 }
 
-fn malformed(line: usize, reason: String) -> Malformed {
-    Malformed { line, reason }
+fn malformed(line: usize, reason: String) -> MalformedYaml {
+    MalformedYaml { line, reason }
 }

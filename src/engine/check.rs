@@ -8,16 +8,16 @@ use std::hash::{Hash, Hasher};
 use crate::blob::{Blob, Checked, PAGE_BYTES};
 use crate::change::ChangeId;
 use crate::damage::Damage;
-use crate::history::{Change, HistoryPart, SLOT_BYTES, cost};
+use crate::history::{HistoryChange, HistoryPart, SLOT_BYTES, cost};
 use crate::index::Index;
-use crate::reader::{RECORD_BYTES, Reader, merged};
-use crate::run::Entry;
+use crate::reader::{EngineReader, RECORD_BYTES, merged};
+use crate::run::IndexEntry;
 
 const SMALL_TABLES_BYTES: usize = 32 << 20;
 
 /// Hashes a change; the sums of these hashes must be equal in the index and the history. `previous` is the key's previous change,
 /// unless that is compacted.
-fn hash(entry: &Entry<'_>, previous: Option<ChangeId>) -> u64 {
+fn hash(entry: &IndexEntry<'_>, previous: Option<ChangeId>) -> u64 {
     let mut hasher = twox_hash::XxHash64::with_seed(0);
     (entry.key, entry.id, entry.is_live, entry.payload, previous).hash(&mut hasher);
     hasher.finish()
@@ -27,7 +27,7 @@ fn mismatch(what: &str) -> Box<Damage> {
     Damage::at("checkpoint", 0, what)
 }
 
-impl Reader {
+impl EngineReader {
     /// Verifies the page checksums of the engine's data files, and returns up to `most` damaged pages.
     pub fn damaged_pages(&self, most: usize) -> Vec<Damage> {
         let pages = |blob: &'_ Blob| {
@@ -104,7 +104,7 @@ impl Reader {
 /// `accepts(entry, is_newest_of_its_key, previous_entry)` returns false.
 fn chains<'a>(
     index: &'a Index,
-    mut accepts: impl FnMut(Entry<'a>, bool, Option<Entry<'a>>) -> bool,
+    mut accepts: impl FnMut(IndexEntry<'a>, bool, Option<IndexEntry<'a>>) -> bool,
 ) -> Checked<()> {
     let mut entries = merged(index, &[]).peekable();
     let mut is_newest = true;
@@ -145,10 +145,10 @@ fn check_part(
             continue;
         }
         *kept_bytes += cost(record.len(), change.key.len());
-        let Change { key, id, is_live, .. } = change;
+        let HistoryChange { key, id, is_live, .. } = change;
         // Do not compare a deletion at the compacted revision with the index: only the history is certain to keep it.
         if is_live || id.revision + 1 != compacted_before {
-            let entry = Entry { key, id, is_live, was_live: false, payload: change.head };
+            let entry = IndexEntry { key, id, is_live, was_live: false, payload: change.head };
             let previous = if id.revision >= compacted_before { change.previous } else { None };
             *sum = sum.wrapping_sub(hash(&entry, previous));
         }

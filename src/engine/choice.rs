@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use crate::history::worth_rewriting;
 use crate::index::tier;
-use crate::job::Kind;
+use crate::job::JobKind;
 use crate::output::FileRole;
 use crate::plan::{Defragmentation, JobPlan};
-use crate::reader::Reader;
+use crate::reader::EngineReader;
 use crate::run::{Run, total_bytes, total_entries};
 
 /// The background jobs that the engine's caller allows now.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Wanted {
+pub struct AllowedJobs {
     /// A checkpoint is due.
     pub checkpoint: bool,
     /// The revision up to which a compaction job may remove superseded changes. `None` allows no compaction.
@@ -47,7 +47,7 @@ pub(crate) enum NextJob {
 }
 
 /// The job to begin now. Checkpoints and compactions go before merges, and merges before rewrites.
-pub(crate) fn choose(plan: &JobPlan, data: &Reader, allowed: Wanted) -> NextJob {
+pub(crate) fn choose(plan: &JobPlan, data: &EngineReader, allowed: AllowedJobs) -> NextJob {
     let compaction = allowed.compacted.filter(|until| *until >= data.history.compacted_before);
     if let Some(next) = checkpoint_or_compaction(plan, allowed.checkpoint, compaction) {
         return next;
@@ -56,7 +56,7 @@ pub(crate) fn choose(plan: &JobPlan, data: &Reader, allowed: Wanted) -> NextJob 
         return NextJob::Wait;
     }
     // Postpone rewrites and merges that free space until the compaction is complete, when they free more.
-    let is_compacted = compaction.is_none() && !plan.is_running(Kind::Compaction);
+    let is_compacted = compaction.is_none() && !plan.is_running(JobKind::Compaction);
     for role in [FileRole::Keys, FileRole::Tables] {
         if let Some(runs) = runs_to_merge(plan, data, role, is_compacted) {
             return NextJob::Merge { role, runs };
@@ -82,11 +82,11 @@ fn checkpoint_or_compaction(
     is_checkpoint_due: bool,
     compaction: Option<u64>,
 ) -> Option<NextJob> {
-    if plan.is_running(Kind::Checkpoint) || plan.is_running(Kind::Compaction) {
+    if plan.is_running(JobKind::Checkpoint) || plan.is_running(JobKind::Compaction) {
         return None;
     }
     if let Some(until) = compaction
-        && !plan.is_running(Kind::Rewrite)
+        && !plan.is_running(JobKind::Rewrite)
         && (plan.is_compaction_next || !is_checkpoint_due)
     {
         return Some(NextJob::Compaction { until });
@@ -104,7 +104,7 @@ fn checkpoint_or_compaction(
 /// The positions of the run files to merge in the index of `role`.
 fn runs_to_merge(
     plan: &JobPlan,
-    data: &Reader,
+    data: &EngineReader,
     role: FileRole,
     is_compacted: bool,
 ) -> Option<Range<usize>> {
@@ -129,7 +129,7 @@ fn runs_to_merge(
 }
 
 /// The positions of an index's run files up to the last one that a defragmentation has to copy.
-fn runs_to_defragment(plan: &JobPlan, data: &Reader, role: FileRole) -> Option<Range<usize>> {
+fn runs_to_defragment(plan: &JobPlan, data: &EngineReader, role: FileRole) -> Option<Range<usize>> {
     let (index, compacted_before) = data.index(role);
     let files = &index.runs[..index.files()];
     let last = files.iter().rposition(|run| plan.is_defragmenting_file(&run.blob))?;
@@ -137,7 +137,7 @@ fn runs_to_defragment(plan: &JobPlan, data: &Reader, role: FileRole) -> Option<R
 }
 
 /// The positions of an index's oldest run files that are worth merging. `None` if that frees less than about a third of them.
-fn runs_with_garbage(data: &Reader, role: FileRole) -> Option<Range<usize>> {
+fn runs_with_garbage(data: &EngineReader, role: FileRole) -> Option<Range<usize>> {
     let (index, compacted_before) = data.index(role);
     let files = &index.runs[..index.files()];
     let old = &files[..files.partition_point(|run| run.footer.oldest < compacted_before)];
@@ -162,8 +162,8 @@ fn can_shrink(runs: &[Arc<Run>], compacted_before: u64) -> bool {
 }
 
 /// The positions of the history files to rewrite as one.
-fn segments_to_rewrite(plan: &JobPlan, data: &Reader) -> Option<Range<usize>> {
-    if plan.is_running(Kind::Rewrite) {
+fn segments_to_rewrite(plan: &JobPlan, data: &EngineReader) -> Option<Range<usize>> {
+    if plan.is_running(JobKind::Rewrite) {
         return None;
     }
     let files = &data.history.sealed[..data.history.files()];

@@ -14,13 +14,13 @@ use crate::damage::{Damage, REMEDY};
 use crate::manifest::{self, FORMAT, Manifest};
 use crate::map::MappedFile;
 use crate::output::{FileRole, OutputFile};
-use crate::sizes::Sizes;
+use crate::sizes::EngineSizes;
 
 /// The name of the manifest.
 pub const CHECKPOINT_FILE: &str = "checkpoint";
 
 #[derive(Debug, Error)]
-pub enum Failure {
+pub enum EngineError {
     /// The disk is full. Nothing is lost, and a later attempt may succeed.
     #[error("{action} {file}: {source}")]
     Full { action: &'static str, file: String, source: io::Error },
@@ -38,7 +38,7 @@ pub enum Failure {
     Canceled,
 }
 
-impl Failure {
+impl EngineError {
     /// Returns a function for `map_err` that adds the failed action and the file's path to an I/O error.
     pub fn of<D: ReadDisk>(
         disk: &D,
@@ -78,8 +78,8 @@ pub fn has_trailer(last: &[u8]) -> bool {
 pub(crate) type Loaded = (Blob, Manifest, Vec<Checked<Blob>>);
 
 /// Opens the manifest `name` and the files that it lists. `None` if the manifest is missing or empty.
-pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loaded>, Failure> {
-    let listed = disk.list().await.map_err(Failure::of(disk, "find", name))?;
+pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loaded>, EngineError> {
+    let listed = disk.list().await.map_err(EngineError::of(disk, "find", name))?;
     let load = async |name: &str| match listed.iter().find(|file| file.name == name) {
         Some(file) if file.bytes > 0 => storage(disk, name, file.bytes).await.map(Some),
         _ => Ok(None),
@@ -92,7 +92,7 @@ pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loa
     if let Some(found) = newer
         && !own.as_ref().is_ok_and(|it| it.verified(0..1).is_err())
     {
-        return Err(Failure::Newer { file: disk.path(name), found });
+        return Err(EngineError::Newer { file: disk.path(name), found });
     }
     let own = own?;
     let manifest = Manifest::decode(&own)?;
@@ -106,18 +106,22 @@ pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loa
     Ok(Some((own, manifest, blobs)))
 }
 
-async fn storage<D: ReadDisk>(disk: &D, name: &str, bytes: u64) -> Result<BlobStorage, Failure> {
+async fn storage<D: ReadDisk>(
+    disk: &D,
+    name: &str,
+    bytes: u64,
+) -> Result<BlobStorage, EngineError> {
     let storage = match disk.file_path(name) {
         Some(path) => disk.compute(move || MappedFile::open(&path)).await.map(BlobStorage::Mapped),
         None => disk.map(name, 0..bytes).map(|map| BlobStorage::Heap(map.as_ref().to_vec())),
     };
-    storage.map_err(Failure::of(disk, "map", name))
+    storage.map_err(EngineError::of(disk, "map", name))
 }
 
 pub(crate) async fn remove_if<D: Disk>(
     disk: &D,
     is_removed: impl Fn(&str) -> bool,
-) -> Result<(), Failure> {
+) -> Result<(), EngineError> {
     for file in list(disk).await?.iter().filter(|file| is_removed(&file.name)) {
         remove(disk, &file.name).await?;
     }
@@ -129,19 +133,19 @@ pub(crate) async fn create_if_missing<D: Disk>(disk: &D, name: &str) -> io::Resu
 }
 
 /// Removes a file, if it exists.
-pub async fn remove<D: Disk>(disk: &D, name: &str) -> Result<(), Failure> {
+pub async fn remove<D: Disk>(disk: &D, name: &str) -> Result<(), EngineError> {
     absent(disk, name, disk.remove(name).await)
 }
 
 /// Removes a data file, if it exists. Its blocks are freed gradually, so that writes to the log do not stall.
-pub(crate) async fn retire<D: Disk>(disk: &D, name: &str) -> Result<(), Failure> {
+pub(crate) async fn retire<D: Disk>(disk: &D, name: &str) -> Result<(), EngineError> {
     absent(disk, name, disk.remove_gradually(name).await)
 }
 
-fn absent<D: Disk>(disk: &D, name: &str, removal: io::Result<()>) -> Result<(), Failure> {
+fn absent<D: Disk>(disk: &D, name: &str, removal: io::Result<()>) -> Result<(), EngineError> {
     match removal {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(Failure::of(disk, "remove", name)(error))
+            Err(EngineError::of(disk, "remove", name)(error))
         }
         _ => Ok(()),
     }
@@ -151,13 +155,13 @@ fn absent<D: Disk>(disk: &D, name: &str, removal: io::Result<()>) -> Result<(), 
 pub(crate) async fn write<D: Disk>(
     disk: &D,
     output: OutputFile,
-    sizes: &Sizes,
+    sizes: &EngineSizes,
     is_canceled: &AtomicBool,
-) -> Result<(OutputFile, Blob), Failure> {
+) -> Result<(OutputFile, Blob), EngineError> {
     let name = output.role.file_name(output.number);
-    let file = disk.open_cached(&name).await.map_err(Failure::of(disk, "create", &name))?;
+    let file = disk.open_cached(&name).await.map_err(EngineError::of(disk, "create", &name))?;
     let written = fill(disk, &file, &name, output, sizes, is_canceled).await;
-    let closed = file.close().await.map_err(Failure::of(disk, "close", &name));
+    let closed = file.close().await.map_err(EngineError::of(disk, "close", &name));
     let open = async {
         let output = closed.and(written)?;
         let id = output.file().expect("invariant: the file is complete");
@@ -176,11 +180,11 @@ async fn fill<D: Disk>(
     file: &D::File,
     name: &str,
     output: OutputFile,
-    sizes: &Sizes,
+    sizes: &EngineSizes,
     is_canceled: &AtomicBool,
-) -> Result<OutputFile, Failure> {
-    let Sizes { write_bytes, steps_per_cancel_check, .. } = *sizes;
-    let io = Failure::of(disk, "write", name);
+) -> Result<OutputFile, EngineError> {
+    let EngineSizes { write_bytes, steps_per_cancel_check, .. } = *sizes;
+    let io = EngineError::of(disk, "write", name);
     // Reserve the space first, so that a file that cannot fit fails before it takes the last free space from the log.
     let reserved = output.estimate / PAGE_BYTES as u64 * PAGE_BYTES as u64;
     if reserved > write_bytes as u64 {
@@ -190,7 +194,7 @@ async fn fill<D: Disk>(
     let lock = || shared.lock().unwrap_or_else(PoisonError::into_inner);
     while lock().as_ref().is_ok_and(|output| output.file().is_none()) {
         if is_canceled.load(Relaxed) {
-            return Err(Failure::Canceled);
+            return Err(EngineError::Canceled);
         }
         let shared = Arc::clone(&shared);
         // The iterator is lazy, so the file's contents are computed on the I/O thread that writes them.
@@ -221,9 +225,9 @@ pub(crate) async fn write_draft<D: Disk>(
     disk: &D,
     name: &str,
     manifest: Manifest,
-) -> Result<(), Failure> {
+) -> Result<(), EngineError> {
     remove(disk, name).await?;
-    let io = Failure::of(disk, "write", name);
+    let io = EngineError::of(disk, "write", name);
     let file = disk.open_cached(name).await.map_err(&io)?;
     let piece = std::iter::once_with(move || (0, manifest.encode()));
     file.write_pieces(piece, usize::MAX).await.map_err(|(_, source)| io(source))?;
@@ -233,23 +237,25 @@ pub(crate) async fn write_draft<D: Disk>(
 }
 
 /// Durably renames the temporary file `draft` to the manifest `name`. After an error, a start may find the old or new manifest.
-pub(crate) async fn commit<D: Disk>(disk: &D, draft: &str, name: &str) -> Result<(), Failure> {
-    let io = Failure::of(disk, "replace", name);
+pub(crate) async fn commit<D: Disk>(disk: &D, draft: &str, name: &str) -> Result<(), EngineError> {
+    let io = EngineError::of(disk, "replace", name);
     disk.rename(draft, name).await.map_err(&io)?;
     disk.sync_directory().await.map_err(&io)
 }
 
 /// Durably makes the file `draft`, a B+tree in the format of earlier releases, the checkpoint. Then removes the engine's files.
-pub async fn replace<D: Disk>(disk: &D, draft: &str) -> Result<(), Failure> {
+pub async fn replace<D: Disk>(disk: &D, draft: &str) -> Result<(), EngineError> {
     commit(disk, draft, CHECKPOINT_FILE).await?;
     remove_files(disk).await
 }
 
 /// Removes all index and history files. The caller must ensure that no manifest lists them.
-pub async fn remove_files<D: Disk>(disk: &D) -> Result<(), Failure> {
+pub async fn remove_files<D: Disk>(disk: &D) -> Result<(), EngineError> {
     remove_if(disk, |name| file_number(name).is_some()).await
 }
 
-pub(crate) async fn list<D: Disk>(disk: &D) -> Result<Vec<urd_wal::disk::Listed>, Failure> {
-    disk.list().await.map_err(Failure::of(disk, "list the files beside", CHECKPOINT_FILE))
+pub(crate) async fn list<D: Disk>(
+    disk: &D,
+) -> Result<Vec<urd_wal::disk::DirectoryEntry>, EngineError> {
+    disk.list().await.map_err(EngineError::of(disk, "list the files beside", CHECKPOINT_FILE))
 }

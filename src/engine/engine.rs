@@ -5,12 +5,12 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::change::ChangeId;
-use crate::history::{Change, History};
-use crate::index::{ALL_COMPACTED, Found, Index, MemoryMerges};
+use crate::history::{History, HistoryChange};
+use crate::index::{ALL_COMPACTED, CachedLookUps, Index, MemoryMerges};
 use crate::plan::JobPlan;
-use crate::reader::{RECORD_BYTES, Reader, Snapshot, Statistics};
-use crate::run::Entry;
-use crate::sizes::Sizes;
+use crate::reader::{EngineReader, EngineSnapshot, EngineStatistics, RECORD_BYTES};
+use crate::run::IndexEntry;
+use crate::sizes::EngineSizes;
 
 /// Approximate size of an index entry without its key and payload.
 const ENTRY_BYTES: usize = 14;
@@ -18,11 +18,11 @@ const ENTRY_BYTES: usize = 14;
 /// The store's only writer. It reads its own changes at once; readers see them after [`Engine::publish`].
 #[derive(Default)]
 pub struct Engine {
-    pub(crate) data: Reader,
+    pub(crate) data: EngineReader,
     pub(crate) key_merges: MemoryMerges,
     pub(crate) table_merges: MemoryMerges,
     pub(crate) plan: JobPlan,
-    published: Snapshot,
+    published: EngineSnapshot,
 }
 
 /// The position in the key index for a key's next change. Valid until any key changes, or the engine publishes.
@@ -36,9 +36,9 @@ pub struct InsertionPoint {
 }
 
 impl Deref for Engine {
-    type Target = Reader;
+    type Target = EngineReader;
 
-    fn deref(&self) -> &Reader {
+    fn deref(&self) -> &EngineReader {
         &self.data
     }
 }
@@ -58,8 +58,8 @@ impl Engine {
     /// Sets the thresholds for all later changes and jobs. An engine that is made, opened or installed has the default ones.
     ///
     /// # Panics
-    /// If a size is outside the bounds that [`Sizes`] documents.
-    pub fn set_sizes(&mut self, sizes: Sizes) {
+    /// If a size is outside the bounds that [`EngineSizes`] documents.
+    pub fn set_sizes(&mut self, sizes: EngineSizes) {
         sizes.assert_valid();
         self.data.sizes = sizes;
         // Other segments may be worth a rewrite now.
@@ -68,18 +68,18 @@ impl Engine {
 
     /// This engine after [`Engine::set_sizes`].
     #[must_use]
-    pub fn with_sizes(mut self, sizes: Sizes) -> Self {
+    pub fn with_sizes(mut self, sizes: EngineSizes) -> Self {
         self.set_sizes(sizes);
         self
     }
 
     /// The thresholds in use, for passing them on to an engine that replaces this one.
-    pub fn sizes(&self) -> Sizes {
+    pub fn sizes(&self) -> EngineSizes {
         self.data.sizes
     }
 
     /// Creates an engine that continues from existing `data`. The files that it writes are numbered from `next_file`.
-    pub(crate) fn of(data: Reader, next_file: u64) -> Self {
+    pub(crate) fn of(data: EngineReader, next_file: u64) -> Self {
         let mut engine = Self { data, ..Self::default() };
         engine.plan.next_file = next_file;
         engine.count_files();
@@ -88,13 +88,13 @@ impl Engine {
     }
 
     /// Caches key look-ups that were done in advance on a snapshot. They are kept until the next `adopt` or [`Engine::publish`].
-    pub fn adopt(&mut self, found: Found) {
+    pub fn cache_look_ups(&mut self, found: CachedLookUps) {
         self.data.keys.cache_look_ups(found, self.data.history.compacted_before);
     }
 
     /// Looks up `key`: returns where to insert its next change, and its current version if the key exists.
     #[inline]
-    pub fn place(&self, key: &[u8]) -> (InsertionPoint, Option<Entry<'_>>) {
+    pub fn look_up_for_write(&self, key: &[u8]) -> (InsertionPoint, Option<IndexEntry<'_>>) {
         let (entry, position) = self.data.keys.find(key, ChangeId::MAX);
         let entry = entry.filter(|entry| entry.is_live);
         let previous = entry.map(|entry| entry.id);
@@ -114,27 +114,30 @@ impl Engine {
         value: &[u8],
     ) {
         let previous = point.previous;
-        self.append(point, &Change { id, key, is_live: true, previous, head, value });
+        self.append(point, &HistoryChange { id, key, is_live: true, previous, head, value });
     }
 
     /// Adds a deletion of `key`, which need not exist. `point` comes from [`Engine::place`].
     pub fn delete(&mut self, point: InsertionPoint, id: ChangeId, key: &[u8]) {
         let previous = point.previous;
-        self.append(point, &Change { id, key, is_live: false, previous, head: &[], value: &[] });
+        self.append(
+            point,
+            &HistoryChange { id, key, is_live: false, previous, head: &[], value: &[] },
+        );
     }
 
     #[inline]
-    fn append(&mut self, point: InsertionPoint, change: &Change<'_>) {
-        let Reader { keys, history, sizes, .. } = &mut self.data;
+    fn append(&mut self, point: InsertionPoint, change: &HistoryChange<'_>) {
+        let EngineReader { keys, history, sizes, .. } = &mut self.data;
         assert_eq!(
             point.after,
             history.last(),
             "invariant: an insertion point is used before the next change"
         );
-        let Change { id, key, is_live, previous, head, .. } = *change;
+        let HistoryChange { id, key, is_live, previous, head, .. } = *change;
         let record_bytes = history.push(change, sizes);
         self.plan.unwritten_bytes += record_bytes + (key.len() + head.len() + ENTRY_BYTES) as u64;
-        let entry = Entry { key, id, is_live, was_live: previous.is_some(), payload: head };
+        let entry = IndexEntry { key, id, is_live, was_live: previous.is_some(), payload: head };
         keys.insert(point.position, &entry);
         if keys.is_buffer_full(sizes) {
             keys.seal(&mut self.key_merges, history.compacted_before, sizes);
@@ -171,7 +174,7 @@ impl Engine {
 
     /// Inserts (`is_live`) or removes a table record with an empty value, without looking it up first. The caller must know that
     /// the record is absent before an insertion, and present before a removal.
-    pub fn flip(&mut self, key: &[u8], is_live: bool) {
+    pub fn set_unchecked(&mut self, key: &[u8], is_live: bool) {
         const EMPTY: &[u8] = &[];
         let position = self.data.tables.position_of(key, ChangeId::MAX);
         if is_live {
@@ -202,7 +205,7 @@ impl Engine {
         before: Option<usize>,
         value: Option<&[u8]>,
     ) {
-        let Reader { tables, table_bytes, sizes, .. } = &mut self.data;
+        let EngineReader { tables, table_bytes, sizes, .. } = &mut self.data;
         let was_live = before.is_some();
         let is_live = value.is_some();
         let bytes = |length: usize| (key.len() + length) as u64 + RECORD_BYTES;
@@ -214,7 +217,7 @@ impl Engine {
             *table_bytes -= bytes(length);
         }
         self.plan.unwritten_bytes += bytes(payload.len());
-        let entry = Entry { key, id: ChangeId::default(), is_live, was_live, payload };
+        let entry = IndexEntry { key, id: ChangeId::default(), is_live, was_live, payload };
         tables.insert(position, &entry);
         if tables.is_buffer_full(sizes) {
             tables.seal(&mut self.table_merges, ALL_COMPACTED, sizes);
@@ -223,18 +226,18 @@ impl Engine {
 
     /// Moves all buffered changes into immutable index runs and history segments, in memory.
     pub(crate) fn seal(&mut self) {
-        let Reader { keys, tables, history, sizes, .. } = &mut self.data;
+        let EngineReader { keys, tables, history, sizes, .. } = &mut self.data;
         keys.seal(&mut self.key_merges, history.compacted_before, sizes);
         tables.seal(&mut self.table_merges, ALL_COMPACTED, sizes);
         history.seal(sizes);
     }
 
     /// Makes all changes, and the results of all finished jobs, visible to readers.
-    pub fn publish(&mut self) -> Snapshot {
+    pub fn publish(&mut self) -> EngineSnapshot {
         self.seal();
         self.data.keys.found = None;
         let data = &self.data;
-        self.published = Snapshot(Arc::new(Reader {
+        self.published = EngineSnapshot(Arc::new(EngineReader {
             keys: data.keys.share(),
             tables: data.tables.share(),
             history: data.history.share(),
@@ -246,21 +249,21 @@ impl Engine {
     }
 
     /// An immutable view of the engine's data as of the last call of `publish`.
-    pub fn snapshot(&self) -> Snapshot {
+    pub fn snapshot(&self) -> EngineSnapshot {
         self.published.clone()
     }
 
-    pub fn statistics(&self) -> Statistics {
+    pub fn statistics(&self) -> EngineStatistics {
         let plan = &self.plan;
         let data = &self.data;
         let obsolete_bytes = plan.obsolete_bytes();
         let memory_bytes = plan.unwritten_bytes + plan.flushing_bytes;
-        Statistics {
+        EngineStatistics {
             bytes: data.stored_bytes().max(plan.file_bytes + obsolete_bytes + memory_bytes),
             bytes_in_use: data.bytes_in_use(),
             records: data.history.kept + data.tables.live,
             unwritten_bytes: plan.unwritten_bytes,
-            leaving_bytes: plan.flushing_bytes,
+            flushing_bytes: plan.flushing_bytes,
             obsolete_bytes,
             checkpoint: plan.checkpoint,
             files: plan.files,

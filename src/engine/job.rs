@@ -16,14 +16,14 @@ use std::sync::atomic::AtomicBool;
 use urd_wal::disk::Disk;
 
 use crate::blob::{Blob, FileId};
-use crate::directory::{self, Failure};
+use crate::directory::{self, EngineError};
 use crate::history::{Compaction, CompactionResult};
 use crate::manifest::Manifest;
 use crate::output::{FileRole, OutputFile};
-use crate::sizes::Sizes;
+use crate::sizes::EngineSizes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum JobKind {
     /// Writes the changes that are only in memory to durable files, and frees that memory.
     Checkpoint,
     /// Marks the changes that are superseded at the compacted revision as dead. Writes no file.
@@ -47,34 +47,35 @@ pub(crate) enum JobWork {
 
 /// Background work of the engine. Run it, and pass the result to [`Engine::finish`](crate::Engine::finish).
 #[must_use]
-pub struct Job {
-    pub(crate) kind: Kind,
+pub struct EngineJob {
+    pub(crate) kind: JobKind,
     pub(crate) number: u64,
     pub(crate) work: JobWork,
-    pub(crate) sizes: Sizes,
+    pub(crate) sizes: EngineSizes,
     pub(crate) is_canceled: Arc<AtomicBool>,
 }
 
 /// The result of a background job of the engine, to be passed to `Engine::finish`.
 #[must_use]
-pub struct Done {
-    pub(crate) kind: Kind,
+pub struct JobResult {
+    pub(crate) kind: JobKind,
     pub(crate) number: u64,
     /// The files that the job has completed, even if it failed afterwards.
     pub(crate) files: Vec<(OutputFile, Blob)>,
     pub(crate) compacted: Option<CompactionResult>,
-    pub(crate) result: Result<(), Failure>,
+    pub(crate) result: Result<(), EngineError>,
 }
 
-impl Job {
-    pub fn kind(&self) -> Kind {
+impl EngineJob {
+    pub fn kind(&self) -> JobKind {
         self.kind
     }
 
     /// Runs the job in the engine's directory. Long computations run on the disk's threads.
-    pub async fn run<D: Disk>(self, disk: &D) -> Done {
+    pub async fn run<D: Disk>(self, disk: &D) -> JobResult {
         let Self { kind, number, work, sizes, is_canceled } = self;
-        let mut done = Done { kind, number, files: Vec::new(), compacted: None, result: Ok(()) };
+        let mut done =
+            JobResult { kind, number, files: Vec::new(), compacted: None, result: Ok(()) };
         let run = async {
             match work {
                 JobWork::Compaction(compaction) => {
@@ -108,7 +109,7 @@ impl Job {
     ///
     /// # Panics
     /// If the job is of another kind.
-    pub fn compact(self) -> Done {
+    pub fn compact(self) -> JobResult {
         let Self { kind, number, work: JobWork::Compaction(compaction), .. } = self else {
             panic!("not a compaction")
         };
@@ -116,7 +117,7 @@ impl Job {
             Ok(compacted) => (Some(compacted), Ok(())),
             Err(damage) => (None, Err(damage.into())),
         };
-        Done { kind, number, files: Vec::new(), compacted, result }
+        JobResult { kind, number, files: Vec::new(), compacted, result }
     }
 }
 
@@ -126,10 +127,10 @@ async fn write_all<D: Disk>(
     outputs: Vec<OutputFile>,
     mut manifest: Manifest,
     draft: &str,
-    sizes: &Sizes,
+    sizes: &EngineSizes,
     is_canceled: &AtomicBool,
     files: &mut Vec<(OutputFile, Blob)>,
-) -> Result<(), Failure> {
+) -> Result<(), EngineError> {
     for output in outputs {
         let (output, blob) = directory::write(disk, output, sizes, is_canceled).await?;
         manifest.add(output.role, blob.file().expect("invariant: it is a file"));
@@ -144,7 +145,7 @@ async fn discard<D: Disk>(
     disk: &D,
     draft: &str,
     files: &mut Vec<(OutputFile, Blob)>,
-) -> Result<(), Failure> {
+) -> Result<(), EngineError> {
     directory::remove(disk, draft).await?;
     while let Some((output, blob)) = files.pop() {
         // A mapped file keeps its blocks.
@@ -154,12 +155,12 @@ async fn discard<D: Disk>(
     Ok(())
 }
 
-impl Done {
+impl JobResult {
     pub fn has_found_no_space(&self) -> bool {
-        matches!(self.result, Err(Failure::Full { .. }))
+        matches!(self.result, Err(EngineError::Full { .. }))
     }
 
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> JobKind {
         self.kind
     }
 }

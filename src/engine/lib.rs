@@ -6,13 +6,13 @@
 //!  Engine::insert ───────> tables    runs: records without versions
 //! ```
 //!
-//! [`Engine`] is the only writer. [`Engine::publish`] returns a [`Snapshot`], which any thread may read without a lock. Both are
-//! read as a [`Reader`].
+//! [`Engine`] is the only writer. [`Engine::publish`] returns a [`EngineSnapshot`], which any thread may read without a lock.
+//! Both are read as a [`EngineReader`].
 //!
-//! New segments and runs are in memory. All other work is a [`Job`], which [`Engine::next_job`] chooses, the owner runs, and
-//! [`Engine::finish`] takes back: a checkpoint, a merge of runs, a compaction, or a rewrite of segments.
-//! [`Export`] and [`Import`] copy a snapshot to another directory. `docs/storage.md` explains the design, and `FORMAT.md` has the
-//! bytes. [`Sizes`] has the thresholds of the writer and the jobs.
+//! New segments and runs are in memory. All other work is a [`EngineJob`], which [`Engine::next_job`] chooses, the owner runs,
+//! and [`Engine::finish`] takes back: a checkpoint, a merge of runs, a compaction, or a rewrite of segments. [`EngineExport`] and
+//! [`EngineImport`] copy a snapshot to another directory. `docs/storage.md` explains the design, and `FORMAT.md` has the bytes.
+//! [`EngineSizes`] has the thresholds of the writer and the jobs.
 //!
 //! # What it may know
 //!
@@ -26,8 +26,8 @@
 //! - A file never changes. It is deleted only after a checkpoint without it is durable.
 //! - A checksum is verified whenever bytes are copied to another file or stream, and at every read of a value.
 //!
-//! A read of damaged bytes calls the [`Observer`], or panics with file and offset. Jobs, [`Export`] and [`Reader::check`]
-//! return a [`Damage`] instead. [`Salvage`] builds a damaged directory anew.
+//! A read of damaged bytes calls the [`Observer`], or panics with file and offset. Jobs, [`EngineExport`] and
+//! [`EngineReader::check`] return a [`Damage`] instead. [`StoreSalvage`] builds a damaged directory anew.
 
 mod blob;
 mod change;
@@ -59,22 +59,22 @@ mod transfer;
 
 pub use blob::allow_rechecks;
 pub use change::ChangeId;
-pub use choice::Wanted;
+pub use choice::AllowedJobs;
 pub use damage::{Damage, Observer, observe};
 pub use directory::{
-    CHECKPOINT_FILE, Failure, has_trailer, is_data_file, remove, remove_files, replace,
+    CHECKPOINT_FILE, EngineError, has_trailer, is_data_file, remove, remove_files, replace,
 };
 pub use engine::{Engine, InsertionPoint};
-pub use history::{Change, Changes, Replaced};
-pub use index::{Count, Cursor, Direction, Found, Keys};
-pub use job::{Done, Job, Kind};
+pub use history::{HistoryChange, HistoryCursor, ReplacedVersions};
+pub use index::{CachedLookUps, CountProgress, Direction, KeyCursor, TableCursor};
+pub use job::{EngineJob, JobKind, JobResult};
 pub use open::{open, read};
-pub use reader::{Reader, Snapshot, Statistics};
-pub use run::{Entry, Residence};
-pub use salvage::{Replacements, Salvage};
-pub use schedule::Finished;
+pub use reader::{EngineReader, EngineSnapshot, EngineStatistics};
+pub use run::{IndexEntry, Residence};
+pub use salvage::{Replacements, StoreSalvage};
+pub use schedule::JobStatistics;
 pub use scrub::{StoredFile, verify_file};
-pub use sizes::Sizes;
-pub use staging::Incoming;
-pub use transfer::{CHUNK_BYTES, Export, Import};
+pub use sizes::EngineSizes;
+pub use staging::StagedStore;
+pub use transfer::{CHUNK_BYTES, EngineExport, EngineImport};
 pub use urd_wal::disk::Disk;

@@ -8,9 +8,9 @@ use crate::history::{DeadRecords, History, HistoryPart, Segment};
 use crate::index::Index;
 use crate::numbers::{ByteReader, put_numbers};
 use crate::output::FileRole;
-use crate::reader::Reader;
+use crate::reader::EngineReader;
 use crate::run::Run;
-use crate::sizes::Sizes;
+use crate::sizes::EngineSizes;
 
 /// A manifest's first bytes. The tree files of 0.1.0 begin the same way, so 0.1.0 recognizes a manifest as a newer format.
 pub(crate) const MAGIC: [u8; 8] = *b"urd-tree";
@@ -41,7 +41,7 @@ pub(crate) fn format(beginning: &[u8]) -> Option<u32> {
 
 impl Manifest {
     /// A manifest that has the counters of `data` and lists its files. Runs and segments in memory are left out.
-    pub(crate) fn of(data: &Reader) -> Self {
+    pub(crate) fn of(data: &EngineReader) -> Self {
         let segments =
             data.history.parts().map(|it| (FileRole::History, &it.segment.blob, &it.dead));
         let keys = data.keys.runs.iter().map(|run| (FileRole::Keys, &run.blob, &None));
@@ -112,7 +112,7 @@ impl Manifest {
         own: &Blob,
         blobs: Vec<Blob>,
         mut on_damage: impl FnMut(Box<Damage>) -> Checked<()>,
-    ) -> Checked<Reader> {
+    ) -> Checked<EngineReader> {
         let mut parts = Vec::<HistoryPart>::new();
         let mut keys = Vec::new();
         let mut tables = Vec::new();
@@ -138,13 +138,13 @@ impl Manifest {
             }
         }
         let index = |runs| Index::of(runs).ok_or_else(|| own.damage(0, "a run is missing"));
-        Ok(Reader {
+        Ok(EngineReader {
             keys: index(keys)?,
             tables: index(tables)?,
             history: History::of(parts, self.kept_bytes, self.compacted_before),
             table_bytes: self.table_bytes,
             expects_scattered_reads: Arc::default(),
-            sizes: Sizes::default(),
+            sizes: EngineSizes::default(),
         })
     }
 }

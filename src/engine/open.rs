@@ -6,14 +6,14 @@ use urd_wal::disk::{Disk, ReadDisk};
 
 use crate::blob::{Blob, Checked, FileId};
 use crate::directory::{
-    CHECKPOINT_FILE, Failure, create_if_missing, file_number, load, parse, remove_if,
+    CHECKPOINT_FILE, EngineError, create_if_missing, file_number, load, parse, remove_if,
 };
 use crate::engine::Engine;
 
 /// Opens the newest checkpoint for writing, and deletes the files that it does not list. Without a checkpoint, creates an empty
 /// manifest file and returns an empty engine.
-pub async fn open<D: Disk>(disk: &D) -> Result<Engine, Failure> {
-    let io = Failure::of(disk, "open", CHECKPOINT_FILE);
+pub async fn open<D: Disk>(disk: &D) -> Result<Engine, EngineError> {
+    let io = EngineError::of(disk, "open", CHECKPOINT_FILE);
     create_if_missing(disk, CHECKPOINT_FILE).await.map_err(&io)?;
     // A killed process may not have synced the rename of its last manifest. Sync before deleting the older manifest's files.
     disk.sync_directory().await.map_err(&io)?;
@@ -41,11 +41,11 @@ pub async fn open<D: Disk>(disk: &D) -> Result<Engine, Failure> {
 }
 
 /// Reads the newest checkpoint and changes nothing. No process may delete files meanwhile.
-pub async fn read<D: ReadDisk>(disk: &D) -> Result<Engine, Failure> {
+pub async fn read<D: ReadDisk>(disk: &D) -> Result<Engine, EngineError> {
     read_named(disk, CHECKPOINT_FILE).await
 }
 
-pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engine, Failure> {
+pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engine, EngineError> {
     let Some((own, manifest, blobs)) = load(disk, name).await? else { return Ok(Engine::new()) };
     let blobs = blobs.into_iter().collect::<Checked<_>>()?;
     let next_file = manifest.files.iter().map(|file| file.id.number + 1).max().unwrap_or(0);

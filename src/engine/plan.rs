@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use crate::blob::{Blob, FileId};
-use crate::job::{Job, JobWork, Kind};
+use crate::job::{EngineJob, JobKind, JobWork};
 use crate::output::{FileRole, FileSource, OutputFile};
-use crate::reader::Reader;
+use crate::reader::EngineReader;
 use crate::run::Run;
-use crate::sizes::Sizes;
+use crate::sizes::EngineSizes;
 
 /// A background job of the engine, such as a merge or a checkpoint, that has begun and not finished.
 pub(crate) struct RunningJob {
     pub(crate) number: u64,
-    pub(crate) kind: Kind,
+    pub(crate) kind: JobKind,
     /// The input runs, if the job is a merge.
     pub(crate) runs: Vec<Arc<Run>>,
     pub(crate) role: FileRole,
@@ -66,7 +66,7 @@ impl JobPlan {
         self.obsolete.iter().map(|(_, file)| file.bytes).sum()
     }
 
-    pub(crate) fn is_running(&self, kind: Kind) -> bool {
+    pub(crate) fn is_running(&self, kind: JobKind) -> bool {
         self.running.iter().any(|job| job.kind == kind)
     }
 
@@ -85,7 +85,7 @@ impl JobPlan {
     }
 
     /// Schedules the history and key index files of `data` for deletion. Such files from jobs still running are discarded, too.
-    pub(crate) fn abandon(&mut self, data: &Reader) {
+    pub(crate) fn abandon(&mut self, data: &EngineReader) {
         for run in &data.keys.runs {
             self.retire(FileRole::Keys, &run.blob);
         }
@@ -97,18 +97,18 @@ impl JobPlan {
         }
     }
 
-    pub(crate) fn begin(&mut self, kind: Kind, work: JobWork, sizes: Sizes) -> Job {
+    pub(crate) fn begin(&mut self, kind: JobKind, work: JobWork, sizes: EngineSizes) -> EngineJob {
         let (role, runs) = match &work {
             JobWork::Output(OutputFile { role, source: FileSource::Merge(merge), .. }) => {
                 (*role, merge.inputs.clone())
             }
             _ => (FileRole::History, Vec::new()),
         };
-        let excluded: &[Kind] = match kind {
-            Kind::Checkpoint => &[Kind::Checkpoint, Kind::Compaction],
-            Kind::Compaction => &[Kind::Checkpoint, Kind::Compaction, Kind::Rewrite],
-            Kind::Rewrite => &[Kind::Compaction, Kind::Rewrite],
-            Kind::Merge => &[],
+        let excluded: &[JobKind] = match kind {
+            JobKind::Checkpoint => &[JobKind::Checkpoint, JobKind::Compaction],
+            JobKind::Compaction => &[JobKind::Checkpoint, JobKind::Compaction, JobKind::Rewrite],
+            JobKind::Rewrite => &[JobKind::Compaction, JobKind::Rewrite],
+            JobKind::Merge => &[],
         };
         assert!(
             !excluded.iter().any(|other| self.is_running(*other)),
@@ -128,7 +128,7 @@ impl JobPlan {
         self.jobs += 1;
         let number = self.jobs;
         let is_canceled = Arc::<AtomicBool>::default();
-        let job = Job { kind, number, work, sizes, is_canceled: Arc::clone(&is_canceled) };
+        let job = EngineJob { kind, number, work, sizes, is_canceled: Arc::clone(&is_canceled) };
         self.running.push(RunningJob { number, kind, runs, role, is_canceled, is_stale: false });
         job
     }

@@ -9,26 +9,26 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::insist;
-use crate::history::{Change, Changes, History, Replaced};
-use crate::index::{ALL_COMPACTED, Count, Cursor, Found, Index, Keys};
+use crate::history::{History, HistoryChange, HistoryCursor, ReplacedVersions};
+use crate::index::{ALL_COMPACTED, CachedLookUps, CountProgress, Index, KeyCursor, TableCursor};
 use crate::output::FileRole;
-use crate::run::{Entry, Residence, RunCursor, descend};
-use crate::sizes::Sizes;
+use crate::run::{IndexEntry, Residence, RunCursor, descend};
+use crate::sizes::EngineSizes;
 
 /// Approximate overhead of a record in the unversioned tables (leases, users and so on), beyond its key and value.
 pub(crate) const RECORD_BYTES: u64 = 12;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Statistics {
+pub struct EngineStatistics {
     /// Total size of the engine's files and of its data in memory. At least `bytes_in_use`.
     pub bytes: u64,
-    /// The size that the quota counts: see [`Reader::bytes_in_use`].
+    /// The size that the quota counts: see [`EngineReader::bytes_in_use`].
     pub bytes_in_use: u64,
     /// The number of changes and table records that `bytes_in_use` counts.
     pub records: u64,
     /// Bytes of changes in memory that wait for the next checkpoint. `leaving_bytes` counts those that a checkpoint is writing.
     pub unwritten_bytes: u64,
-    pub leaving_bytes: u64,
+    pub flushing_bytes: u64,
     /// Bytes of the files that the next checkpoint deletes.
     pub obsolete_bytes: u64,
     /// The number of the newest durable checkpoint. 0 if there is none.
@@ -39,7 +39,7 @@ pub struct Statistics {
 }
 
 #[derive(Default)]
-pub struct Reader {
+pub struct EngineReader {
     pub(crate) keys: Index,
     pub(crate) tables: Index,
     pub(crate) history: History,
@@ -47,28 +47,28 @@ pub struct Reader {
     pub(crate) table_bytes: u64,
     pub(crate) expects_scattered_reads: Arc<AtomicBool>,
     /// The writer's thresholds. A snapshot has them only for its export, which makes files of the segments in memory.
-    pub(crate) sizes: Sizes,
+    pub(crate) sizes: EngineSizes,
 }
 
 /// An immutable snapshot of the engine's data. Clones share it, and keep its files readable.
 #[derive(Clone, Debug, Default)]
-pub struct Snapshot(pub(crate) Arc<Reader>);
+pub struct EngineSnapshot(pub(crate) Arc<EngineReader>);
 
-impl Deref for Snapshot {
-    type Target = Reader;
+impl Deref for EngineSnapshot {
+    type Target = EngineReader;
 
-    fn deref(&self) -> &Reader {
+    fn deref(&self) -> &EngineReader {
         &self.0
     }
 }
 
-impl fmt::Debug for Reader {
+impl fmt::Debug for EngineReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reader").field("last", &self.history.last()).finish_non_exhaustive()
     }
 }
 
-impl Reader {
+impl EngineReader {
     /// The index of `role`, and the revision before which a merge of its runs keeps only the newest change of each key.
     pub(crate) fn index(&self, role: FileRole) -> (&Index, u64) {
         if role == FileRole::Keys {
@@ -80,44 +80,44 @@ impl Reader {
 }
 
 /// Reads of the unversioned tables.
-impl Reader {
+impl EngineReader {
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
         let (entry, _) = self.tables.find(key, ChangeId::MAX);
         entry.filter(|entry| entry.is_live).map(|entry| entry.payload)
     }
 
     /// A cursor over the records of the unversioned tables, from `key` on.
-    pub fn cursor_at(&self, key: &[u8]) -> Cursor<'_> {
-        Cursor::new(&self.tables, key, None)
+    pub fn cursor_at(&self, key: &[u8]) -> TableCursor<'_> {
+        TableCursor::new(&self.tables, key, None)
     }
 
     /// A cursor over the unversioned tables in `key..end`. The bound saves it from scanning tombstones beyond `end`.
-    pub fn cursor_in(&self, key: &[u8], end: Vec<u8>) -> Cursor<'_> {
-        Cursor::new(&self.tables, key, Some(end))
+    pub fn cursor_in(&self, key: &[u8], end: Vec<u8>) -> TableCursor<'_> {
+        TableCursor::new(&self.tables, key, Some(end))
     }
 }
 
 /// Reads of the versioned keys. A parameter `until` must not be before the compacted revision.
-impl Reader {
+impl EngineReader {
     /// The newest change of `key` up to `until`. `None` if there is none, or if it was a deletion that has been compacted away.
     #[inline]
-    pub fn find(&self, key: &[u8], until: ChangeId) -> Option<Entry<'_>> {
+    pub fn find(&self, key: &[u8], until: ChangeId) -> Option<IndexEntry<'_>> {
         self.keys.load_filters(key);
         self.keys.find(key, until).0
     }
 
     /// Iterates in ascending order over the keys from `from` on, each with its newest index entry up to the change `until`.
-    pub fn keys_from(&self, from: &[u8], until: ChangeId) -> Keys<'_> {
-        Keys::from(&self.keys, from, until)
+    pub fn keys_from(&self, from: &[u8], until: ChangeId) -> KeyCursor<'_> {
+        KeyCursor::from(&self.keys, from, until)
     }
 
     /// Iterates backwards over the keys before `end` (`None`: all), each with its newest index entry up to the change `until`.
-    pub fn keys_before(&self, end: Option<&[u8]>, until: ChangeId) -> Keys<'_> {
-        Keys::before(&self.keys, end, until)
+    pub fn keys_before(&self, end: Option<&[u8]>, until: ChangeId) -> KeyCursor<'_> {
+        KeyCursor::before(&self.keys, end, until)
     }
 
     /// All uncompacted versions of the keys from `from` on, sorted by key, each key's newest first. May miss unpublished ones.
-    pub fn versions(&self, from: &[u8]) -> impl Iterator<Item = Entry<'_>> {
+    pub fn versions(&self, from: &[u8]) -> impl Iterator<Item = IndexEntry<'_>> {
         let compacted_before = self.history.compacted_before;
         let mut compacted_key = None;
         merged(&self.keys, from).filter(move |entry| {
@@ -141,7 +141,7 @@ impl Reader {
     /// leaf only if the range begins or ends there, or if it has creations or deletions both before and after `until`.
     pub fn count_at(
         &self,
-        count: &mut Count,
+        count: &mut CountProgress,
         from: &[u8],
         to: Option<&[u8]>,
         until: ChangeId,
@@ -156,7 +156,7 @@ impl Reader {
 
     /// Reads the put or deletion `id`, with its value, from the history. `None` if a compaction has removed it.
     #[inline]
-    pub fn change(&self, id: ChangeId) -> Option<Change<'_>> {
+    pub fn change(&self, id: ChangeId) -> Option<HistoryChange<'_>> {
         self.history.find(id).map(|(records, index)| insist(records.read(index)).0)
     }
 
@@ -166,13 +166,13 @@ impl Reader {
     }
 
     /// The changes from `from` on that no compaction has removed.
-    pub fn changes(&self, from: ChangeId) -> Changes<'_> {
+    pub fn changes(&self, from: ChangeId) -> HistoryCursor<'_> {
         self.history.changes(from)
     }
 
     /// Scans about `budget` more bytes of history for overwritten or deleted key versions, and adds them to `replaced`. Returns
     /// true once the scan is complete.
-    pub fn collect_replaced(&self, replaced: &mut Replaced, budget: &mut usize) -> bool {
+    pub fn collect_replaced(&self, replaced: &mut ReplacedVersions, budget: &mut usize) -> bool {
         replaced.collect(&self.history, budget)
     }
 
@@ -195,14 +195,14 @@ impl Reader {
         self.history.record_bytes + self.table_bytes.saturating_sub(self.history.key_bytes())
     }
 
-    /// About the size of the files without any garbage. Unlike [`Reader::bytes_in_use`], it counts each copy of a key.
+    /// About the size of the files without any garbage. Unlike [`EngineReader::bytes_in_use`], it counts each copy of a key.
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.history.kept_bytes + self.table_bytes
     }
 }
 
 /// Prefetching and advice to the kernel, which change only the speed of reads.
-impl Reader {
+impl EngineReader {
     /// Prefetches the first bytes of the records `ids` into the CPU's cache. If the kernel's read-ahead is turned off, requests
     /// the records from the disk instead.
     pub fn prefetch_changes(&self, ids: impl Iterator<Item = ChangeId> + Clone) {
@@ -217,7 +217,11 @@ impl Reader {
     }
 
     /// Looks up a few dozen keys in the index as one batch. Pass the result to `Engine::adopt` to speed up writes of these keys.
-    pub fn look_up<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, from: Residence) -> Found {
+    pub fn look_up<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a [u8]>,
+        from: Residence,
+    ) -> CachedLookUps {
         self.keys.look_up(keys, from)
     }
 
@@ -256,7 +260,7 @@ impl Reader {
 pub(crate) fn merged<'a>(
     index: &'a Index,
     from: &[u8],
-) -> impl Iterator<Item = Entry<'a>> + use<'a> {
+) -> impl Iterator<Item = IndexEntry<'a>> + use<'a> {
     let mut cursors: Vec<_> = index.runs.iter().rev().map(|run| RunCursor::new(run)).collect();
     for cursor in &mut cursors {
         cursor.seek(from, ChangeId::MAX);

@@ -10,29 +10,29 @@ use urd_wal::disk::{Disk, ReadDisk};
 
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
-use crate::choice::Wanted;
+use crate::choice::AllowedJobs;
 use crate::damage::Damage;
-use crate::directory::{self, CHECKPOINT_FILE, Failure};
+use crate::directory::{self, CHECKPOINT_FILE, EngineError};
 use crate::engine::Engine;
-use crate::history::{Change, HistoryPart};
+use crate::history::{HistoryChange, HistoryPart};
 use crate::output::FileRole;
-use crate::reader::Reader;
-use crate::staging::Incoming;
+use crate::reader::EngineReader;
+use crate::staging::StagedStore;
 
-/// Intact copies of damaged records from other members, as [`Reader::record`] returns them.
+/// Intact copies of damaged records from other members, as [`EngineReader::record`] returns them.
 pub type Replacements = BTreeMap<ChangeId, Vec<u8>>;
 
 /// The data from which a damaged store is rebuilt: its history and its tables (leases, users and so on), but not its key index.
 #[derive(Clone)]
-pub struct Salvage {
-    data: Arc<Reader>,
+pub struct StoreSalvage {
+    data: Arc<EngineReader>,
     /// The error of the first history or table file that could not be opened. `None` if all of them were opened.
     lost: Option<Box<Damage>>,
 }
 
-impl Salvage {
+impl StoreSalvage {
     /// Opens a damaged store read-only: its manifest, and those history and table files that can still be opened.
-    pub async fn open<D: ReadDisk>(disk: &D) -> Result<Self, Failure> {
+    pub async fn open<D: ReadDisk>(disk: &D) -> Result<Self, EngineError> {
         let Some((own, mut manifest, blobs)) = directory::load(disk, CHECKPOINT_FILE).await? else {
             return Err(
                 Damage::at(&disk.path(CHECKPOINT_FILE), 0, "the file is missing or empty").into()
@@ -89,9 +89,11 @@ impl Salvage {
         &self,
         disk: &D,
         replacements: Replacements,
-    ) -> Result<Incoming<D>, Failure> {
-        Incoming::build(disk, async |engine| self.copy(disk, Arc::new(replacements), engine).await)
-            .await
+    ) -> Result<StagedStore<D>, EngineError> {
+        StagedStore::build(disk, async |engine| {
+            self.copy(disk, Arc::new(replacements), engine).await
+        })
+        .await
     }
 
     async fn copy<D: Disk>(
@@ -99,13 +101,13 @@ impl Salvage {
         disk: &D,
         replacements: Arc<Replacements>,
         mut engine: Engine,
-    ) -> Result<Engine, Failure> {
+    ) -> Result<Engine, EngineError> {
         for part in self.data.history.parts() {
             let part = part.clone();
             let replacements = Arc::clone(&replacements);
             let copy = move || copy_part(&part, &replacements, &mut engine).map(|()| engine);
             engine = disk.compute(copy).await?;
-            engine.relieve(disk).await?;
+            engine.checkpoint_if_full(disk).await?;
         }
         let mut from = Some(Vec::new());
         while let Some(key) = from {
@@ -114,10 +116,13 @@ impl Salvage {
             let (next, filled) = disk.compute(copy).await;
             from = next;
             engine = filled;
-            engine.relieve(disk).await?;
+            engine.checkpoint_if_full(disk).await?;
         }
         engine
-            .settle(disk, Wanted { compacted: self.data.compacted(), ..Wanted::default() })
+            .run_all_jobs(
+                disk,
+                AllowedJobs { compacted: self.data.compacted(), ..AllowedJobs::default() },
+            )
             .await?;
         Ok(engine)
     }
@@ -128,13 +133,13 @@ fn copy_part(part: &HistoryPart, replacements: &Replacements, engine: &mut Engin
     for index in (0..records.len()).filter(|index| !part.is_dead(*index)) {
         let change = records.read_next(index).map(|(change, _)| change).or_else(|damage| {
             let other = replacements.get(&records.id(index)?).filter(|it| is_same(part, index, it));
-            other.and_then(|it| Change::decode(records.id(index).ok()?, it)).ok_or(damage)
+            other.and_then(|it| HistoryChange::decode(records.id(index).ok()?, it)).ok_or(damage)
         })?;
-        let Change { id, key, is_live, head, value, .. } = change;
+        let HistoryChange { id, key, is_live, head, value, .. } = change;
         if engine.history.last() >= Some(id) {
             return Err(part.segment.blob.damage(0, "a record is out of order"));
         }
-        let (point, _) = engine.place(key);
+        let (point, _) = engine.look_up_for_write(key);
         if is_live {
             engine.put(point, id, key, head, value)
         } else {
@@ -158,7 +163,7 @@ fn is_same(part: &HistoryPart, index: usize, other: &[u8]) -> bool {
 
 /// Copies the records of leases, users and other tables, from `key` on, until `engine` needs a checkpoint. Returns the key to
 /// continue at, or `None` at the end.
-fn copy_tables(data: &Reader, key: &[u8], engine: &mut Engine) -> Option<Vec<u8>> {
+fn copy_tables(data: &EngineReader, key: &[u8], engine: &mut Engine) -> Option<Vec<u8>> {
     for (key, value) in data.cursor_at(key) {
         if engine.is_full() {
             return Some(key.to_vec());

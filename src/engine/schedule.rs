@@ -5,27 +5,27 @@ use std::sync::atomic::Ordering::Relaxed;
 use urd_wal::disk::Disk;
 
 use crate::blob::{Blob, Checked};
-use crate::choice::{NextJob, Wanted, choose};
-use crate::directory::{CHECKPOINT_FILE, Failure};
+use crate::choice::{AllowedJobs, NextJob, choose};
+use crate::directory::{CHECKPOINT_FILE, EngineError};
 use crate::engine::Engine;
 use crate::history::{Compaction, HistoryPart, Rewrite, Segment};
-use crate::job::{Done, Job, JobWork, Kind};
+use crate::job::{EngineJob, JobKind, JobResult, JobWork};
 use crate::manifest::Manifest;
 use crate::output::{FileRole, FileSource, OutputFile};
 use crate::plan::Defragmentation;
-use crate::reader::Reader;
+use crate::reader::EngineReader;
 use crate::run::{Merge, Run, total_bytes, total_entries};
 
 /// Bytes of changes in memory at which a bulk load writes a checkpoint.
 const LOAD_BYTES: u64 = 96 << 20;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Finished {
+pub struct JobStatistics {
     /// The number of changes that a compaction has removed.
     pub removed: u64,
 }
 
-impl Reader {
+impl EngineReader {
     /// Plans the files for all segments and runs that are only in memory. `number` allocates a file number.
     pub(crate) fn flush(&self, mut number: impl FnMut() -> u64) -> Vec<OutputFile> {
         let parts: Vec<HistoryPart> =
@@ -67,18 +67,18 @@ impl Reader {
 impl Engine {
     /// The next job that can begin now. A checkpoint includes all changes so far, so do not call this between changes that must
     /// become durable together, such as those of one raft entry.
-    pub fn next_job(&mut self, allowed: Wanted) -> Option<Job> {
+    pub fn next_job(&mut self, allowed: AllowedJobs) -> Option<EngineJob> {
         match choose(&self.plan, &self.data, allowed) {
             NextJob::Compaction { until } => Some(self.begin_compaction(until)),
             NextJob::Checkpoint => Some(self.begin_checkpoint()),
             NextJob::Merge { role, runs } => {
                 let output = self.data.merge(role, runs, self.plan.file_number());
-                Some(self.plan.begin(Kind::Merge, JobWork::Output(output), self.data.sizes))
+                Some(self.plan.begin(JobKind::Merge, JobWork::Output(output), self.data.sizes))
             }
             NextJob::Rewrite { segments } => {
                 let parts = &self.data.history.sealed[segments];
                 let output = OutputFile::of_parts(self.plan.file_number(), parts);
-                Some(self.plan.begin(Kind::Rewrite, JobWork::Output(output), self.data.sizes))
+                Some(self.plan.begin(JobKind::Rewrite, JobWork::Output(output), self.data.sizes))
             }
             NextJob::CommitDefragmentation => {
                 self.plan.is_idle = true;
@@ -93,20 +93,21 @@ impl Engine {
         }
     }
 
-    fn begin_compaction(&mut self, until: u64) -> Job {
+    fn begin_compaction(&mut self, until: u64) -> EngineJob {
         self.seal();
         self.plan.is_compaction_next = false;
         let compaction = Compaction::new(&mut self.data.history, until, &self.data.sizes);
-        self.plan.begin(Kind::Compaction, JobWork::Compaction(compaction), self.data.sizes)
+        self.plan.begin(JobKind::Compaction, JobWork::Compaction(compaction), self.data.sizes)
     }
 
     /// Begins a checkpoint of all changes so far.
     ///
     /// # Panics
     /// If a checkpoint or a compaction is under way.
-    pub fn begin_checkpoint(&mut self) -> Job {
+    pub fn begin_checkpoint(&mut self) -> EngineJob {
         assert!(
-            !self.plan.is_running(Kind::Checkpoint) && !self.plan.is_running(Kind::Compaction),
+            !self.plan.is_running(JobKind::Checkpoint)
+                && !self.plan.is_running(JobKind::Compaction),
             "invariant: a checkpoint begins after the last checkpoint or compaction has finished"
         );
         debug_assert_eq!(self.plan.flushing_bytes, 0, "invariant: the last checkpoint has ended");
@@ -128,19 +129,19 @@ impl Engine {
         manifest.number = plan.checkpoint + 1;
         let name = plan.manifest.unwrap_or(CHECKPOINT_FILE);
         let work = JobWork::Checkpoint { outputs, manifest, name, obsolete };
-        plan.begin(Kind::Checkpoint, work, self.data.sizes)
+        plan.begin(JobKind::Checkpoint, work, self.data.sizes)
     }
 
     /// Installs the result of a job. Readers see it after the next [`Engine::publish`].
     ///
     /// # Errors
-    /// After [`Failure::Full`] and [`Failure::Canceled`] the engine goes on. After any other error it must not be used.
-    pub fn finish(&mut self, done: Done) -> Result<Finished, Failure> {
-        let Done { kind, number, files, compacted, result } = done;
+    /// After [`EngineError::Full`] and [`EngineError::Canceled`] the engine goes on. After any other error it must not be used.
+    pub fn finish(&mut self, done: JobResult) -> Result<JobStatistics, EngineError> {
+        let JobResult { kind, number, files, compacted, result } = done;
         let position = self.plan.running.iter().position(|job| job.number == number);
         let job = self.plan.running.remove(position.expect("invariant: the job is of this engine"));
         assert_eq!(job.kind, kind, "invariant: job {number} ends as what it began");
-        let mut finished = Finished::default();
+        let mut finished = JobStatistics::default();
         self.plan.is_idle = false;
         for (output, blob) in files {
             if result.is_err() || job.is_stale && output.role != FileRole::Tables {
@@ -160,7 +161,7 @@ impl Engine {
                 self.plan.retire(FileRole::History, &part.segment.blob);
             }
         }
-        if kind == Kind::Checkpoint {
+        if kind == JobKind::Checkpoint {
             self.end_checkpoint(number, result.is_ok());
         }
         self.count_files();
@@ -170,7 +171,7 @@ impl Engine {
 
     /// Asserts, in debug builds, that data in files precede data in memory, and that no file number is used again.
     fn check_files(&self) {
-        let Reader { keys, tables, history, .. } = &self.data;
+        let EngineReader { keys, tables, history, .. } = &self.data;
         debug_assert!(
             history.parts().is_sorted_by_key(|part| part.segment.blob.file().is_none()),
             "invariant: the segments in files come first"
@@ -248,7 +249,7 @@ impl Engine {
     }
 
     /// Whether a job of this kind is under way.
-    pub fn runs(&self, kind: Kind) -> bool {
+    pub fn is_job_running(&self, kind: JobKind) -> bool {
         self.plan.is_running(kind)
     }
 
@@ -256,8 +257,9 @@ impl Engine {
         !self.plan.running.is_empty()
     }
 
-    /// Cancels the running jobs that `is_canceled` selects. Those that still have data to write end with [`Failure::Canceled`].
-    pub fn cancel(&self, is_canceled: impl Fn(Kind) -> bool) {
+    /// Cancels the running jobs that `is_canceled` selects. Those that still have data to write end with
+    /// [`EngineError::Canceled`].
+    pub fn cancel(&self, is_canceled: impl Fn(JobKind) -> bool) {
         for job in &self.plan.running {
             if is_canceled(job.kind) {
                 job.is_canceled.store(true, Relaxed);
@@ -271,15 +273,20 @@ impl Engine {
     }
 
     /// Writes a checkpoint if many changes are in memory. For bulk loads into a directory that is not used before it is complete.
-    pub async fn relieve<D: Disk>(&mut self, disk: &D) -> Result<(), Failure> {
+    pub async fn checkpoint_if_full<D: Disk>(&mut self, disk: &D) -> Result<(), EngineError> {
         let checkpoint = self.is_full();
-        self.settle(disk, Wanted { checkpoint, compacted: None, merges: checkpoint }).await
+        self.run_all_jobs(disk, AllowedJobs { checkpoint, compacted: None, merges: checkpoint })
+            .await
     }
 
     /// Runs jobs one after the other until none is left, for callers without background tasks, such as offline tools.
-    pub async fn settle<D: Disk>(&mut self, disk: &D, mut wanted: Wanted) -> Result<(), Failure> {
+    pub async fn run_all_jobs<D: Disk>(
+        &mut self,
+        disk: &D,
+        mut wanted: AllowedJobs,
+    ) -> Result<(), EngineError> {
         while let Some(job) = self.next_job(wanted) {
-            if job.kind() == Kind::Checkpoint {
+            if job.kind() == JobKind::Checkpoint {
                 wanted.checkpoint = false;
             }
             let done = job.run(disk).await;

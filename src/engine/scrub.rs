@@ -5,7 +5,7 @@ use std::io;
 use crate::blob::{PAGE_BYTES, Sealer};
 use crate::damage::Damage;
 use crate::manifest::{ListedFile, Manifest};
-use crate::reader::Reader;
+use crate::reader::EngineReader;
 
 /// Name and checksum of one of the engine's data files.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ impl StoredFile {
     }
 }
 
-impl Reader {
+impl EngineReader {
     /// The names and checksums of the engine's index and history files on disk.
     pub fn files(&self) -> Vec<StoredFile> {
         let stored = |ListedFile { role, id, .. }| StoredFile {

@@ -15,7 +15,7 @@ const BYTES_MAX: usize = 256 << 20;
 /// that. Long keys give a tall run instead: with a common prefix of 1,000 bytes a branch is full at four children, and 100
 /// entries make three levels of branches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sizes {
+pub struct EngineSizes {
     /// An index's write buffer becomes a run at this many entries. It is small because it uses insertion sort. At least 1.
     pub buffer_entries: usize,
     /// Runs in memory up to this total size are merged in one step. Larger merges proceed incrementally.
@@ -36,7 +36,7 @@ pub struct Sizes {
     pub steps_per_cancel_check: usize,
 }
 
-impl Sizes {
+impl EngineSizes {
     /// The default sizes.
     pub const PRODUCTION: Self = Self {
         buffer_entries: 256,
@@ -86,7 +86,7 @@ impl Sizes {
     }
 }
 
-impl Default for Sizes {
+impl Default for EngineSizes {
     fn default() -> Self {
         Self::PRODUCTION
     }

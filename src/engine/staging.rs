@@ -1,16 +1,16 @@
 //! Builds a new store beside the current one, in the same directory, and then replaces the current one atomically.
 //!
 //! The new files have numbers of another *generation*, so they can be written while an engine uses the directory. Their manifest
-//! has another name until [`Incoming::install`]. [`open`](crate::open()) deletes what a crash leaves. Only one staging may use a
-//! directory at a time.
+//! has another name until [`StagedStore::install`]. [`open`](crate::open()) deletes what a crash leaves. Only one staging may use
+//! a directory at a time.
 
 use urd_wal::disk::Disk;
 
-use crate::choice::Wanted;
-use crate::directory::{self, CHECKPOINT_FILE, Failure, file_number};
+use crate::choice::AllowedJobs;
+use crate::directory::{self, CHECKPOINT_FILE, EngineError, file_number};
 use crate::engine::Engine;
 use crate::open::{open, read_named};
-use crate::reader::Reader;
+use crate::reader::EngineReader;
 
 pub(crate) const INCOMING_FILE: &str = "checkpoint.staged";
 /// The bits of a file number from this one up are its generation. A staged store gets a new generation, so that its file names
@@ -24,10 +24,10 @@ pub(crate) struct Staging<D: Disk> {
 }
 
 /// A complete, durable copy of a store, staged beside the current checkpoint and ready to replace it.
-pub struct Incoming<D: Disk>(pub(crate) Staging<D>);
+pub struct StagedStore<D: Disk>(pub(crate) Staging<D>);
 
 impl<D: Disk> Staging<D> {
-    pub(crate) async fn begin(disk: D) -> Result<Self, Failure> {
+    pub(crate) async fn begin(disk: D) -> Result<Self, EngineError> {
         let listed = directory::list(&disk).await?;
         let newest = listed.iter().filter_map(|file| file_number(&file.name)).max().unwrap_or(0);
         directory::remove(&disk, INCOMING_FILE).await?;
@@ -37,9 +37,9 @@ impl<D: Disk> Staging<D> {
     /// Stages a new store: `fill` puts the data into an empty engine, and a checkpoint then makes them durable.
     async fn fill(
         &self,
-        fill: impl AsyncFnOnce(Engine) -> Result<Engine, Failure>,
-    ) -> Result<(), Failure> {
-        let mut engine = Engine::of(Reader::default(), self.first);
+        fill: impl AsyncFnOnce(Engine) -> Result<Engine, EngineError>,
+    ) -> Result<(), EngineError> {
+        let mut engine = Engine::of(EngineReader::default(), self.first);
         engine.plan.manifest = Some(INCOMING_FILE);
         let mut engine = fill(engine).await?;
         debug_assert_eq!(
@@ -47,7 +47,9 @@ impl<D: Disk> Staging<D> {
             Some(INCOMING_FILE),
             "invariant: a staged engine does not replace the checkpoint"
         );
-        engine.settle(&self.disk, Wanted { checkpoint: true, ..Wanted::default() }).await?;
+        engine
+            .run_all_jobs(&self.disk, AllowedJobs { checkpoint: true, ..AllowedJobs::default() })
+            .await?;
         debug_assert!(
             engine.blobs().all(|blob| blob.file().is_some()),
             "invariant: all staged data are in files"
@@ -64,13 +66,13 @@ impl<D: Disk> Staging<D> {
     }
 }
 
-impl<D: Disk> Incoming<D> {
+impl<D: Disk> StagedStore<D> {
     /// Builds a new store beside the current one, from the data that `fill` puts into an empty engine. After an error the new
     /// files are removed.
     pub async fn build(
         disk: &D,
-        fill: impl AsyncFnOnce(Engine) -> Result<Engine, Failure>,
-    ) -> Result<Self, Failure> {
+        fill: impl AsyncFnOnce(Engine) -> Result<Engine, EngineError>,
+    ) -> Result<Self, EngineError> {
         let staging = Staging::begin(disk.clone()).await?;
         if let Err(failure) = staging.fill(fill).await {
             staging.discard().await;
@@ -84,7 +86,7 @@ impl<D: Disk> Incoming<D> {
     }
 
     /// Opens the staged store for reading, so that the caller can check it before it replaces the current checkpoint.
-    pub async fn look(&self) -> Result<Engine, Failure> {
+    pub async fn open_staged(&self) -> Result<Engine, EngineError> {
         read_named(&self.0.disk, INCOMING_FILE).await
     }
 
@@ -93,7 +95,7 @@ impl<D: Disk> Incoming<D> {
     ///
     /// # Errors
     /// After an error the process must end, because either the old or the new checkpoint may be on disk.
-    pub async fn install(self) -> Result<Engine, Failure> {
+    pub async fn install(self) -> Result<Engine, EngineError> {
         directory::commit(&self.0.disk, INCOMING_FILE, CHECKPOINT_FILE).await?;
         open(&self.0.disk).await
     }

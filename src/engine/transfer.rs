@@ -9,13 +9,13 @@ use urd_wal::disk::{Disk, File};
 
 use crate::blob::{Blob, BlobStorage, PAGE_BYTES};
 use crate::damage::Damage;
-use crate::directory::{self, Failure};
+use crate::directory::{self, EngineError};
 use crate::manifest::{FORMAT, Manifest};
 use crate::numbers::ByteReader;
 use crate::open::read_named;
 use crate::output::{BlobOwner, FileRole, FileSource, OutputFile};
-use crate::reader::Snapshot;
-use crate::staging::{INCOMING_FILE, Incoming, Staging};
+use crate::reader::EngineSnapshot;
+use crate::staging::{INCOMING_FILE, StagedStore, Staging};
 
 /// Size limit of the chunks in which a snapshot is exported.
 pub const CHUNK_BYTES: usize = 512 << 10;
@@ -27,7 +27,7 @@ const MANIFEST: u32 = 3;
 /// Size limit of a received manifest, which is held in memory. It has one bit per key change, so eight billion changes fit.
 const MANIFEST_BYTES_MAX: usize = 1 << 30;
 
-pub struct Export {
+pub struct EngineExport {
     /// The files that are not completely sent, in the order of the manifest.
     outputs: VecDeque<OutputFile>,
     manifest: Manifest,
@@ -42,8 +42,8 @@ pub struct Export {
     total: u64,
 }
 
-impl Export {
-    pub fn new(snapshot: &Snapshot) -> Self {
+impl EngineExport {
+    pub fn new(snapshot: &EngineSnapshot) -> Self {
         let copy = |role, owner: BlobOwner| {
             let bytes = owner.blob().file()?.bytes;
             Some(OutputFile::new(role, 0, FileSource::Copy(owner, 0), bytes))
@@ -126,8 +126,8 @@ impl Export {
     }
 }
 
-/// Receives the chunks of an [`Export`].
-pub struct Import<D: Disk> {
+/// Receives the chunks of an [`EngineExport`].
+pub struct EngineImport<D: Disk> {
     staging: Staging<D>,
     /// The data file that received chunks are written to, and its name. `None` before the first data file and after the last.
     file: Option<(D::File, String)>,
@@ -136,19 +136,19 @@ pub struct Import<D: Disk> {
     manifest: Vec<u8>,
 }
 
-impl<D: Disk> Import<D> {
-    /// Whether a snapshot chunk has the format of [`Export`], rather than the snapshot format of an earlier release.
+impl<D: Disk> EngineImport<D> {
+    /// Whether a snapshot chunk has the format of [`EngineExport`], rather than the snapshot format of an earlier release.
     pub fn accepts(chunk: &[u8]) -> bool {
         chunk.starts_with(&MAGIC)
     }
 
-    pub async fn begin(disk: D) -> Result<Self, Failure> {
+    pub async fn begin(disk: D) -> Result<Self, EngineError> {
         let staging = Staging::begin(disk).await?;
         Ok(Self { staging, file: None, last: None, manifest: Vec::new() })
     }
 
     /// Writes the next received chunk of a snapshot, and syncs its file. An error removes all files received so far.
-    pub async fn write(mut self, chunk: &[u8]) -> Result<Self, Failure> {
+    pub async fn write(mut self, chunk: &[u8]) -> Result<Self, EngineError> {
         match self.put(chunk).await {
             Ok(()) => Ok(self),
             Err(failure) => {
@@ -158,8 +158,8 @@ impl<D: Disk> Import<D> {
         }
     }
 
-    async fn put(&mut self, chunk: &[u8]) -> Result<(), Failure> {
-        let refused = |text: &str| Failure::Refused(text.to_owned());
+    async fn put(&mut self, chunk: &[u8]) -> Result<(), EngineError> {
+        let refused = |text: &str| EngineError::Refused(text.to_owned());
         let mut input = ByteReader(chunk.strip_prefix(&MAGIC).unwrap_or_default());
         let head = (|| Some((input.u32()?, input.u32()?, input.numbers()?)))();
         let (format, role, [number, offset]) =
@@ -181,7 +181,7 @@ impl<D: Disk> Import<D> {
         if offset == 0
             && let Some((file, name)) = self.file.take()
         {
-            file.close().await.map_err(Failure::of(disk, "close", &name))?;
+            file.close().await.map_err(EngineError::of(disk, "close", &name))?;
         }
         let Some(role) = FileRole::ALL.get(role as usize) else {
             self.manifest.extend_from_slice(data);
@@ -192,7 +192,7 @@ impl<D: Disk> Import<D> {
             };
         };
         let name = role.file_name(self.staging.first + number);
-        let io = Failure::of(disk, "write", &name);
+        let io = EngineError::of(disk, "write", &name);
         let (file, _) = match &mut self.file {
             Some(file) => file,
             none => none.insert((disk.open_cached(&name).await.map_err(&io)?, name)),
@@ -203,27 +203,27 @@ impl<D: Disk> Import<D> {
     }
 
     /// Makes the received snapshot durable, and verifies all of it. After an error its files are removed.
-    pub async fn finish(mut self) -> Result<Incoming<D>, Failure> {
+    pub async fn finish(mut self) -> Result<StagedStore<D>, EngineError> {
         match self.complete().await {
-            Ok(()) => Ok(Incoming(self.staging)),
+            Ok(()) => Ok(StagedStore(self.staging)),
             Err(failure) => {
                 self.discard().await;
                 Err(match failure {
-                    Failure::Damaged(damage) => Failure::Refused(damage.to_string()),
+                    EngineError::Damaged(damage) => EngineError::Refused(damage.to_string()),
                     failure => failure,
                 })
             }
         }
     }
 
-    async fn complete(&mut self) -> Result<(), Failure> {
+    async fn complete(&mut self) -> Result<(), EngineError> {
         let Some((MANIFEST, files, _)) = self.last else {
-            return Err(Failure::Refused("they are incomplete".to_owned()));
+            return Err(EngineError::Refused("they are incomplete".to_owned()));
         };
         let bytes = BlobStorage::Heap(std::mem::take(&mut self.manifest));
         let mut manifest = Manifest::decode(&Blob::of_file("manifest".to_owned(), 0, bytes)?)?;
         if !manifest.files.iter().map(|file| file.id.number).eq(0..files) {
-            return Err(Failure::Refused("the manifest lists other files".to_owned()));
+            return Err(EngineError::Refused("the manifest lists other files".to_owned()));
         }
         for file in &mut manifest.files {
             file.id.number += self.staging.first;

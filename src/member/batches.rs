@@ -10,7 +10,7 @@ use slab::Slab;
 use urd_base::limits;
 use urd_store::command::BatchBuilder;
 
-use crate::waiters::Key;
+use crate::waiters::RequestKey;
 use crate::world::ShardRequest;
 
 /// Most batches that a shard has sent without an outcome yet. At the limit, further writes gather in unsent batches.
@@ -143,7 +143,7 @@ impl<W, R> Batches<W, R> {
     }
 
     /// Removes the sent batch `key` once its outcome has arrived. Returns each write's waiter, or `None` if it has timed out.
-    pub fn settle_writes(&mut self, key: Key) -> Vec<Option<W>> {
+    pub fn settle_writes(&mut self, key: RequestKey) -> Vec<Option<W>> {
         let Sent { bytes, waiters, .. } = self.sent.remove(key);
         self.writes -= waiters.len();
         self.bytes -= bytes;
@@ -154,7 +154,7 @@ impl<W, R> Batches<W, R> {
         waiters
     }
 
-    pub fn settle_reads(&mut self, key: Key) -> Vec<R> {
+    pub fn settle_reads(&mut self, key: RequestKey) -> Vec<R> {
         self.sent_reads.try_remove(key).map_or_else(Vec::new, |(_, reads)| reads)
     }
 

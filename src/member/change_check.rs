@@ -8,14 +8,14 @@ use urd_wal::disk::Disk;
 
 use crate::peer_request::ChangeResponse;
 use crate::raft::membership::{PeerStatus, ReconfigCheck};
-use crate::settings::Settings;
+use crate::settings::MemberSettings;
 use crate::waiters::MemberDriver;
-use crate::world::{Connection, World};
+use crate::world::{PeerConnection, World};
 
 /// Checks a membership change against what only the leader knows: which members are connected, and their progress.
 pub(super) fn check_change(
     world: &impl World,
-    settings: &Settings,
+    settings: &MemberSettings,
     driver: &MemberDriver<impl Disk>,
     batch: &Bytes,
 ) -> ChangeResponse {
@@ -29,7 +29,7 @@ pub(super) fn check_change(
     let peers: Vec<PeerStatus> = others
         .map(|member| PeerStatus {
             member,
-            connected: world.connection(member).map(|Connection { age, .. }| age),
+            connected: world.connection(member).map(|PeerConnection { age, .. }| age),
             matched: matched(member),
         })
         .collect();

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use urd_base::limits;
 use urd_base::random::SplitMix64;
-use urd_store::Statistics;
+use urd_store::EngineStatistics;
 
 use super::raft::LogSize;
 
@@ -72,7 +72,7 @@ impl Checkpoints {
         &mut self,
         now: Instant,
         since: LogSize,
-        sizes: &Statistics,
+        sizes: &EngineStatistics,
         may_free_space: bool,
     ) -> bool {
         let elapsed = now.duration_since(*self.begun.get_or_insert(now));
@@ -87,19 +87,19 @@ impl Checkpoints {
     }
 
     /// The pause between two proposals that keeps unwritten changes and the engine's sorted runs bounded. `None` if not needed.
-    pub(super) fn pause(&self, sizes: &Statistics) -> Option<Duration> {
+    pub(super) fn pause(&self, sizes: &EngineStatistics) -> Option<Duration> {
         let excess = self.memory_use(sizes).max(sizes.runs as f64 / RUNS) - 1.0;
         if excess > 0.0 { Some(PAUSE.mul_f64(excess.min(1.0))) } else { None }
     }
 
     /// Whether the unwritten changes take twice the memory at which proposals are throttled. No further entry may add to them.
-    pub(super) fn is_memory_full(&self, sizes: &Statistics) -> bool {
+    pub(super) fn is_memory_full(&self, sizes: &EngineStatistics) -> bool {
         self.memory_use(sizes) >= 2.0
     }
 
     /// The memory of unwritten changes, as a multiple of that at which proposals are throttled.
-    fn memory_use(&self, sizes: &Statistics) -> f64 {
-        let bytes = (sizes.unwritten_bytes + sizes.leaving_bytes) as f64;
+    fn memory_use(&self, sizes: &EngineStatistics) -> f64 {
+        let bytes = (sizes.unwritten_bytes + sizes.flushing_bytes) as f64;
         bytes / self.heap_bytes as f64 / CHECKPOINTS_IN_MEMORY
     }
 
@@ -140,7 +140,7 @@ mod tests {
         let mebibytes_until_next = |checkpoints: &mut Checkpoints| {
             let is_due = |mebibytes: &usize| {
                 let since = LogSize { bytes: mebibytes << 20, entries: 0 };
-                checkpoints.is_due(now, since, &Statistics::default(), false)
+                checkpoints.is_due(now, since, &EngineStatistics::default(), false)
             };
             let mebibytes = (1..100).find(is_due).expect("a checkpoint");
             checkpoints.begin(now);

@@ -23,14 +23,14 @@ pub enum DefragmentationStatus {
 
 /// Requests of all shards for a defragmentation, and their outcome.
 #[derive(Default)]
-pub struct Requests {
+pub struct DefragmentationRequests {
     asked: AtomicU64,
     done: AtomicU64,
     /// Sequence number of the last defragmentation request that failed because the disk was full.
     failed: AtomicU64,
 }
 
-impl Requests {
+impl DefragmentationRequests {
     /// Requests a defragmentation, and returns the request's number. The caller must wake the member.
     pub fn ask(&self) -> u64 {
         self.asked.fetch_add(1, SeqCst) + 1
@@ -63,7 +63,7 @@ impl Requests {
 
 /// Runs the defragmentations that the shards have requested, one at a time.
 pub(super) struct Defragmentation {
-    requests: Arc<Requests>,
+    requests: Arc<DefragmentationRequests>,
     /// When the running defragmentation began, and the number of the newest request that it serves.
     running: Option<(Instant, u64)>,
     /// A defragmentation that has ended and is not reported yet, with the number of the newest request that it served.
@@ -71,7 +71,7 @@ pub(super) struct Defragmentation {
 }
 
 impl Defragmentation {
-    pub(super) fn new(requests: Arc<Requests>) -> Self {
+    pub(super) fn new(requests: Arc<DefragmentationRequests>) -> Self {
         Self { requests, running: None, ended: None }
     }
 

@@ -14,9 +14,9 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use urd_wal::disk::Disk;
-use urd_wal::{Log, Prepared};
+use urd_wal::{Log, PreparedSegment};
 
-use crate::world::{Event, World};
+use crate::world::{MemberEvent, World};
 
 /// Pause before a write that has found the disk full is repeated, or a log segment is prepared again.
 const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
@@ -104,14 +104,14 @@ impl DiskSpace {
         self.retry_at = None;
         let Some(prepare) = log.prepare() else { return };
         self.is_preparing = true;
-        world.spawn(async move { Event::SegmentPrepared(prepare.run().await) });
+        world.spawn(async move { MemberEvent::SegmentPrepared(prepare.run().await) });
     }
 
     pub(super) fn segment_prepared<D: Disk>(
         &mut self,
         world: &impl World,
         log: &mut Log<D>,
-        prepared: Prepared<D>,
+        prepared: PreparedSegment<D>,
     ) {
         assert!(self.is_preparing, "invariant: one segment is prepared at a time");
         self.is_preparing = false;

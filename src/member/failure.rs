@@ -7,13 +7,13 @@ use crate::raft::Fatal;
 
 /// Why a member has to end. Its data on disk are unknown or unusable, so it must not respond any more.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum MemberFailure {
     #[error(transparent)]
     Driver(#[from] Fatal),
     #[error("write to the log: {0}")]
     Write(#[from] WriteError),
     #[error("checkpoint: {0}")]
-    Checkpoint(#[from] storage::Failure),
+    Checkpoint(#[from] storage::EngineError),
     /// A snapshot received from another member could not be installed in place of this member's data.
     #[error("install a snapshot: {0}")]
     Install(String),

@@ -8,8 +8,8 @@ use urd_base::ids::MemberId;
 use urd_wal::disk::Disk;
 
 use crate::condition::{Condition, DiskState};
-use crate::raft::Surroundings;
-use crate::settings::Settings;
+use crate::raft::PeerSurvey;
+use crate::settings::MemberSettings;
 use crate::upkeep::Upkeep;
 use crate::waiters::MemberDriver;
 use crate::world::{World, reached};
@@ -44,13 +44,13 @@ impl Health {
     pub(super) fn survey<W: World>(
         &mut self,
         world: &W,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &mut MemberDriver<W::Disk>,
         upkeep: &Upkeep<W::Disk>,
     ) {
         self.observe_memory(world.now(), settings, upkeep.is_memory_full(driver));
         let mut surroundings =
-            Surroundings { priority: settings.failover.priority, ..Surroundings::default() };
+            PeerSurvey { priority: settings.failover.priority, ..PeerSurvey::default() };
         let mut reach = 0;
         let mut voters = 0;
         let mut without_reserve = 0;
@@ -92,14 +92,14 @@ impl Health {
             reach,
         };
         world.report_condition(self.condition);
-        driver.set_surroundings(Surroundings { own: self.condition, ..surroundings });
+        driver.set_surroundings(PeerSurvey { own: self.condition, ..surroundings });
     }
 
     /// Decides whether to shed clients. Called at each tick. `oldest_request` is when the longest waiting request has arrived.
     pub(super) fn judge(
         &mut self,
         now: Instant,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &MemberDriver<impl Disk>,
         oldest_request: Option<Instant>,
     ) {
@@ -121,7 +121,7 @@ impl Health {
         }
     }
 
-    fn observe_memory(&mut self, now: Instant, settings: &Settings, is_full: bool) {
+    fn observe_memory(&mut self, now: Instant, settings: &MemberSettings, is_full: bool) {
         self.full_since = if is_full { self.full_since.or(Some(now)) } else { None };
         let was_out = self.is_out_of_memory;
         self.is_out_of_memory =

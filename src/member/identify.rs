@@ -1,6 +1,6 @@
 //! The leader writes the members' disks to the log, and gives a log of an earlier release or of etcd its history.
 
-use urd_base::history::{DiskId, History, Origin, Timeline};
+use urd_base::history::{ClusterHistory, DiskId, Origin, Timeline};
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::random::SplitMix64;
 use urd_base::version::Feature;
@@ -55,8 +55,8 @@ impl Identifier {
         let timeline = Timeline::from_random(self.random.draw());
         let next = match members.history() {
             // Restored data whose directory has lost its record, so that no founding has given them a timeline.
-            Some(pending) => History { timeline, ..pending.clone() },
-            None => History::new(Origin::from_random(self.random.draw()), timeline),
+            Some(pending) => ClusterHistory { timeline, ..pending.clone() },
+            None => ClusterHistory::new(Origin::from_random(self.random.draw()), timeline),
         };
         Some(Identify::history(members.history(), &next).with_disks(disks))
     }

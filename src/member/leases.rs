@@ -13,18 +13,19 @@ use crate::lessor::Lessor;
 use crate::peer_request::PeerResponse;
 use crate::prefetch::Prefetch;
 use crate::proposals::Proposals;
-use crate::raft::Node;
-use crate::waiters::{Key, MemberDriver, Owner, Ticket};
-use crate::world::{Measurement, Response, World};
+use crate::raft::RaftNode;
+use crate::waiters::{BatchOwner, MemberDriver, RequestKey, Ticket};
+use crate::world::{Measurement, ShardResponse, World};
 
 /// The sender of a request about a lease.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Client {
+pub(super) enum LeaseRequester {
     Shard {
         shard: usize,
-        key: Key,
+        key: RequestKey,
     },
-    /// A follower that has forwarded a list of lease requests: the list's key in `Leases::calls`, and this request's position.
+    /// A follower that has forwarded a list of lease requests: the list's key in `LeaseService::calls`, and this request's
+    /// position.
     Peer {
         call: usize,
         position: usize,
@@ -38,8 +39,8 @@ struct PeerCall {
 }
 
 /// The lessor, and the lease requests that wait for a response from it.
-pub(super) struct Leases {
-    pub(super) lessor: Lessor<Client>,
+pub(super) struct LeaseService {
+    pub(super) lessor: Lessor<LeaseRequester>,
     /// The raft term in which this member, as the leader, last started its lessor.
     term: Term,
     calls: Slab<PeerCall>,
@@ -52,7 +53,7 @@ pub fn timeout_error(has_leader: bool) -> Unavailable {
     if has_leader { Unavailable::TimedOut } else { Unavailable::NoLeader }
 }
 
-impl Leases {
+impl LeaseService {
     pub(super) fn new(now: Instant) -> Self {
         Self { lessor: Lessor::new(now), term: Term(0), calls: Slab::new() }
     }
@@ -85,7 +86,7 @@ impl Leases {
     ) {
         let call = self.calls.insert(PeerCall { ticket, responses: vec![None; requests.len()] });
         for (position, request) in requests.into_iter().enumerate() {
-            self.lessor.ask(now, Client::Peer { call, position }, request);
+            self.lessor.ask(now, LeaseRequester::Peer { call, position }, request);
         }
     }
 
@@ -119,7 +120,7 @@ impl Leases {
             && prefetch.has_leases(world, driver.published(), self.lessor.due())
             && let Some(batch) = self.lessor.propose(now, driver.published())
         {
-            proposals.push(now, Owner::Lessor(self.term), batch);
+            proposals.push(now, BatchOwner::Lessor(self.term), batch);
         }
         has_more
     }
@@ -157,11 +158,11 @@ impl Leases {
         if renewed > 0 {
             world.measure(Measurement::LeasesRenewed(renewed));
         }
-        let mut responses: Vec<Vec<(Key, LeaseResponse)>> = Vec::new();
+        let mut responses: Vec<Vec<(RequestKey, LeaseResponse)>> = Vec::new();
         for (client, response) in self.lessor.take_responses() {
             let (shard, key) = match client {
-                Client::Shard { shard, key } => (shard, key),
-                Client::Peer { call, position } => {
+                LeaseRequester::Shard { shard, key } => (shard, key),
+                LeaseRequester::Peer { call, position } => {
                     if let Some((ticket, all)) = self.complete(call, position, response) {
                         world.respond_to_peer(ticket, PeerResponse::Leases(all));
                     }
@@ -174,13 +175,13 @@ impl Leases {
             responses[shard].push((key, response));
         }
         for (shard, own) in responses.into_iter().enumerate().filter(|(_, own)| !own.is_empty()) {
-            world.respond(shard, Response::Leases(own));
+            world.respond(shard, ShardResponse::Leases(own));
         }
     }
 
     /// Demotes the lessor if this member does not lead any more, or leads in another term: another member may have led in
     /// between. Returns whether it was demoted.
-    pub(super) fn demote_if_deposed(&mut self, world: &impl World, node: &Node) -> bool {
+    pub(super) fn demote_if_deposed(&mut self, world: &impl World, node: &RaftNode) -> bool {
         let is_deposed = self.lessor.leads() && !(node.leads() && node.term() == self.term);
         if is_deposed {
             self.lessor.demote(world.now());

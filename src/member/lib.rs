@@ -15,7 +15,8 @@
 //! - The term never decreases, and a member votes once in a term. A vote or an acknowledgement leaves after it is durable.
 //! - The same events and the same responses of the [`World`] give the same run.
 //!
-//! Invalid input of a peer or a disk is ignored, refused, or ends the member with a [`Failure`]. A failed assertion is a bug.
+//! Invalid input of a peer or a disk is ignored, refused, or ends the member with a [`MemberFailure`]. A failed assertion is a
+//! bug.
 //!
 //! [`Member`] only routes events and orders the steps. Each part owns its state, and gets the world, the settings and the
 //! [driver](raft) as arguments.
@@ -38,9 +39,9 @@
 //! 7. Start background work: prepare a segment of the log, install a snapshot ([`snapshots`]), run the engine's jobs
 //!    ([`upkeep`]).
 //!
-//! A pass applies a bounded amount of work ([`Bounds::apply_work`]) for a bounded time, so a long entry takes many passes. These
-//! send heartbeats and write entries as usual, but publish no data, and skip the work on the store in step 7. While a snapshot
-//! is being installed, a pass does nothing.
+//! A pass applies a bounded amount of work ([`WorkBounds::apply_work`]) for a bounded time, so a long entry takes many passes.
+//! These send heartbeats and write entries as usual, but publish no data, and skip the work on the store in step 7. While a
+//! snapshot is being installed, a pass does nothing.
 
 pub mod admission;
 mod applied;
@@ -85,14 +86,15 @@ mod waiters;
 mod world;
 mod write_times;
 
-pub use self::applied::Applied;
-pub use self::failure::Failure;
-pub use self::pass::Next;
-pub use self::settings::{Bounds, Failover, Quota, Settings};
-pub use self::stopping::End;
-pub use self::waiters::{Key, MemberDriver, Proposal, Reader, Ticket};
+pub use self::applied::PassResults;
+pub use self::failure::MemberFailure;
+pub use self::pass::NextPass;
+pub use self::settings::{FailoverSettings, MemberSettings, Quota, WorkBounds};
+pub use self::stopping::MemberEnd;
+pub use self::waiters::{MemberDriver, Proposal, ReadWaiter, RequestKey, Ticket};
 pub use self::world::{
-    Connection, Event, Measurement, PeerEvent, RequestId, Response, ShardRequest, World, Written,
+    CompletedLogWrite, Measurement, MemberEvent, PeerConnection, PeerEvent, RequestId,
+    ShardRequest, ShardResponse, World,
 };
 
 use std::sync::Arc;
@@ -101,12 +103,12 @@ use std::time::Instant;
 use urd_base::error::Unavailable;
 
 use crate::checkpoints::Checkpoints;
-use crate::defragmentation::Requests;
+use crate::defragmentation::DefragmentationRequests;
 use crate::health::Health;
-use crate::leases::Leases;
+use crate::leases::LeaseService;
 use crate::membership::Membership;
 use crate::peer_request::PeerResponse;
-use crate::peers::Peers;
+use crate::peers::PeerEvents;
 use crate::prefetch::{Prefetch, Prefetched};
 use crate::proposals::Proposals;
 use crate::reads::{Reads, end_read};
@@ -115,18 +117,18 @@ use crate::stopping::Stopping;
 use crate::timings::Timings;
 use crate::upkeep::Upkeep;
 use crate::v2_expiry::V2Expiry;
-use crate::waiters::{Owner, Part, Purpose};
+use crate::waiters::{BatchOwner, ProposalPart, ReadPurpose};
 
 /// One member of the cluster. Its owner calls [`Member::receive`], [`Member::pass`] and [`Member::tick`].
 pub struct Member<W: World> {
     world: W,
-    settings: Settings,
+    settings: MemberSettings,
     driver: MemberDriver<W::Disk>,
-    peers: Peers,
+    peers: PeerEvents,
     health: Health,
     reads: Reads,
     proposals: Proposals,
-    leases: Leases,
+    leases: LeaseService,
     v2_expiry: V2Expiry,
     membership: Membership,
     snapshots: Snapshots<W::Disk>,
@@ -143,11 +145,11 @@ impl<W: World> Member<W> {
     /// Raft cannot start.
     pub fn new(
         world: W,
-        settings: Settings,
+        settings: MemberSettings,
         mut driver: MemberDriver<W::Disk>,
         disk: W::Disk,
-        defragmentations: Arc<Requests>,
-    ) -> Result<Self, Failure> {
+        defragmentations: Arc<DefragmentationRequests>,
+    ) -> Result<Self, MemberFailure> {
         driver.campaign_if_alone()?;
         world.require_version(driver.required_version());
         let now = world.now();
@@ -157,11 +159,11 @@ impl<W: World> Member<W> {
             settings.random,
         );
         let mut member = Self {
-            peers: Peers::default(),
+            peers: PeerEvents::default(),
             health: Health::default(),
             reads: Reads::default(),
             proposals: Proposals::default(),
-            leases: Leases::new(now),
+            leases: LeaseService::new(now),
             v2_expiry: V2Expiry::new(settings.v2_history),
             membership: Membership::new(&settings),
             snapshots: Snapshots::default(),
@@ -183,32 +185,32 @@ impl<W: World> Member<W> {
     ///
     /// # Errors
     /// The member has to end.
-    pub fn receive(&mut self, event: Event<W::Disk>) -> Result<(), Failure> {
+    pub fn receive(&mut self, event: MemberEvent<W::Disk>) -> Result<(), MemberFailure> {
         let Self { world, driver, .. } = self;
         match event {
-            Event::Request { shard, request } => self.queue_request(shard, request),
-            Event::Peer(event) => self.peers.push(event),
-            Event::Written(written) => self.written(written)?,
-            Event::SegmentPrepared(prepared) => {
+            MemberEvent::Request { shard, request } => self.queue_request(shard, request),
+            MemberEvent::Peer(event) => self.peers.push(event),
+            MemberEvent::Written(written) => self.written(written)?,
+            MemberEvent::SegmentPrepared(prepared) => {
                 self.upkeep.space.segment_prepared(world, driver.log(), prepared)
             }
-            Event::JobDone(done) => self.upkeep.finish_job(world, driver, *done)?,
-            Event::CheckpointDone { done, has_reserve } => {
+            MemberEvent::JobDone(done) => self.upkeep.finish_job(world, driver, *done)?,
+            MemberEvent::CheckpointDone { done, has_reserve } => {
                 self.upkeep.finish_job(world, driver, *done)?;
                 self.upkeep.space.record_reserve(has_reserve);
             }
-            Event::SnapshotArrived(arrived) => self.snapshots.arrived(arrived),
-            Event::SnapshotInstalled(installed) => {
-                let installed = installed.map_err(Failure::Install)?;
+            MemberEvent::SnapshotArrived(arrived) => self.snapshots.arrived(arrived),
+            MemberEvent::SnapshotInstalled(installed) => {
+                let installed = installed.map_err(MemberFailure::Install)?;
                 self.snapshots.finish_install(world, driver, *installed)?;
             }
-            Event::SnapshotDiscarded => {
+            MemberEvent::SnapshotDiscarded => {
                 world.end_snapshot(Err("this member has received the entries meanwhile".to_owned()))
             }
-            Event::Prefetched(Prefetched::Piece { ticket, piece }) => {
+            MemberEvent::Prefetched(Prefetched::Piece { ticket, piece }) => {
                 world.respond_to_peer(ticket, PeerResponse::Repair(piece));
             }
-            Event::Prefetched(job) => self.prefetch.finish(driver, job),
+            MemberEvent::Prefetched(job) => self.prefetch.finish(driver, job),
         }
         Ok(())
     }
@@ -217,7 +219,7 @@ impl<W: World> Member<W> {
         let now = self.world.now();
         match request {
             ShardRequest::Propose { key, since, batch } => {
-                self.proposals.push(since, Owner::Shard { shard, key }, batch);
+                self.proposals.push(since, BatchOwner::Shard { shard, key }, batch);
             }
             ShardRequest::ChangeMembers { key, change } => {
                 self.membership.queue(now, shard, key, change);
@@ -226,9 +228,11 @@ impl<W: World> Member<W> {
                 let Self { world, settings, driver, .. } = self;
                 self.membership.transfers.begin(world, settings, driver, shard, key, to);
             }
-            ShardRequest::ReadIndex { key } => self.reads.push(now, Purpose::Reads { shard, key }),
+            ShardRequest::ReadIndex { key } => {
+                self.reads.push(now, ReadPurpose::Reads { shard, key })
+            }
             ShardRequest::Leases(requests) => {
-                self.reads.push(now, Purpose::Leases { shard, requests })
+                self.reads.push(now, ReadPurpose::Leases { shard, requests })
             }
             // This message only wakes the member's loop, which reads pending defragmentations from `defragmentation::Requests`.
             ShardRequest::Defragment => {}
@@ -240,7 +244,7 @@ impl<W: World> Member<W> {
     ///
     /// # Errors
     /// The member has to end.
-    pub fn tick(&mut self) -> Result<(), Failure> {
+    pub fn tick(&mut self) -> Result<(), MemberFailure> {
         if self.snapshots.is_installing() {
             return Ok(());
         }
@@ -273,7 +277,7 @@ impl<W: World> Member<W> {
         membership.identifier.propose(world, driver);
         upkeep.space.retry_waiting_writes(now, driver.log());
         if let Some(batch) = upkeep.quota.check(now, world, settings, driver) {
-            self.proposals.push(now, Owner::Quota, batch);
+            self.proposals.push(now, BatchOwner::Quota, batch);
         }
         if !membership.has_queued_changes() {
             membership.promotion.promote(now, world, settings, driver);
@@ -293,8 +297,8 @@ impl<W: World> Member<W> {
         [self.proposals.oldest(), proposed, reader.map(|it| it.since)].into_iter().flatten().min()
     }
 
-    fn written(&mut self, written: Written) -> Result<(), Failure> {
-        let Written { result, bytes, begun, ended } = written;
+    fn written(&mut self, written: CompletedLogWrite) -> Result<(), MemberFailure> {
+        let CompletedLogWrite { result, bytes, begun, ended } = written;
         let took = ended.duration_since(begun);
         self.timings.writes.record(took, ended);
         self.world.measure(Measurement::LogWrite { took, bytes });
@@ -304,17 +308,17 @@ impl<W: World> Member<W> {
     }
 
     /// Reports a failed proposal to the submitter of each of its batches.
-    fn fail(&mut self, parts: Vec<Part>, unavailable: Unavailable) {
-        for Part { owner, requests } in parts {
+    fn fail(&mut self, parts: Vec<ProposalPart>, unavailable: Unavailable) {
+        for ProposalPart { owner, requests } in parts {
             self.world.measure(Measurement::RequestsFailed(requests));
             match owner {
-                Owner::Shard { shard, key } => {
-                    self.world.respond(shard, Response::Failed { key, unavailable });
+                BatchOwner::Shard { shard, key } => {
+                    self.world.respond(shard, ShardResponse::Failed { key, unavailable });
                 }
-                Owner::Lessor(term) => self.leases.failed(self.world.now(), term, unavailable),
-                Owner::V2Expiry => self.v2_expiry.failed(self.world.now()),
-                Owner::Quota => self.upkeep.quota.disarmed(self.world.now()),
-                Owner::Promotion => {}
+                BatchOwner::Lessor(term) => self.leases.failed(self.world.now(), term, unavailable),
+                BatchOwner::V2Expiry => self.v2_expiry.failed(self.world.now()),
+                BatchOwner::Quota => self.upkeep.quota.disarmed(self.world.now()),
+                BatchOwner::Promotion => {}
             }
         }
     }
@@ -326,9 +330,9 @@ impl<W: World> Member<W> {
     }
 
     /// Advances the member's shutdown after a pass. Returns `None` until it is complete. A removed member waits until its peers
-    /// know of the removal. If a signal ends that wait, the result is [`End::Stopped`] instead of `End::Removed`, since the peers
-    /// may still need this member's data.
-    pub fn stop(&mut self, is_signalled: bool) -> Option<End> {
+    /// know of the removal. If a signal ends that wait, the result is [`MemberEnd::Stopped`] instead of `MemberEnd::Removed`,
+    /// since the peers may still need this member's data.
+    pub fn stop(&mut self, is_signalled: bool) -> Option<MemberEnd> {
         // Peers must know at once, so that none transfers leadership to this member.
         self.health.condition.is_stopping |= is_signalled;
         self.survey();
@@ -337,8 +341,8 @@ impl<W: World> Member<W> {
         }
         if self.membership.is_removed() {
             let may_leave = self.membership.is_refused() || !self.driver.node().is_leaving();
-            let end = if may_leave { End::Removed } else { End::Stopped };
-            let is_over = (is_signalled || end == End::Removed) && self.is_disk_idle();
+            let end = if may_leave { MemberEnd::Removed } else { MemberEnd::Stopped };
+            let is_over = (is_signalled || end == MemberEnd::Removed) && self.is_disk_idle();
             if !is_over {
                 return None;
             }
@@ -353,7 +357,7 @@ impl<W: World> Member<W> {
             && stopping.has_transferred(world, settings, driver)
             && stopping.has_last_checkpoint(world, driver, upkeep)
             && self.is_idle();
-        if is_over { Some(End::Stopped) } else { None }
+        if is_over { Some(MemberEnd::Stopped) } else { None }
     }
 
     /// Whether [`Member::stop`] has started work that needs another [`Member::pass`], since the last call of this method.
@@ -388,7 +392,7 @@ impl<W: World> Member<W> {
         self.driver.node().leads()
     }
 
-    pub fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &MemberSettings {
         &self.settings
     }
 

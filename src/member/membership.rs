@@ -20,11 +20,11 @@ use crate::peer_request::{ChangeResponse, PeerRequest, PeerResponse};
 use crate::promotion::Promotion;
 use crate::raft::pending;
 use crate::raft::upgrade::Upgrade;
-use crate::settings::Settings;
+use crate::settings::MemberSettings;
 use crate::suspicion::Suspicion;
 use crate::transfers::Transfers;
-use crate::waiters::{Key, MemberDriver, Proposal, Ticket};
-use crate::world::{RequestId, Response, World};
+use crate::waiters::{MemberDriver, Proposal, RequestKey, Ticket};
+use crate::world::{RequestId, ShardResponse, World};
 
 /// Membership changes that wait to be proposed, and whether this member was removed.
 #[derive(Default)]
@@ -51,7 +51,7 @@ pub(super) struct Membership {
 struct Change {
     since: Instant,
     shard: usize,
-    key: Key,
+    key: RequestKey,
     /// The membership change, encoded as a batch of one command.
     batch: Bytes,
     /// If a leader has refused this membership change: its term, and the earliest time to send it the change again.
@@ -65,7 +65,7 @@ impl Change {
 }
 
 impl Membership {
-    pub(super) fn new(settings: &Settings) -> Self {
+    pub(super) fn new(settings: &MemberSettings) -> Self {
         let upgrade = Upgrade::new(settings.upgrade_after);
         Self { upgrade, identifier: Identifier::new(settings.random), ..Self::default() }
     }
@@ -95,7 +95,7 @@ impl Membership {
     }
 
     /// Queues a membership change that a shard has requested.
-    pub(super) fn queue(&mut self, now: Instant, shard: usize, key: Key, batch: Bytes) {
+    pub(super) fn queue(&mut self, now: Instant, shard: usize, key: RequestKey, batch: Bytes) {
         self.wanted.push_back(Change { since: now, shard, key, batch, refused: None });
     }
 
@@ -108,7 +108,7 @@ impl Membership {
     pub(super) fn propose(
         &mut self,
         world: &impl World,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &mut MemberDriver<impl Disk>,
         space: &DiskSpace,
     ) {
@@ -156,7 +156,7 @@ impl Membership {
     fn refuse_hopeless_changes(
         &mut self,
         world: &impl World,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &MemberDriver<impl Disk>,
     ) {
         if driver.node().leader().is_some() {
@@ -193,7 +193,7 @@ impl Membership {
     pub(super) fn end_forwarded(
         &mut self,
         world: &impl World,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &mut MemberDriver<impl Disk>,
         number: usize,
         outcome: ChangeResponse,
@@ -214,7 +214,12 @@ impl Membership {
     }
 
     /// Fails the queued membership changes that are older than the request timeout.
-    pub(super) fn end_overdue(&mut self, now: Instant, world: &impl World, settings: &Settings) {
+    pub(super) fn end_overdue(
+        &mut self,
+        now: Instant,
+        world: &impl World,
+        settings: &MemberSettings,
+    ) {
         let is_overdue = |since: Instant| now.duration_since(since) > settings.request_timeout;
         while let Some(change) = self.wanted.pop_front_if(|it| is_overdue(it.since)) {
             refuse_change(world, &change, Unavailable::TimedOut);
@@ -231,7 +236,7 @@ impl Membership {
         &mut self,
         now: Instant,
         world: &impl World,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &mut MemberDriver<impl Disk>,
     ) {
         if !driver.node().leads() {
@@ -261,7 +266,7 @@ impl Membership {
 /// Proposes a client's membership change. Returns the change if it must wait for the next log segment or for another leader.
 fn propose_change(
     world: &impl World,
-    settings: &Settings,
+    settings: &MemberSettings,
     driver: &mut MemberDriver<impl Disk>,
     space: &DiskSpace,
     change: Change,
@@ -283,7 +288,7 @@ fn propose_change(
 
 fn refuse_change(world: &impl World, change: &Change, unavailable: Unavailable) {
     let key = change.key;
-    world.respond(change.shard, Response::Failed { key, unavailable });
+    world.respond(change.shard, ShardResponse::Failed { key, unavailable });
 }
 
 fn respond_to_change(world: &impl World, ticket: Ticket, outcome: ChangeResponse) {

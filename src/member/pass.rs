@@ -6,28 +6,28 @@ use raft::eraftpb::{Message, MessageType};
 use urd_base::error::Unavailable;
 
 use crate::Member;
-use crate::applied::Applied;
-use crate::failure::Failure;
+use crate::applied::PassResults;
+use crate::failure::MemberFailure;
 use crate::peer_request::{PeerRequest, PeerResponse};
 use crate::published::Published;
 use crate::reads::end_read;
 use crate::slow::SlowEntry;
-use crate::stages::Stages;
-use crate::waiters::{Owner, Part, Proposal, Purpose};
-use crate::world::{Measurement, PeerEvent, RequestId, Response, World};
+use crate::stages::EntryStages;
+use crate::waiters::{BatchOwner, Proposal, ProposalPart, ReadPurpose};
+use crate::world::{Measurement, PeerEvent, RequestId, ShardResponse, World};
 
 /// Time that a pass may spend on applying entries. The clock is checked between slices of that work (turns).
 const TURNS_TIME: Duration = Duration::from_millis(5);
 
 /// When the next pass is due, if no event comes earlier.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Next {
+pub struct NextPass {
     /// Whether work is left. If so, the caller delivers the events that have arrived, and runs the next pass without waiting.
     pub is_now: bool,
     pub at: Option<Instant>,
 }
 
-impl Next {
+impl NextPass {
     fn not_after(&mut self, at: Option<Instant>) {
         self.at = [self.at, at].into_iter().flatten().min();
     }
@@ -38,9 +38,9 @@ impl<W: World> Member<W> {
     ///
     /// # Errors
     /// Any error is fatal: the caller must stop the member.
-    pub fn pass(&mut self) -> Result<Next, Failure> {
-        let mut next = Next::default();
-        let mut applied = Applied::default();
+    pub fn pass(&mut self) -> Result<NextPass, MemberFailure> {
+        let mut next = NextPass::default();
+        let mut applied = PassResults::default();
         if self.snapshots.is_installing() {
             // Skip the pass during the installation of a snapshot: a stepped message could make raft refuse that snapshot.
             return Ok(next);
@@ -62,7 +62,11 @@ impl<W: World> Member<W> {
     }
 
     /// Handles what peers have sent, sets how much this pass may apply, and drives raft.
-    fn step_peers(&mut self, applied: &mut Applied, next: &mut Next) -> Result<(), Failure> {
+    fn step_peers(
+        &mut self,
+        applied: &mut PassResults,
+        next: &mut NextPass,
+    ) -> Result<(), MemberFailure> {
         self.peers.begin_pass();
         let waiting_bytes = usize::try_from(self.settings.bounds.heap_bytes).unwrap_or(usize::MAX);
         while let Some(event) = self.peers.next(&self.driver, &self.upkeep, waiting_bytes) {
@@ -80,7 +84,7 @@ impl<W: World> Member<W> {
     }
 
     /// Queues the expiry of leases and of v2's nodes, and proposes membership changes.
-    fn queue_own_proposals(&mut self, next: &mut Next) {
+    fn queue_own_proposals(&mut self, next: &mut NextPass) {
         // Demote a deposed leader's lessor before it proposes. Its revocations would be forwarded to the new leader, and would
         // end leases that were renewed there while this process was paused.
         self.end_former_leadership();
@@ -90,7 +94,7 @@ impl<W: World> Member<W> {
             let now = world.now();
             self.v2_expiry.update_first(driver.published());
             if let Some(batch) = self.v2_expiry.propose(now, world.unix_nanoseconds()) {
-                proposals.push(now, Owner::V2Expiry, batch);
+                proposals.push(now, BatchOwner::V2Expiry, batch);
             }
         }
         if self.membership.is_removed() {
@@ -101,7 +105,11 @@ impl<W: World> Member<W> {
     }
 
     /// Proposes the queued batches, and drives raft after each entry. Then starts to prefetch for the unapplied entries.
-    fn replicate(&mut self, applied: &mut Applied, next: &mut Next) -> Result<(), Failure> {
+    fn replicate(
+        &mut self,
+        applied: &mut PassResults,
+        next: &mut NextPass,
+    ) -> Result<(), MemberFailure> {
         loop {
             let Self { world, settings, driver, upkeep, timings, .. } = self;
             let proposed =
@@ -121,7 +129,7 @@ impl<W: World> Member<W> {
     }
 
     /// Notifies the lessor, clients and peers that wait for what this pass has published.
-    fn respond(&mut self, mut applied: Applied, next: &mut Next) {
+    fn respond(&mut self, mut applied: PassResults, next: &mut NextPass) {
         // Responses come after the publication, so that a client with a response finds its write on every shard.
         assert!(
             self.driver.store().is_applying()
@@ -149,7 +157,7 @@ impl<W: World> Member<W> {
     }
 
     /// Prepares the next log segment. Unless an entry is partly applied, installs a snapshot or starts the engine's jobs.
-    fn start_background_work(&mut self, next: &mut Next) -> Result<(), Failure> {
+    fn start_background_work(&mut self, next: &mut NextPass) -> Result<(), MemberFailure> {
         let Self { world, driver, upkeep, .. } = self;
         upkeep.space.prepare_segment(world, driver.log());
         if driver.store().is_applying() {
@@ -181,7 +189,7 @@ impl<W: World> Member<W> {
         }
     }
 
-    fn step(&mut self, message: Message) -> Result<(), Failure> {
+    fn step(&mut self, message: Message) -> Result<(), MemberFailure> {
         // A follower drops messages that only a leader handles: raft-rs would forward them in the original sender's name.
         let is_for_leader = matches!(
             message.get_msg_type(),
@@ -201,7 +209,7 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    fn handle_peer_event(&mut self, event: PeerEvent) -> Result<(), Failure> {
+    fn handle_peer_event(&mut self, event: PeerEvent) -> Result<(), MemberFailure> {
         match event {
             PeerEvent::Message(message) => self.step(message)?,
             PeerEvent::Unreachable(member) => self.driver.report_unreachable(member),
@@ -210,7 +218,7 @@ impl<W: World> Member<W> {
             }
             PeerEvent::Removed => self.membership.mark_refused(),
             PeerEvent::Request { ticket, request: PeerRequest::Leases(requests) } => {
-                self.reads.push(self.world.now(), Purpose::PeerLeases { ticket, requests });
+                self.reads.push(self.world.now(), ReadPurpose::PeerLeases { ticket, requests });
             }
             PeerEvent::Request { ticket, request: PeerRequest::ChangeMembers(context) } => {
                 self.membership.queue_for_peer(self.world.now(), ticket, context);
@@ -239,7 +247,7 @@ impl<W: World> Member<W> {
     }
 
     /// Drives raft until it has nothing to do.
-    fn drive(&mut self, applied: &mut Applied) -> Result<(), Failure> {
+    fn drive(&mut self, applied: &mut PassResults) -> Result<(), MemberFailure> {
         loop {
             if self.driver.node().committed() > self.driver.applied() {
                 self.timings.commit.begin(|| self.world.now());
@@ -298,7 +306,7 @@ impl<W: World> Member<W> {
     }
 
     /// Measures the time from the commit of the applied entries to their publication. Returns the current time and that duration.
-    fn measure_commit(&mut self, applied: &Applied) -> (Instant, Duration) {
+    fn measure_commit(&mut self, applied: &PassResults) -> (Instant, Duration) {
         let may_wait = self.prefetch.holds_entries() || self.driver.store().is_applying();
         let now = self.world.now();
         let took = self.timings.commit.end(now, self.driver.applied(), may_wait);
@@ -312,7 +320,7 @@ impl<W: World> Member<W> {
     /// Responds for the proposals that were applied or lost, and for the reads whose read index is applied.
     fn respond_to_waiters(
         &mut self,
-        applied: Applied,
+        applied: PassResults,
         published_at: Instant,
         apply_time: Duration,
     ) {
@@ -322,7 +330,7 @@ impl<W: World> Member<W> {
         for (Proposal { parts, origin }, outcomes) in applied.outcomes {
             let stages = origin.as_ref().map(|origin| {
                 let is_alone = self.driver.node().is_alone();
-                Stages::of(origin, published_at, apply_time, &self.timings.writes, is_alone)
+                EntryStages::of(origin, published_at, apply_time, &self.timings.writes, is_alone)
             });
             if let Some(stages) = stages {
                 self.world.measure(Measurement::Stages { stages, requests: outcomes.len() });
@@ -332,20 +340,20 @@ impl<W: World> Member<W> {
                 .and_then(|(it, stages)| SlowEntry::of(it, stages, self.settings.slow_request));
             let mut first = 0;
             let mut outcomes = outcomes.into_iter();
-            for Part { owner, requests } in parts {
+            for ProposalPart { owner, requests } in parts {
                 let outcomes = outcomes.by_ref().take(requests).collect();
                 let slow = slow.as_ref().map(|slow| slow.starting_at(first));
                 first += requests;
                 match owner {
-                    Owner::Shard { shard, key } => {
+                    BatchOwner::Shard { shard, key } => {
                         let view = self.driver.published().clone();
-                        let response = Response::Applied { key, outcomes, view, stages, slow };
+                        let response = ShardResponse::Applied { key, outcomes, view, stages, slow };
                         self.world.respond(shard, response);
                     }
-                    Owner::Lessor(term) => self.leases.applied(term),
-                    Owner::V2Expiry => self.v2_expiry.applied(),
-                    Owner::Quota => self.upkeep.quota.disarmed(self.world.now()),
-                    Owner::Promotion => {}
+                    BatchOwner::Lessor(term) => self.leases.applied(term),
+                    BatchOwner::V2Expiry => self.v2_expiry.applied(),
+                    BatchOwner::Quota => self.upkeep.quota.disarmed(self.world.now()),
+                    BatchOwner::Promotion => {}
                 }
             }
         }

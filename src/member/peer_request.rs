@@ -25,12 +25,12 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use urd_base::error::Unavailable;
 use urd_base::ids::{LeaseId, MemberId, Revision};
 
-use super::repair::Wanted;
+use super::repair::WantedPiece;
 use crate::lease_request::{LeaseRequest, LeaseResponse};
 
 /// The kind of a request to a peer, as its number on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum PeerRequestKind {
     /// Asks the leader to renew leases, or for their remaining TTLs.
     Leases = 1,
     /// Asks the leader to propose a membership change.
@@ -51,9 +51,9 @@ pub enum Kind {
     Admission = 9,
 }
 
-impl Kind {
+impl PeerRequestKind {
     pub fn from_byte(byte: u8) -> Option<Self> {
-        use Kind::{
+        use PeerRequestKind::{
             Admission, ChangeMembers, Differs, Hash, Leases, Members, Rejoin, Repair, Report,
         };
         [Leases, ChangeMembers, Hash, Members, Report, Repair, Differs, Rejoin, Admission]
@@ -69,7 +69,7 @@ pub enum PeerRequest {
     /// Asks the leader to propose a membership change. The bytes, a proposal id and a batch, become the raft entry's `context`.
     ChangeMembers(Bytes),
     /// The member with this id is under repair, and asks for data.
-    Repair(MemberId, Wanted),
+    Repair(MemberId, WantedPiece),
 }
 
 /// The response to a [`PeerRequest`].
@@ -83,26 +83,28 @@ pub enum PeerResponse {
 }
 
 impl PeerRequest {
-    pub fn encode(self) -> (Kind, Bytes) {
+    pub fn encode(self) -> (PeerRequestKind, Bytes) {
         match self {
-            Self::Leases(requests) => (Kind::Leases, encode_leases(&requests)),
-            Self::ChangeMembers(context) => (Kind::ChangeMembers, context),
-            Self::Repair(from, wanted) => (Kind::Repair, wanted.encode(from)),
+            Self::Leases(requests) => (PeerRequestKind::Leases, encode_leases(&requests)),
+            Self::ChangeMembers(context) => (PeerRequestKind::ChangeMembers, context),
+            Self::Repair(from, wanted) => (PeerRequestKind::Repair, wanted.encode(from)),
         }
     }
 
     /// Decodes a peer's request. `None` if it is malformed, or of a kind that `Member::pass` does not serve, such as `Hash`.
-    pub fn decode(kind: Kind, body: Bytes) -> Option<Self> {
+    pub fn decode(kind: PeerRequestKind, body: Bytes) -> Option<Self> {
         match kind {
-            Kind::Leases => decode_leases(body).map(Self::Leases),
-            Kind::ChangeMembers => Some(Self::ChangeMembers(body)),
-            Kind::Repair => Wanted::decode(&body).map(|(from, wanted)| Self::Repair(from, wanted)),
-            Kind::Hash
-            | Kind::Members
-            | Kind::Report
-            | Kind::Differs
-            | Kind::Rejoin
-            | Kind::Admission => None,
+            PeerRequestKind::Leases => decode_leases(body).map(Self::Leases),
+            PeerRequestKind::ChangeMembers => Some(Self::ChangeMembers(body)),
+            PeerRequestKind::Repair => {
+                WantedPiece::decode(&body).map(|(from, wanted)| Self::Repair(from, wanted))
+            }
+            PeerRequestKind::Hash
+            | PeerRequestKind::Members
+            | PeerRequestKind::Report
+            | PeerRequestKind::Differs
+            | PeerRequestKind::Rejoin
+            | PeerRequestKind::Admission => None,
         }
     }
 }
@@ -117,17 +119,21 @@ impl PeerResponse {
     }
 
     /// Decodes the response to a request of `kind`. `None` if it is malformed, or if no `PeerRequest` has that kind.
-    pub fn decode(kind: Kind, body: Bytes) -> Option<Self> {
+    pub fn decode(kind: PeerRequestKind, body: Bytes) -> Option<Self> {
         match kind {
-            Kind::Leases => decode_lease_responses(body).map(Self::Leases),
-            Kind::ChangeMembers => decode_change_response(&body).map(Self::ChangeMembers),
-            Kind::Repair => Some(Self::Repair(Some(body).filter(|body| !body.is_empty()))),
-            Kind::Hash
-            | Kind::Members
-            | Kind::Report
-            | Kind::Differs
-            | Kind::Rejoin
-            | Kind::Admission => None,
+            PeerRequestKind::Leases => decode_lease_responses(body).map(Self::Leases),
+            PeerRequestKind::ChangeMembers => {
+                decode_change_response(&body).map(Self::ChangeMembers)
+            }
+            PeerRequestKind::Repair => {
+                Some(Self::Repair(Some(body).filter(|body| !body.is_empty())))
+            }
+            PeerRequestKind::Hash
+            | PeerRequestKind::Members
+            | PeerRequestKind::Report
+            | PeerRequestKind::Differs
+            | PeerRequestKind::Rejoin
+            | PeerRequestKind::Admission => None,
         }
     }
 }
@@ -302,7 +308,10 @@ mod tests {
         assert_eq!(HistoryHash::decode(&[0; 19]), None);
         let hash = HistoryHash { hash: 1, compacted: Revision(-1), revision: Revision(9) };
         assert_eq!(HistoryHash::decode(&hash.encode()), Some(hash));
-        assert_eq!(Kind::from_byte(0), None);
-        assert_eq!(Kind::from_byte(Kind::Hash as u8), Some(Kind::Hash));
+        assert_eq!(PeerRequestKind::from_byte(0), None);
+        assert_eq!(
+            PeerRequestKind::from_byte(PeerRequestKind::Hash as u8),
+            Some(PeerRequestKind::Hash)
+        );
     }
 }

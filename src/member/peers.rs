@@ -20,7 +20,7 @@ const STEP_BYTES_PER_PASS: usize = 8 << 20;
 
 /// Events from other members that `Member::pass` has not handled yet.
 #[derive(Default)]
-pub(super) struct Peers {
+pub(super) struct PeerEvents {
     events: VecDeque<PeerEvent>,
     /// Raft messages that cannot be stepped yet, as when the log is full. They return to `events` for the next pass.
     waiting: VecDeque<PeerEvent>,
@@ -32,7 +32,7 @@ pub(super) struct Peers {
     pub(super) notices: CommitNotices,
 }
 
-impl Peers {
+impl PeerEvents {
     pub(super) fn push(&mut self, event: PeerEvent) {
         self.events.push_back(event);
     }

@@ -20,9 +20,9 @@ use urd_store::command::{Batch, Command};
 use urd_store::{self as store, View};
 use urd_wal::disk::Disk;
 
-use crate::raft::Prepared;
+use crate::raft::PreparedEntry;
 use crate::raft::replay::decode_batch;
-use crate::settings::Settings;
+use crate::settings::MemberSettings;
 use crate::waiters::MemberDriver;
 use crate::world::{Measurement, World};
 
@@ -88,7 +88,7 @@ impl Prefetch {
     pub(super) fn start(
         &mut self,
         world: &impl World,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &MemberDriver<impl Disk>,
     ) -> bool {
         let is_on = self.is_on;
@@ -195,7 +195,7 @@ impl Entries {
     }
 }
 
-fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
+fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> PreparedEntry {
     // Look keys up with direct I/O only if all requests are puts. Other requests read the same pages again when they are applied,
     // and so need them in the page cache.
     let is_put = |it: &Command| matches!(it, Command::Put(_) | Command::CompressedPut(_));
@@ -205,11 +205,11 @@ fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> Prepared {
     for command in &batch.commands()[part] {
         store::prefetch(view, command, PREFETCH_BYTES_PER_COMMAND);
     }
-    Prepared { batch, look_ups }
+    PreparedEntry { batch, look_ups }
 }
 
 /// Has another thread decode a large entry and look up its keys. Returns the number of jobs started: 0 or 1.
-fn prepare(world: &impl World, settings: &Settings, view: &View, entry: &Entry) -> usize {
+fn prepare(world: &impl World, settings: &MemberSettings, view: &View, entry: &Entry) -> usize {
     if entry.data.len() < settings.bounds.prepared_bytes {
         return 0;
     }
@@ -218,7 +218,7 @@ fn prepare(world: &impl World, settings: &Settings, view: &View, entry: &Entry) 
     world.prefetch(move || {
         let index = Index(entry.index);
         let term = Term(entry.term);
-        let prepared = decode_batch(entry).ok().map(|batch| Prepared {
+        let prepared = decode_batch(entry).ok().map(|batch| PreparedEntry {
             look_ups: view.look_up(&batch, 0..batch.len(), Residence::Memory),
             batch: Arc::new(batch),
         });

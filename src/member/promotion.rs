@@ -15,8 +15,8 @@ use urd_store::members::is_started;
 use urd_wal::disk::Disk;
 
 use crate::change_check::check_change;
-use crate::settings::Settings;
-use crate::waiters::{MemberDriver, Owner, Part, Proposal};
+use crate::settings::MemberSettings;
+use crate::waiters::{BatchOwner, MemberDriver, Proposal, ProposalPart};
 use crate::world::World;
 
 /// Time between two attempts to promote a learner, so that a failing promotion is not proposed again in every pass.
@@ -35,7 +35,7 @@ impl Promotion {
         &mut self,
         now: Instant,
         world: &impl World,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &mut MemberDriver<impl Disk>,
     ) {
         if !driver.node().leads()
@@ -58,7 +58,7 @@ impl Promotion {
             return;
         }
         self.retry_at = Some(now + RETRY);
-        let parts = vec![Part { owner: Owner::Promotion, requests: 1 }];
+        let parts = vec![ProposalPart { owner: BatchOwner::Promotion, requests: 1 }];
         let context = driver.register_change(&batch, Proposal { parts, origin: None });
         match driver.propose_change(context.clone()) {
             Ok(()) => {

@@ -13,15 +13,15 @@ use urd_store::command::BatchBuilder;
 use urd_wal::disk::Disk;
 
 use crate::late_write::LateWrite;
-use crate::settings::{Bounds, Settings};
+use crate::settings::{MemberSettings, WorkBounds};
 use crate::upkeep::Upkeep;
-use crate::waiters::{MemberDriver, Origin, Owner, Part, Proposal};
+use crate::waiters::{BatchOwner, MemberDriver, Proposal, ProposalOrigin, ProposalPart};
 use crate::world::World;
 
 /// One batch, or several joined ones, waiting to be proposed.
 struct Queued {
     since: Instant,
-    parts: Vec<Part>,
+    parts: Vec<ProposalPart>,
     batch: BatchBuilder,
 }
 
@@ -38,8 +38,8 @@ pub(super) struct Proposals {
 }
 
 impl Proposals {
-    pub(super) fn push(&mut self, now: Instant, owner: Owner, batch: BatchBuilder) {
-        let parts = vec![Part { owner, requests: batch.len() }];
+    pub(super) fn push(&mut self, now: Instant, owner: BatchOwner, batch: BatchBuilder) {
+        let parts = vec![ProposalPart { owner, requests: batch.len() }];
         self.count(&batch);
         self.queue.push_back(Queued { since: now, parts, batch });
     }
@@ -85,7 +85,7 @@ impl Proposals {
     }
 
     /// Dequeues as many batches as fit into one raft entry, and joins them. `None` if the queue is empty.
-    fn join(&mut self, bounds: Bounds) -> Option<Queued> {
+    fn join(&mut self, bounds: WorkBounds) -> Option<Queued> {
         let mut joined = self.queue.pop_front()?;
         self.uncount(&joined.batch);
         if joined.batch.byte_len() + self.bytes <= bounds.entry_bytes {
@@ -110,20 +110,22 @@ impl Proposals {
 
     /// Dequeues every batch with a lease expiry or a TTL update from the lessor, whose decisions may be outdated after a change
     /// of leader. Returns the submitters of all requests in those batches.
-    pub(super) fn take_lessors(&mut self) -> Vec<Part> {
-        self.take(|queued| queued.parts.iter().any(|part| matches!(part.owner, Owner::Lessor(_))))
+    pub(super) fn take_lessors(&mut self) -> Vec<ProposalPart> {
+        self.take(|queued| {
+            queued.parts.iter().any(|part| matches!(part.owner, BatchOwner::Lessor(_)))
+        })
     }
 
-    pub(super) fn take_all(&mut self) -> Vec<Part> {
+    pub(super) fn take_all(&mut self) -> Vec<ProposalPart> {
         self.take(|_| true)
     }
 
     /// Dequeues the batches that have waited longer than `timeout`. Returns their submitters, which must get an error.
-    pub(super) fn take_overdue(&mut self, now: Instant, timeout: Duration) -> Vec<Part> {
+    pub(super) fn take_overdue(&mut self, now: Instant, timeout: Duration) -> Vec<ProposalPart> {
         self.take(|queued| now.duration_since(queued.since) > timeout)
     }
 
-    fn take(&mut self, is_taken: impl Fn(&Queued) -> bool) -> Vec<Part> {
+    fn take(&mut self, is_taken: impl Fn(&Queued) -> bool) -> Vec<ProposalPart> {
         if !self.queue.iter().any(&is_taken) {
             return Vec::new();
         }
@@ -149,11 +151,11 @@ impl Proposals {
     pub(super) fn propose(
         &mut self,
         world: &impl World,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &mut MemberDriver<impl Disk>,
         upkeep: &Upkeep<impl Disk>,
         late_write: &LateWrite,
-    ) -> Result<bool, (Unavailable, Vec<Part>)> {
+    ) -> Result<bool, (Unavailable, Vec<ProposalPart>)> {
         if self.queue.is_empty() || !driver.node().can_propose() {
             return Ok(false);
         }
@@ -193,7 +195,7 @@ impl Proposals {
             "invariant: each request of an entry has one owner"
         );
         let entry = batch.finish();
-        let origin = Origin { queued: since, proposed: world.now(), entry: entry.clone() };
+        let origin = ProposalOrigin { queued: since, proposed: world.now(), entry: entry.clone() };
         let proposal = Proposal { parts, origin: Some(origin) };
         let proposed = driver.propose(entry, proposal);
         proposed.map(|()| true).map_err(|(unavailable, proposal)| (unavailable, proposal.parts))
@@ -201,12 +203,13 @@ impl Proposals {
 
     /// Puts proposals that a former leader did not commit back at the front of the queue. Drops those with internal requests,
     /// such as a lease expiry, which may be outdated by now. Returns the dropped ones' submitters, which must get an error.
-    pub(super) fn requeue(&mut self, lost: Vec<Proposal>) -> Vec<Part> {
+    pub(super) fn requeue(&mut self, lost: Vec<Proposal>) -> Vec<ProposalPart> {
         let mut failed = Vec::new();
         for Proposal { parts, origin } in lost.into_iter().rev() {
-            let is_of_clients = parts.iter().all(|part| matches!(part.owner, Owner::Shard { .. }));
+            let is_of_clients =
+                parts.iter().all(|part| matches!(part.owner, BatchOwner::Shard { .. }));
             match origin {
-                Some(Origin { queued: since, entry, .. }) if is_of_clients => {
+                Some(ProposalOrigin { queued: since, entry, .. }) if is_of_clients => {
                     let requests = parts.iter().map(|part| part.requests).sum();
                     let batch = BatchBuilder::of_entry(&entry, requests);
                     self.put_back(Queued { since, parts, batch });
@@ -238,19 +241,19 @@ impl Proposals {
 mod tests {
     use bytes::Bytes;
     use urd_base::ids::Term;
-    use urd_store::command::Kind;
+    use urd_store::command::CommandKind;
 
     use super::*;
 
     fn batch(requests: usize) -> BatchBuilder {
         let mut batch = BatchBuilder::default();
-        (0..requests).for_each(|_| batch.append(Kind::Put, &Bytes::from_static(b"request")));
+        (0..requests).for_each(|_| batch.append(CommandKind::Put, &Bytes::from_static(b"request")));
         batch
     }
 
-    fn owners(parts: &[Part]) -> Vec<usize> {
-        let key = |part: &Part| match part.owner {
-            Owner::Shard { key, .. } => key,
+    fn owners(parts: &[ProposalPart]) -> Vec<usize> {
+        let key = |part: &ProposalPart| match part.owner {
+            BatchOwner::Shard { key, .. } => key,
             _ => 99,
         };
         parts.iter().map(key).collect()
@@ -260,8 +263,9 @@ mod tests {
     fn batches_are_joined_up_to_the_bounds_of_an_entry() {
         let mut proposals = Proposals::default();
         let now = Instant::now();
-        (1..=4).for_each(|key| proposals.push(now, Owner::Shard { shard: 0, key }, batch(key)));
-        let bounds = Bounds { entry_requests: 6, ..Bounds::default() };
+        (1..=4)
+            .for_each(|key| proposals.push(now, BatchOwner::Shard { shard: 0, key }, batch(key)));
+        let bounds = WorkBounds { entry_requests: 6, ..WorkBounds::default() };
         let first = proposals.join(bounds).unwrap();
         assert_eq!((owners(&first.parts), first.batch.len()), (vec![1, 2, 3], 6));
         assert_eq!(proposals.requests, 4);
@@ -275,8 +279,8 @@ mod tests {
     fn what_the_lessor_proposed_is_taken_back() {
         let mut proposals = Proposals::default();
         let now = Instant::now();
-        proposals.push(now, Owner::Shard { shard: 0, key: 1 }, batch(1));
-        proposals.push(now, Owner::Lessor(Term(3)), batch(1));
+        proposals.push(now, BatchOwner::Shard { shard: 0, key: 1 }, batch(1));
+        proposals.push(now, BatchOwner::Lessor(Term(3)), batch(1));
         assert_eq!(owners(&proposals.take_lessors()), [99]);
         assert!(proposals.take_lessors().is_empty() && proposals.requests == 1);
     }

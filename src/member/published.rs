@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use urd_base::ids::{Index, MemberId, Term};
 use urd_store::history::Mark;
-use urd_store::{Statistics, Store, View};
+use urd_store::{EngineStatistics, Store, View};
 
 /// A member's state for readers, published at each pass. Readers on all shards use the newest one.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub struct Published {
     pub leader: Option<MemberId>,
     pub committed: Index,
     /// The storage engine's sizes in bytes, and its counts of records and files.
-    pub sizes: Statistics,
+    pub sizes: EngineStatistics,
     /// Whether the disk has no free space for the log or the next checkpoint. With a full log, this member rejects writes.
     pub is_disk_full: bool,
     /// Whether requests that add data are refused, because the disks of too many voters are full.

@@ -19,7 +19,7 @@ use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use urd_store::command::{BatchBuilder, Command};
 use urd_wal::disk::Disk;
 
-use crate::settings::{Quota, Settings};
+use crate::settings::{MemberSettings, Quota};
 use crate::waiters::MemberDriver;
 use crate::world::{Measurement, World};
 
@@ -87,7 +87,7 @@ impl QuotaWatch {
         &mut self,
         now: Instant,
         world: &impl World,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &MemberDriver<impl Disk>,
     ) -> Option<BatchBuilder> {
         let quota = settings.quota;
@@ -136,7 +136,7 @@ impl QuotaWatch {
 /// removed or disconnected members. An alarm with an id that no member ever had was raised by a client, and stays.
 fn disarms_for(
     world: &impl World,
-    settings: &Settings,
+    settings: &MemberSettings,
     driver: &MemberDriver<impl Disk>,
     member: MemberId,
 ) -> bool {

@@ -11,35 +11,35 @@ use urd_base::ids::MemberId;
 use urd_wal::disk::Disk;
 
 use crate::lease_request::LeaseResponse;
-use crate::leases::{Client, Leases, timeout_error};
+use crate::leases::{LeaseRequester, LeaseService, timeout_error};
 use crate::peer_request::{PeerRequest, PeerResponse};
-use crate::settings::Settings;
-use crate::waiters::{MemberDriver, Purpose, Reader, Ticket};
-use crate::world::{RequestId, Response, World};
+use crate::settings::MemberSettings;
+use crate::waiters::{MemberDriver, ReadPurpose, ReadWaiter, Ticket};
+use crate::world::{RequestId, ShardResponse, World};
 
 /// Linearizable reads and lease requests that are not with this member's raft.
 #[derive(Default)]
 pub(super) struct Reads {
     /// Those for which no read index was requested yet.
-    waiting: Vec<Reader>,
+    waiting: Vec<ReadWaiter>,
     /// Lease requests at `leader`, by the number of the call. `None` once they were taken back, until the call ends.
-    forwarded: Slab<Option<Reader>>,
+    forwarded: Slab<Option<ReadWaiter>>,
     /// Lease requests that `leader` has not served. They wait for the next tick, or for another leader.
-    failed: Vec<Reader>,
+    failed: Vec<ReadWaiter>,
     leader: Option<MemberId>,
 }
 
 impl Reads {
-    pub(super) fn push(&mut self, now: Instant, purpose: Purpose) {
-        self.waiting.push(Reader { since: now, purpose });
+    pub(super) fn push(&mut self, now: Instant, purpose: ReadPurpose) {
+        self.waiting.push(ReadWaiter { since: now, purpose });
     }
 
-    pub(super) fn extend(&mut self, readers: Vec<Reader>) {
+    pub(super) fn extend(&mut self, readers: Vec<ReadWaiter>) {
         self.waiting.extend(readers);
     }
 
     /// Takes the requests that are older than `timeout`, and lets the other failed ones try again. Called at each tick.
-    pub(super) fn take_overdue(&mut self, now: Instant, timeout: Duration) -> Vec<Reader> {
+    pub(super) fn take_overdue(&mut self, now: Instant, timeout: Duration) -> Vec<ReadWaiter> {
         self.waiting.append(&mut self.failed);
         self.waiting.extract_if(.., |reader| now.duration_since(reader.since) > timeout).collect()
     }
@@ -48,7 +48,7 @@ impl Reads {
     pub(super) fn request_index(
         &mut self,
         world: &impl World,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &mut MemberDriver<impl Disk>,
     ) {
         if self.leader != driver.node().leader() {
@@ -71,19 +71,19 @@ impl Reads {
 
     /// Forwards the waiting lease requests, such as renewals, from this follower to `leader`.
     fn forward_leases(&mut self, world: &impl World, leader: MemberId) {
-        let is_read = |reader: &Reader| matches!(reader.purpose, Purpose::Reads { .. });
+        let is_read = |reader: &ReadWaiter| matches!(reader.purpose, ReadPurpose::Reads { .. });
         for reader in self.waiting.extract_if(.., |reader| !is_read(reader)) {
             match &reader.purpose {
-                Purpose::Leases { requests, .. } => {
+                ReadPurpose::Leases { requests, .. } => {
                     let requests = requests.iter().map(|(_, request)| *request).collect();
                     let number = self.forwarded.insert(Some(reader));
                     world.request(leader, RequestId::Leases(number), PeerRequest::Leases(requests));
                 }
                 // Refuse lease requests of a peer that took this follower for the leader. The peer will retry.
-                Purpose::PeerLeases { ticket, requests } => {
+                ReadPurpose::PeerLeases { ticket, requests } => {
                     refuse_peer(world, *ticket, requests.len(), Unavailable::NoLeader);
                 }
-                Purpose::Reads { .. } => unreachable!("invariant: not a request about leases"),
+                ReadPurpose::Reads { .. } => unreachable!("invariant: not a request about leases"),
             }
         }
     }
@@ -96,7 +96,7 @@ impl Reads {
         responses: Vec<LeaseResponse>,
     ) {
         let Some(reader) = self.forwarded.try_remove(number).flatten() else { return };
-        let Purpose::Leases { shard, requests } = &reader.purpose else {
+        let ReadPurpose::Leases { shard, requests } = &reader.purpose else {
             unreachable!("invariant: only a shard's lease requests are forwarded")
         };
         let is_deposed = |response: &LeaseResponse| {
@@ -106,7 +106,7 @@ impl Reads {
             return self.failed.push(reader);
         }
         let keys = requests.iter().map(|(key, _)| *key);
-        world.respond(*shard, Response::Leases(keys.zip(responses).collect()));
+        world.respond(*shard, ShardResponse::Leases(keys.zip(responses).collect()));
     }
 }
 
@@ -114,32 +114,32 @@ impl Reads {
 pub(super) fn end_read(
     world: &impl World,
     driver: &MemberDriver<impl Disk>,
-    leases: &mut Leases,
-    reader: Reader,
+    leases: &mut LeaseService,
+    reader: ReadWaiter,
     outcome: Result<(), Unavailable>,
 ) {
     let now = world.now();
     match (reader.purpose, outcome) {
-        (Purpose::Reads { shard, key }, outcome) => {
-            world.respond(shard, Response::Readable { key, outcome });
+        (ReadPurpose::Reads { shard, key }, outcome) => {
+            world.respond(shard, ShardResponse::Readable { key, outcome });
         }
-        (Purpose::Leases { shard, requests }, Ok(())) => {
+        (ReadPurpose::Leases { shard, requests }, Ok(())) => {
             for (key, request) in requests {
-                leases.lessor.ask(now, Client::Shard { shard, key }, request);
+                leases.lessor.ask(now, LeaseRequester::Shard { shard, key }, request);
             }
         }
-        (Purpose::Leases { shard, requests }, Err(unavailable)) => {
+        (ReadPurpose::Leases { shard, requests }, Err(unavailable)) => {
             let error = match unavailable {
                 Unavailable::TimedOut => timeout_error(driver.node().leader().is_some()),
                 other => other,
             };
             let responses = requests.into_iter().map(|(key, _)| (key, Err(error))).collect();
-            world.respond(shard, Response::Leases(responses));
+            world.respond(shard, ShardResponse::Leases(responses));
         }
-        (Purpose::PeerLeases { ticket, requests }, Ok(())) if !requests.is_empty() => {
+        (ReadPurpose::PeerLeases { ticket, requests }, Ok(())) if !requests.is_empty() => {
             leases.request_for_peer(now, ticket, requests);
         }
-        (Purpose::PeerLeases { ticket, requests }, outcome) => {
+        (ReadPurpose::PeerLeases { ticket, requests }, outcome) => {
             let unavailable = outcome.err().unwrap_or(Unavailable::NoLeader);
             refuse_peer(world, ticket, requests.len(), unavailable);
         }

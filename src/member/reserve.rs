@@ -6,7 +6,7 @@
 
 use std::io;
 
-use urd_engine::Done;
+use urd_engine::JobResult;
 use urd_wal::disk::{Disk, File};
 
 /// A start removes this file, like all others whose names begin with that of the manifest. Earlier releases do so, too.
@@ -18,7 +18,7 @@ const STEP_BYTES: u64 = 8 << 20;
 
 /// Gives up the reserve if `checkpoint` has found no space, and otherwise sizes it for a store with `bytes_in_use`.
 /// Returns whether the member has its reserve.
-pub(super) async fn adjust(disk: &impl Disk, checkpoint: &Done, bytes_in_use: u64) -> bool {
+pub(super) async fn adjust(disk: &impl Disk, checkpoint: &JobResult, bytes_in_use: u64) -> bool {
     let bytes = bytes_in_use.min(BYTES_MAX) / STEP_BYTES * STEP_BYTES;
     if checkpoint.has_found_no_space() {
         release(disk).await;

@@ -8,7 +8,7 @@ use urd_base::version::Version;
 
 /// Settings, which do not change while a member runs.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct MemberSettings {
     pub member: MemberId,
     pub shards: usize,
     /// The highest cluster version that this binary understands.
@@ -21,7 +21,7 @@ pub struct Settings {
     pub strict_reconfig_check: bool,
     /// The feature gate `AutoPromoteLearners`: all learners become voters once they have caught up.
     pub promotes_learners: bool,
-    pub failover: Failover,
+    pub failover: FailoverSettings,
     /// Number of v2 events that the store keeps (`--v2-history`).
     pub v2_history: u64,
     /// Number of log entries after which a checkpoint begins (`--snapshot-count`).
@@ -33,12 +33,12 @@ pub struct Settings {
     pub random: u64,
     /// A request that takes longer than this is logged as slow.
     pub slow_request: Duration,
-    pub bounds: Bounds,
+    pub bounds: WorkBounds,
 }
 
 /// The settings by which leadership and clients move to other members.
 #[derive(Clone, Copy, Debug)]
-pub struct Failover {
+pub struct FailoverSettings {
     /// This member's `--leader-priority`. Leadership moves to the healthy voter with the highest one.
     pub priority: u32,
     /// The time between two ticks.
@@ -55,7 +55,7 @@ pub struct Failover {
 
 /// Limits of the size of entries, of the work in a pass, and of the memory for changes that no checkpoint has yet.
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
+pub struct WorkBounds {
     pub entry_bytes: usize,
     pub entry_requests: usize,
     /// Units of work that a pass spends on applying entries ([`limits::APPLY_WORK_PER_PASS`]). At least 1.
@@ -66,7 +66,7 @@ pub struct Bounds {
     pub prepared_bytes: usize,
 }
 
-impl Default for Bounds {
+impl Default for WorkBounds {
     fn default() -> Self {
         Self {
             entry_bytes: limits::BATCH_BYTES,

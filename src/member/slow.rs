@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use urd_store::command::{Batch, Command};
 
-use crate::stages::Stages;
-use crate::waiters::Origin;
+use crate::stages::EntryStages;
+use crate::waiters::ProposalOrigin;
 
 /// An entry with requests that may have been slow.
 #[derive(Clone, Debug)]
@@ -14,13 +14,13 @@ pub struct SlowEntry {
     entry: Bytes,
     /// Position of one shard's first request in the raft entry, which joins the batches of several shards.
     first: usize,
-    stages: Stages,
+    stages: EntryStages,
 }
 
 impl SlowEntry {
     /// Decodes request `position` of one shard's batch in this slow raft entry. Returns it with the entry's latency breakdown.
     #[must_use]
-    pub fn request(&self, position: usize) -> Option<(Command, Stages)> {
+    pub fn request(&self, position: usize) -> Option<(Command, EntryStages)> {
         let batch = Batch::decode(self.entry.clone()).ok()?;
         let command = batch.commands().get(self.first + position)?;
         Some((command.clone(), self.stages))
@@ -32,7 +32,11 @@ impl SlowEntry {
     }
 
     /// Keeps a raft entry for slow-request warnings, if it took over half of `slow_request` from being queued to being published.
-    pub(super) fn of(origin: Origin, stages: Stages, slow_request: Duration) -> Option<Self> {
+    pub(super) fn of(
+        origin: ProposalOrigin,
+        stages: EntryStages,
+        slow_request: Duration,
+    ) -> Option<Self> {
         // Use half of the slow-request threshold: `took` omits the time before a request reached the log shard's queue.
         let took = stages.published.duration_since(origin.queued);
         if took <= slow_request / 2 {

@@ -20,21 +20,21 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::ids::MemberId;
 use urd_store::Store;
-use urd_store::storage::Import;
+use urd_store::storage::SnapshotImport;
 use urd_wal::disk::Disk;
 
 use crate::defragmentation::{Defragmentation, DefragmentationStatus};
-use crate::failure::Failure;
+use crate::failure::MemberFailure;
 use crate::raft::received_snapshot;
 use crate::repair::Orders;
 use crate::waiters::MemberDriver;
-use crate::world::{Event, Installed, Measurement, World};
+use crate::world::{Installed, Measurement, MemberEvent, World};
 
-pub use crate::world::Arrived;
+pub use crate::world::ArrivedSnapshot;
 
 /// The snapshot that this member has received and not installed yet, and those that it has offered for repairs.
 pub(super) struct Snapshots<D: Disk> {
-    arrived: Option<Box<Arrived<D>>>,
+    arrived: Option<Box<ArrivedSnapshot<D>>>,
     is_installing: bool,
     pub(super) orders: Orders,
 }
@@ -46,7 +46,7 @@ impl<D: Disk> Default for Snapshots<D> {
 }
 
 impl<D: Disk> Snapshots<D> {
-    pub(super) fn arrived(&mut self, arrived: Box<Arrived<D>>) {
+    pub(super) fn arrived(&mut self, arrived: Box<ArrivedSnapshot<D>>) {
         self.arrived = Some(arrived);
     }
 
@@ -66,7 +66,7 @@ impl<D: Disk> Snapshots<D> {
         world: &impl World<Disk = D>,
         driver: &mut MemberDriver<D>,
         defragmentation: &mut Defragmentation,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), MemberFailure> {
         if self.arrived.is_some() {
             driver.store().engine().cancel(|_| true);
         }
@@ -75,7 +75,7 @@ impl<D: Disk> Snapshots<D> {
             return Ok(());
         }
         let Some(arrived) = self.arrived.take() else { return Ok(()) };
-        let Arrived { message, incoming } = *arrived;
+        let ArrivedSnapshot { message, incoming } = *arrived;
         if !driver.node().wants_snapshot(&message) {
             // raft will not install this snapshot, but must see the message to respond to the leader. A message with `reject` set
             // belongs to a repair, not to raft, and is dropped.
@@ -85,7 +85,7 @@ impl<D: Disk> Snapshots<D> {
             world.spawn(async move {
                 // Delete the unwanted snapshot before its transfer is reported as ended: the next one uses the same file names.
                 incoming.discard().await;
-                Event::SnapshotDiscarded
+                MemberEvent::SnapshotDiscarded
             });
             return Ok(());
         }
@@ -96,7 +96,7 @@ impl<D: Disk> Snapshots<D> {
         world.spawn(async move {
             let installed = incoming.install().await;
             let installed = installed.map(|engine| Box::new(Installed { message, engine }));
-            Event::SnapshotInstalled(installed.map_err(|error| error.to_string()))
+            MemberEvent::SnapshotInstalled(installed.map_err(|error| error.to_string()))
         });
         Ok(())
     }
@@ -107,10 +107,11 @@ impl<D: Disk> Snapshots<D> {
         world: &impl World,
         driver: &mut MemberDriver<D>,
         installed: Installed,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), MemberFailure> {
         assert!(self.is_installing, "invariant: raft has agreed to the installed snapshot");
         let Installed { message, engine } = installed;
-        let store = Store::open(engine).map_err(|fault| Failure::Install(fault.to_string()))?;
+        let store =
+            Store::open(engine).map_err(|fault| MemberFailure::Install(fault.to_string()))?;
         driver.install_snapshot(message, store)?;
         self.is_installing = false;
         world.measure(Measurement::Installing(false));
@@ -128,13 +129,13 @@ pub async fn receive<D: Disk>(
     message: Message,
     mut next: impl AsyncFnMut() -> Result<Option<Bytes>, String>,
     mut pause: impl AsyncFnMut(),
-) -> Result<Arrived<D>, String> {
+) -> Result<ArrivedSnapshot<D>, String> {
     let metadata = message.get_snapshot().get_metadata();
     tracing::info!(from = %MemberId(message.from), index = metadata.index, "receiving a snapshot");
-    let mut import = Import::new(disk);
+    let mut import = SnapshotImport::new(disk);
     loop {
         match next().await {
-            // A failed `Import::write` deletes the received files itself, so its error needs no cleanup.
+            // A failed `SnapshotImport::write` deletes the received files itself, so its error needs no cleanup.
             Ok(Some(chunk)) => {
                 import = import.write(&chunk).await.map_err(|error| error.to_string())?;
                 pause().await;
@@ -151,5 +152,5 @@ pub async fn receive<D: Disk>(
         incoming.discard().await;
         return Err(reason);
     }
-    Ok(Arrived { message, incoming })
+    Ok(ArrivedSnapshot { message, incoming })
 }

@@ -4,12 +4,12 @@
 
 use std::time::{Duration, Instant};
 
-use crate::waiters::Origin;
+use crate::waiters::ProposalOrigin;
 use crate::write_times::WriteTimes;
 
 /// The latency of a raft entry by stage: queueing, log write, replication and applying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stages {
+pub struct EntryStages {
     /// Time from the arrival of the first request in an entry's oldest batch until the entry was proposed.
     pub queue: Duration,
     /// Time from an entry's proposal until this member had written the entry to its log.
@@ -22,16 +22,16 @@ pub struct Stages {
     pub published: Instant,
 }
 
-impl Stages {
+impl EntryStages {
     /// Splits an entry's latency into stages. It became visible at `published`; applying and publishing it took `apply`.
     pub(super) fn of(
-        origin: &Origin,
+        origin: &ProposalOrigin,
         published: Instant,
         apply: Duration,
         writes: &WriteTimes,
         is_alone: bool,
     ) -> Self {
-        let Origin { queued, proposed, .. } = *origin;
+        let ProposalOrigin { queued, proposed, .. } = *origin;
         let rest = published.duration_since(proposed).saturating_sub(apply);
         let write = writes.first_since(proposed);
         let written = write.map_or(Duration::ZERO, |ended| ended.duration_since(proposed));

@@ -5,11 +5,11 @@
 use std::time::{Duration, Instant};
 
 use urd_base::limits;
-use urd_engine::Kind;
+use urd_engine::JobKind;
 use urd_wal::disk::Disk;
 
-use crate::leases::Leases;
-use crate::settings::Settings;
+use crate::leases::LeaseService;
+use crate::settings::MemberSettings;
 use crate::upkeep::Upkeep;
 use crate::waiters::MemberDriver;
 use crate::world::World;
@@ -22,7 +22,7 @@ const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a member ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum MemberEnd {
     /// A signal has stopped the member.
     Stopped,
     /// The member was removed from the cluster, and no other member needs it any more.
@@ -58,7 +58,7 @@ impl Stopping {
     pub(super) fn has_saved_leases(
         &mut self,
         driver: &MemberDriver<impl Disk>,
-        leases: &mut Leases,
+        leases: &mut LeaseService,
     ) -> bool {
         if !leases.lessor.leads() {
             // A new leader can save lease TTLs only after it has applied its predecessors' entries, so the shutdown waits. A
@@ -76,7 +76,7 @@ impl Stopping {
     pub(super) fn has_transferred(
         &mut self,
         world: &impl World,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &mut MemberDriver<impl Disk>,
     ) -> bool {
         let Some(successor) = driver.successor() else { return true };
@@ -105,7 +105,7 @@ impl Stopping {
         let now = world.now();
         let until = *self.checkpoint_until.get_or_insert(now + LAST_CHECKPOINT_TIMEOUT);
         let is_under_way =
-            upkeep.wants_checkpoint || driver.store().engine().runs(Kind::Checkpoint);
+            upkeep.wants_checkpoint || driver.store().engine().is_job_running(JobKind::Checkpoint);
         let log_bytes = driver.log_since_checkpoint().bytes;
         if !is_under_way && log_bytes < limits::LAST_CHECKPOINT_LOG_BYTES {
             return true;
@@ -122,7 +122,7 @@ impl Stopping {
             return true;
         }
         // Cancel the engine's other jobs, so that the checkpoint gets the disk's whole bandwidth.
-        driver.store().engine().cancel(|kind| kind != Kind::Checkpoint);
+        driver.store().engine().cancel(|kind| kind != JobKind::Checkpoint);
         if !is_under_way {
             tracing::info!(log_bytes, "writing a checkpoint for the next start");
             upkeep.wants_checkpoint = true;

@@ -16,7 +16,7 @@ use urd_wal::disk::Disk;
 
 use crate::condition::{Condition, Rank};
 use crate::raft::Fatal;
-use crate::settings::Settings;
+use crate::settings::MemberSettings;
 use crate::waiters::MemberDriver;
 use crate::world::{World, reached};
 
@@ -62,7 +62,7 @@ struct Search {
 impl Search {
     fn new(
         world: &impl World,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &MemberDriver<impl Disk>,
         suspect: MemberId,
         own: Condition,
@@ -104,7 +104,7 @@ impl Search {
 
 fn reaches_majority(
     world: &impl World,
-    settings: &Settings,
+    settings: &MemberSettings,
     driver: &MemberDriver<impl Disk>,
 ) -> bool {
     let voters = || driver.members().voters().map(|voter| MemberId(voter.id));
@@ -118,7 +118,7 @@ impl Suspicion {
     pub(super) fn act(
         &mut self,
         world: &impl World,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &mut MemberDriver<impl Disk>,
         own: Condition,
     ) -> Result<Option<Instant>, Fatal> {
@@ -189,7 +189,7 @@ impl Suspicion {
     pub(super) fn tick(
         &mut self,
         world: &impl World,
-        settings: &Settings,
+        settings: &MemberSettings,
         leader: Option<MemberId>,
     ) {
         let now = world.now();
@@ -207,7 +207,7 @@ impl Suspicion {
     }
 
     /// Counts a false alarm if a leader that was suspected for its silence responds to pings again.
-    fn review(&mut self, world: &impl World, settings: &Settings) {
+    fn review(&mut self, world: &impl World, settings: &MemberSettings) {
         let now = world.now();
         self.false_alarms.take_if(|(_, last)| now >= *last + CALM);
         let Some((suspect, _)) = self.silent.take_if(|(_, clear_at)| now >= *clear_at) else {
@@ -225,7 +225,7 @@ impl Suspicion {
     fn suspects(
         &mut self,
         world: &impl World,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &MemberDriver<impl Disk>,
         leader: MemberId,
     ) -> bool {

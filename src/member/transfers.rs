@@ -6,9 +6,9 @@ use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::MemberId;
 use urd_wal::disk::Disk;
 
-use crate::settings::Settings;
-use crate::waiters::{Key, MemberDriver};
-use crate::world::{Response, World};
+use crate::settings::MemberSettings;
+use crate::waiters::{MemberDriver, RequestKey};
+use crate::world::{ShardResponse, World};
 
 /// The `MoveLeader` requests that wait for their transfer of leadership to complete or time out.
 #[derive(Default)]
@@ -19,7 +19,7 @@ struct Transfer {
     until: Instant,
     to: MemberId,
     shard: usize,
-    key: Key,
+    key: RequestKey,
 }
 
 impl Transfers {
@@ -27,10 +27,10 @@ impl Transfers {
     pub(super) fn begin(
         &mut self,
         world: &impl World,
-        settings: &Settings,
+        settings: &MemberSettings,
         driver: &mut MemberDriver<impl Disk>,
         shard: usize,
-        key: Key,
+        key: RequestKey,
         to: MemberId,
     ) {
         let outcome = if !driver.node().leads() {
@@ -45,7 +45,7 @@ impl Transfers {
             let until = world.now() + settings.election_timeout;
             return self.0.push(Transfer { until, to, shard, key });
         };
-        world.respond(shard, Response::LeaderMoved { key, outcome });
+        world.respond(shard, ShardResponse::LeaderMoved { key, outcome });
     }
 
     /// Responds to the `MoveLeader` requests whose transfer of leadership has completed or timed out.
@@ -59,7 +59,7 @@ impl Transfers {
             let has_moved = leader == Some(to);
             let outcome =
                 if has_moved { Ok(()) } else { Err(Unavailable::TransferTimedOut.into()) };
-            world.respond(shard, Response::LeaderMoved { key, outcome });
+            world.respond(shard, ShardResponse::LeaderMoved { key, outcome });
         }
     }
 }

@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use urd_base::limits;
-use urd_engine::{Done, Kind, Wanted};
-use urd_store::{Statistics, storage};
+use urd_engine::{AllowedJobs, JobKind, JobResult};
+use urd_store::{EngineStatistics, storage};
 use urd_wal::disk::Disk;
 
 use crate::checkpoints::Checkpoints;
-use crate::defragmentation::{Defragmentation, DefragmentationStatus, Requests};
+use crate::defragmentation::{Defragmentation, DefragmentationRequests, DefragmentationStatus};
 use crate::disk_space::DiskSpace;
-use crate::failure::Failure;
+use crate::failure::MemberFailure;
 use crate::quota::QuotaWatch;
 use crate::raft::LogSize;
 use crate::reserve;
 use crate::waiters::MemberDriver;
-use crate::world::{Event, Measurement, World};
+use crate::world::{Measurement, MemberEvent, World};
 
 /// Interval at which a compaction checks again whether watchers still need the changes that it removes.
 const WATCHERS_PATIENCE: Duration = Duration::from_millis(1);
@@ -37,7 +37,11 @@ pub(super) struct Upkeep<D> {
 }
 
 impl<D: Disk> Upkeep<D> {
-    pub(super) fn new(disk: D, checkpoints: Checkpoints, requests: Arc<Requests>) -> Self {
+    pub(super) fn new(
+        disk: D,
+        checkpoints: Checkpoints,
+        requests: Arc<DefragmentationRequests>,
+    ) -> Self {
         Self {
             disk,
             space: DiskSpace::default(),
@@ -71,7 +75,7 @@ impl<D: Disk> Upkeep<D> {
         let compacted = pending.filter(|target| !world.has_watchers_before(*target));
         loop {
             let sizes = driver.statistics();
-            let wanted = Wanted {
+            let wanted = AllowedJobs {
                 checkpoint: self.is_checkpoint_due(now, driver.log_since_checkpoint(), &sizes),
                 compacted: compacted.map(|revision| revision.0.cast_unsigned()),
                 merges: !is_ending && self.may_merge(now, &sizes),
@@ -82,7 +86,7 @@ impl<D: Disk> Upkeep<D> {
             };
             let disk = self.disk.clone();
             match job.kind() {
-                Kind::Checkpoint => {
+                JobKind::Checkpoint => {
                     self.wants_checkpoint = false;
                     self.checkpoints.begin(now);
                     let prepared = world.prepare_checkpoint(driver.published());
@@ -90,25 +94,30 @@ impl<D: Disk> Upkeep<D> {
                         prepared.await;
                         let done = Box::new(job.run(&disk).await);
                         let has_reserve = reserve::adjust(&disk, &done, sizes.bytes_in_use).await;
-                        Event::CheckpointDone { done, has_reserve }
+                        MemberEvent::CheckpointDone { done, has_reserve }
                     });
                     continue;
                 }
-                Kind::Compaction => self.compaction.get_or_insert((now, now)).1 = now,
-                Kind::Merge | Kind::Rewrite => {}
+                JobKind::Compaction => self.compaction.get_or_insert((now, now)).1 = now,
+                JobKind::Merge | JobKind::Rewrite => {}
             }
-            world.spawn(async move { Event::JobDone(Box::new(job.run(&disk).await)) });
+            world.spawn(async move { MemberEvent::JobDone(Box::new(job.run(&disk).await)) });
         }
     }
 
-    fn is_checkpoint_due(&mut self, now: Instant, since: LogSize, sizes: &Statistics) -> bool {
+    fn is_checkpoint_due(
+        &mut self,
+        now: Instant,
+        since: LogSize,
+        sizes: &EngineStatistics,
+    ) -> bool {
         // A checkpoint brings the reserve back, and frees segments of the log.
         let may_free_space =
             self.space.lacks_reserve() || self.space.is_log_full() && since.entries > 0;
         self.wants_checkpoint || self.checkpoints.is_due(now, since, sizes, may_free_space)
     }
 
-    fn may_merge(&self, now: Instant, sizes: &Statistics) -> bool {
+    fn may_merge(&self, now: Instant, sizes: &EngineStatistics) -> bool {
         // Without a reserve, a checkpoint first deletes the files that the last merge has replaced.
         let waits_for_checkpoint = self.space.lacks_reserve() && sizes.obsolete_bytes > 0;
         !waits_for_checkpoint && self.merges_from.is_none_or(|from| now >= from)
@@ -118,16 +127,16 @@ impl<D: Disk> Upkeep<D> {
         &mut self,
         world: &impl World,
         driver: &mut MemberDriver<D>,
-        done: Done,
-    ) -> Result<(), Failure> {
+        done: JobResult,
+    ) -> Result<(), MemberFailure> {
         let now = world.now();
         let kind = done.kind();
         match driver.finish_job(done) {
-            Ok(_) if kind == Kind::Checkpoint => {
+            Ok(_) if kind == JobKind::Checkpoint => {
                 world.measure(Measurement::Checkpoint(self.checkpoints.elapsed(now)));
                 self.space.record_checkpoint(None);
             }
-            Ok(finished) if kind == Kind::Compaction => {
+            Ok(finished) if kind == JobKind::Compaction => {
                 let (first, last) = self.compaction.expect("invariant: the compaction was begun");
                 let took = now.duration_since(last);
                 let mut ended = None;
@@ -137,9 +146,9 @@ impl<D: Disk> Upkeep<D> {
                 }
                 world.measure(Measurement::Compaction { took, changes: finished.removed, ended });
             }
-            Ok(_) | Err(storage::Failure::Canceled) => {}
-            Err(full @ storage::Failure::Full { .. }) => {
-                if kind == Kind::Checkpoint {
+            Ok(_) | Err(storage::EngineError::Canceled) => {}
+            Err(full @ storage::EngineError::Full { .. }) => {
+                if kind == JobKind::Checkpoint {
                     // The first failure has released the reserve, so another attempt follows at once.
                     let is_first = !self.space.is_checkpoint_full();
                     self.space.record_checkpoint(Some(&full));

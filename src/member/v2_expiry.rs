@@ -122,7 +122,7 @@ mod tests {
         }
 
         fn nodes(&self) -> usize {
-            let root = urd_store::v2::Path::root();
+            let root = urd_store::v2::V2Path::root();
             self.store.view().v2_get(&root, true, 0).unwrap().node.nodes.len()
         }
     }

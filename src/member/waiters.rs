@@ -9,26 +9,26 @@ use crate::lease_request::LeaseRequest;
 use crate::raft::Driver;
 
 /// The id that a shard gives to a batch or a request, to match the member's response to it.
-pub type Key = usize;
+pub type RequestKey = usize;
 
 /// The id that the server gives to a request from a peer. The member's response carries the same id.
 pub type Ticket = usize;
 
 /// The driver of a member's raft.
-pub type MemberDriver<D> = Driver<D, Proposal, Reader>;
+pub type MemberDriver<D> = Driver<D, Proposal, ReadWaiter>;
 
 /// Consecutive requests in an entry that were submitted as one batch.
-pub(super) struct Part {
-    pub(super) owner: Owner,
+pub(super) struct ProposalPart {
+    pub(super) owner: BatchOwner,
     pub(super) requests: usize,
 }
 
 /// The submitter of a batch, which gets the outcome.
 #[derive(Clone, Copy)]
-pub(super) enum Owner {
+pub(super) enum BatchOwner {
     Shard {
         shard: usize,
-        key: Key,
+        key: RequestKey,
     },
     /// The lessor proposed this batch of lease expiries and TTL checkpoints, in the given term.
     Lessor(Term),
@@ -41,13 +41,13 @@ pub(super) enum Owner {
 
 /// An entry of this member whose outcome is not known yet.
 pub struct Proposal {
-    pub(super) parts: Vec<Part>,
+    pub(super) parts: Vec<ProposalPart>,
     /// The proposed entry's bytes, with the times at which it was queued and proposed. `None` for a membership change.
-    pub(super) origin: Option<Origin>,
+    pub(super) origin: Option<ProposalOrigin>,
 }
 
 /// When an entry was proposed, and what is in it.
-pub(super) struct Origin {
+pub(super) struct ProposalOrigin {
     /// When the first request of the entry's oldest batch arrived.
     pub(super) queued: Instant,
     pub(super) proposed: Instant,
@@ -56,23 +56,23 @@ pub(super) struct Origin {
 
 impl Proposal {
     /// Creates the proposal for a membership change, whose outcome goes to request `key` of `shard`.
-    pub(super) fn of_change(shard: usize, key: Key) -> Self {
-        let owner = Owner::Shard { shard, key };
-        Self { parts: vec![Part { owner, requests: 1 }], origin: None }
+    pub(super) fn of_change(shard: usize, key: RequestKey) -> Self {
+        let owner = BatchOwner::Shard { shard, key };
+        Self { parts: vec![ProposalPart { owner, requests: 1 }], origin: None }
     }
 }
 
 /// Linearizable reads or lease requests that wait for a read index.
-pub struct Reader {
+pub struct ReadWaiter {
     pub(super) since: Instant,
-    pub(super) purpose: Purpose,
+    pub(super) purpose: ReadPurpose,
 }
 
-pub(super) enum Purpose {
+pub(super) enum ReadPurpose {
     /// Linearizable reads of one shard, which share a read index.
-    Reads { shard: usize, key: Key },
+    Reads { shard: usize, key: RequestKey },
     /// Lease renewals and TTL queries from one of this member's shards.
-    Leases { shard: usize, requests: Vec<(Key, LeaseRequest)> },
+    Leases { shard: usize, requests: Vec<(RequestKey, LeaseRequest)> },
     /// Lease renewals and TTL queries that a peer has forwarded.
     PeerLeases { ticket: Ticket, requests: Vec<LeaseRequest> },
 }

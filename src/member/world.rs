@@ -11,24 +11,24 @@ use urd_base::error::{Error, Unavailable};
 use urd_base::history::DiskId;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::Version;
-use urd_engine::{Engine, Incoming};
+use urd_engine::{Engine, StagedStore};
 use urd_store::auth;
 use urd_store::command::BatchBuilder;
 use urd_store::members::Members;
-use urd_store::{Outcome, View};
+use urd_store::{CommandOutcome, View};
 use urd_wal::disk::Disk;
-use urd_wal::{Completed, Prepared, WriteError};
+use urd_wal::{CompletedWrite, PreparedSegment, WriteError};
 
-use crate::applied::Applied;
+use crate::applied::PassResults;
 use crate::condition::Condition;
 use crate::lease_request::{LeaseRequest, LeaseResponse};
 use crate::peer_request::{PeerRequest, PeerResponse};
 use crate::published::Published;
-use crate::raft::Write;
-use crate::settings::Settings;
+use crate::raft::PendingLogWrite;
+use crate::settings::MemberSettings;
 use crate::slow::SlowEntry;
-use crate::stages::Stages;
-use crate::waiters::{Key, Ticket};
+use crate::stages::EntryStages;
+use crate::waiters::{RequestKey, Ticket};
 
 /// Identifies a request that this member has sent to a peer, so that the response can be matched to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,21 +39,21 @@ pub enum RequestId {
 
 /// A request to the member from a shard, which is a thread that serves clients.
 pub enum ShardRequest {
-    /// Propose a batch. The response is [`Response::Applied`] or [`Response::Failed`].
+    /// Propose a batch. The response is [`ShardResponse::Applied`] or [`ShardResponse::Failed`].
     Propose {
-        key: Key,
+        key: RequestKey,
         /// When the first request of the batch arrived.
         since: Instant,
         batch: BatchBuilder,
     },
     /// Propose a change of the members: a batch of one command. It has the same responses as a proposal.
-    ChangeMembers { key: Key, change: Bytes },
-    /// Confirm a read index for all reads that wait in the shard. The response is [`Response::Readable`].
-    ReadIndex { key: Key },
-    /// Requests about leases. Each has one response, in a [`Response::Leases`].
-    Leases(Vec<(Key, LeaseRequest)>),
-    /// Transfer leadership. The response is [`Response::LeaderMoved`].
-    MoveLeader { key: Key, to: MemberId },
+    ChangeMembers { key: RequestKey, change: Bytes },
+    /// Confirm a read index for all reads that wait in the shard. The response is [`ShardResponse::Readable`].
+    ReadIndex { key: RequestKey },
+    /// Requests about leases. Each has one response, in a [`ShardResponse::Leases`].
+    Leases(Vec<(RequestKey, LeaseRequest)>),
+    /// Transfer leadership. The response is [`ShardResponse::LeaderMoved`].
+    MoveLeader { key: RequestKey, to: MemberId },
     /// A defragmentation was added to [`Requests`](crate::defragmentation::Requests).
     Defragment,
     /// The shard has responded to all its calls and closed its connections.
@@ -61,47 +61,47 @@ pub enum ShardRequest {
 }
 
 /// A response to a shard. The data that a response depends on were published before.
-pub enum Response {
+pub enum ShardResponse {
     /// A batch was applied.
     Applied {
-        key: Key,
+        key: RequestKey,
         /// One outcome for each request of the batch, in order.
-        outcomes: Vec<Outcome>,
+        outcomes: Vec<CommandOutcome>,
         /// A view that includes the applied batch. [Draft](urd_store::Draft) responses read their key-values from it.
         view: View,
         /// How long the batch took to be proposed, written, replicated and applied. `None` for a membership change.
-        stages: Option<Stages>,
+        stages: Option<EntryStages>,
         /// Details of the batch's raft entry, for the warning about slow requests. `None` if the entry was not slow.
         slow: Option<Box<SlowEntry>>,
     },
     /// A batch was not proposed, or its outcome will never be known.
-    Failed { key: Key, unavailable: Unavailable },
+    Failed { key: RequestKey, unavailable: Unavailable },
     /// The read index that a shard requested is applied, so its linearizable reads can be served; or the request has failed.
-    Readable { key: Key, outcome: Result<(), Unavailable> },
+    Readable { key: RequestKey, outcome: Result<(), Unavailable> },
     /// Responses to requests about leases.
-    Leases(Vec<(Key, LeaseResponse)>),
+    Leases(Vec<(RequestKey, LeaseResponse)>),
     /// The outcome of a requested leadership transfer.
-    LeaderMoved { key: Key, outcome: Result<(), Error> },
+    LeaderMoved { key: RequestKey, outcome: Result<(), Error> },
 }
 
 /// An input for the member: a request, a peer's message, or the result of background work.
-pub enum Event<D: Disk> {
+pub enum MemberEvent<D: Disk> {
     Request {
         shard: usize,
         request: ShardRequest,
     },
     Peer(PeerEvent),
-    Written(Written),
-    SegmentPrepared(Prepared<D>),
+    Written(CompletedLogWrite),
+    SegmentPrepared(PreparedSegment<D>),
     /// A background job of the storage engine other than a checkpoint has ended.
-    JobDone(Box<urd_engine::Done>),
+    JobDone(Box<urd_engine::JobResult>),
     /// A checkpoint has ended. `has_reserve` is whether the disk still has space for the next one.
     CheckpointDone {
-        done: Box<urd_engine::Done>,
+        done: Box<urd_engine::JobResult>,
         has_reserve: bool,
     },
     /// A peer's snapshot was received. Its files are durable, but have not replaced the store's checkpoint yet.
-    SnapshotArrived(Box<Arrived<D>>),
+    SnapshotArrived(Box<ArrivedSnapshot<D>>),
     /// A received snapshot has replaced the store's checkpoint, or its installation has failed with the given error.
     SnapshotInstalled(Result<Box<Installed>, String>),
     /// A snapshot that this member does not need was deleted.
@@ -110,10 +110,10 @@ pub enum Event<D: Disk> {
 }
 
 /// A received snapshot whose files are durable, but have not replaced the store's checkpoint yet.
-pub struct Arrived<D: Disk> {
+pub struct ArrivedSnapshot<D: Disk> {
     /// The raft message that announced the snapshot.
     pub message: Message,
-    pub incoming: Incoming<D>,
+    pub incoming: StagedStore<D>,
 }
 
 /// A snapshot that has replaced the checkpoint.
@@ -126,7 +126,7 @@ pub struct Installed {
 #[derive(Debug)]
 pub enum Prefetched {
     /// A job has read store pages that a raft entry needs. `prepared` is `None` for an invalid entry, which fails when applied.
-    Entry { index: Index, term: Term, prepared: Option<crate::raft::Prepared> },
+    Entry { index: Index, term: Term, prepared: Option<crate::raft::PreparedEntry> },
     /// The store's pages for the leases that expire next were read into memory.
     Leases,
     /// A record or an entry was read for a member under repair. `piece` is `None` if this member does not have it.
@@ -150,8 +150,8 @@ pub enum PeerEvent {
 }
 
 /// A write to the log that has completed or failed.
-pub struct Written {
-    pub result: Result<Completed, WriteError>,
+pub struct CompletedLogWrite {
+    pub result: Result<CompletedWrite, WriteError>,
     /// Total payload bytes of the raft entries in this WAL write.
     pub bytes: usize,
     pub begun: Instant,
@@ -160,7 +160,7 @@ pub struct Written {
 
 /// The connection to another member, and what that member has reported on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Connection {
+pub struct PeerConnection {
     /// How long this member and the peer have been connected in both directions.
     pub age: Duration,
     /// The highest cluster version that the peer understands; `None` if it has not reported one.
@@ -185,12 +185,12 @@ pub enum Measurement<'a> {
     Commit(Duration),
     /// Entries were applied and published.
     Applied {
-        applied: &'a Applied,
+        applied: &'a PassResults,
         took: Duration,
     },
     /// How long an entry that this member proposed took to be queued, written, replicated and applied.
     Stages {
-        stages: Stages,
+        stages: EntryStages,
         requests: usize,
     },
     /// A checkpoint is durable, and has taken this long.
@@ -227,24 +227,24 @@ pub trait World: 'static {
     /// The current wall-clock time, in nanoseconds since the Unix epoch.
     fn unix_nanoseconds(&self) -> i64;
     /// Runs `job` in the background, and delivers the event that it returns to the member.
-    fn spawn(&self, job: impl Future<Output = Event<Self::Disk>> + 'static);
+    fn spawn(&self, job: impl Future<Output = MemberEvent<Self::Disk>> + 'static);
 
-    /// Starts a WAL write. [`Event::Written`] follows.
-    fn write(&self, write: Write);
+    /// Starts a WAL write. [`MemberEvent::Written`] follows.
+    fn write(&self, write: PendingLogWrite);
     /// Prepares the data directory for a checkpoint of `view`. The future must complete before the checkpoint is written.
     fn prepare_checkpoint(&self, view: &View) -> impl Future<Output = ()> + 'static;
 
     /// Whether the pages of `view` do not fit into memory, so that the member must prefetch them before it applies entries.
     fn is_under_memory_pressure(&self, view: &View) -> bool;
-    /// Runs `work`, which reads pages, on another thread. [`Event::Prefetched`] follows with its result.
+    /// Runs `work`, which reads pages, on another thread. [`MemberEvent::Prefetched`] follows with its result.
     fn prefetch(&self, work: impl FnOnce() -> Prefetched + Send + 'static);
 
     /// Sends a response to a shard.
-    fn respond(&self, shard: usize, response: Response);
+    fn respond(&self, shard: usize, response: ShardResponse);
     /// Makes the member's newest view of the store, and its raft status, visible to readers on all shards.
     fn publish(&self, published: Published);
     /// Applies the logins and token invalidations of published entries. Called before the responses that depend on them.
-    fn update_tokens(&self, changes: Vec<auth::Change>);
+    fn update_tokens(&self, changes: Vec<auth::TokenChange>);
     /// Whether a watcher may still need changes before `revision`.
     fn has_watchers_before(&self, revision: Revision) -> bool;
 
@@ -259,7 +259,7 @@ pub trait World: 'static {
     /// Responds to a request of a peer.
     fn respond_to_peer(&self, ticket: Ticket, response: PeerResponse);
     /// The connection to `member`, if there is one.
-    fn connection(&self, member: MemberId) -> Option<Connection>;
+    fn connection(&self, member: MemberId) -> Option<PeerConnection>;
     /// Whether `member` has closed its connection, and has neither accepted nor made one since. [`PeerEvent::Unreachable`]
     /// comes when that begins.
     fn is_gone(&self, member: MemberId) -> bool;
@@ -278,8 +278,8 @@ pub trait World: 'static {
 /// The connection to another member, if that has responded to one of the last three pings. An election timeout has four.
 pub(super) fn reached(
     world: &impl World,
-    settings: &Settings,
+    settings: &MemberSettings,
     member: MemberId,
-) -> Option<Connection> {
+) -> Option<PeerConnection> {
     world.connection(member).filter(|it| it.silence < settings.election_timeout * 3 / 4)
 }

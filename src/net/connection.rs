@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use urd_client::lookup;
-use urd_client::tls::{HANDSHAKE_RECORD, Identity};
-use urd_rpc::{Client, Scope, Service};
+use urd_client::tls::{HANDSHAKE_RECORD, TlsIdentity};
+use urd_rpc::{ClientInfo, Scope, Service};
 use urd_runtime::TcpStream;
 
-use super::connections::{Connections, Open};
-use super::control::{Control, Phase};
+use super::connections::{Connections, OpenConnection};
+use super::control::{ConnectionPhase, Control};
 use super::listener::ListenerOptions;
 use super::sniff::{self, Protocol};
-use super::transport::{Stream, Transport};
+use super::transport::{ClientStream, Transport};
 use super::{http1, http2};
 
 /// Serves one connection until it ends. Must run on the executor that created `connections`.
@@ -35,7 +35,7 @@ pub async fn serve<S: Service>(
     let address = stream.peer_addr().ok();
     let open = connections.open();
     let stream = match &listener.identity {
-        None => Stream::Plain(stream),
+        None => ClientStream::Plain(stream),
         // Boxed, so that connections without TLS need no space for a handshake.
         Some(identity) => match Box::pin(encrypt(stream, identity, &listener, &open)).await {
             Ok(stream) => stream,
@@ -57,7 +57,7 @@ pub async fn paced<T>(connections: &Connections, handshake: impl Future<Output =
 
 /// Serves a connection whose TLS handshake is over, until it ends.
 pub async fn serve_encrypted<S: Service>(
-    stream: Stream,
+    stream: ClientStream,
     listener: ListenerOptions,
     service: Rc<S>,
     connections: Rc<Connections>,
@@ -72,15 +72,15 @@ pub async fn serve_encrypted<S: Service>(
 
 /// Serves HTTP/2 or HTTP/1.1 on a connection that is unencrypted or has finished its TLS handshake.
 async fn serve_open<S: Service>(
-    stream: Stream,
+    stream: ClientStream,
     address: Option<SocketAddr>,
     listener: &ListenerOptions,
     service: Rc<S>,
-    open: Open,
+    open: OpenConnection,
 ) {
-    let Open { connections, control, .. } = &open;
+    let OpenConnection { connections, control, .. } = &open;
     let common_name = common_name(&stream, listener);
-    let client = Rc::new(Client { address, common_name, connection: open.number });
+    let client = Rc::new(ClientInfo { address, common_name, connection: open.number });
     let transport = Transport::new(stream, Rc::clone(connections), Rc::clone(control));
     let scope = listener.scope;
     match recognize(&transport, control).await {
@@ -96,7 +96,7 @@ async fn serve_open<S: Service>(
 }
 
 /// The common name in the client's certificate, which names the user. As in etcd, `None` without `--client-cert-auth`.
-fn common_name(stream: &Stream, listener: &ListenerOptions) -> Option<Arc<str>> {
+fn common_name(stream: &ClientStream, listener: &ListenerOptions) -> Option<Arc<str>> {
     let identity = listener.identity.as_ref()?;
     let name = stream.common_name().filter(|name| !name.is_empty())?;
     if identity.settings().client_cert_auth { Some(name.into()) } else { None }
@@ -106,7 +106,11 @@ fn common_name(stream: &Stream, listener: &ListenerOptions) -> Option<Arc<str>> 
 ///
 /// # Errors
 /// The certificate is for other hosts. `flag`, which disables this check, is part of the text.
-pub async fn check_host(stream: &Stream, identity: &Identity, flag: &str) -> Result<(), String> {
+pub async fn check_host(
+    stream: &ClientStream,
+    identity: &TlsIdentity,
+    flag: &str,
+) -> Result<(), String> {
     let (Some(names), Ok(address)) = (stream.names(), stream.inner().peer_addr()) else {
         return Ok(());
     };
@@ -121,16 +125,16 @@ pub async fn check_host(stream: &Stream, identity: &Identity, flag: &str) -> Res
 /// Waits for the client's TLS handshake. Where TLS is optional, the client may also begin without one.
 async fn encrypt(
     stream: TcpStream,
-    identity: &Identity,
+    identity: &TlsIdentity,
     listener: &ListenerOptions,
-    open: &Open,
-) -> io::Result<Stream> {
-    let Open { connections, control, .. } = open;
+    open: &OpenConnection,
+) -> io::Result<ClientStream> {
+    let OpenConnection { connections, control, .. } = open;
     let mut accepting = pin!(async {
         if listener.is_tls_optional && !begins_tls(&stream).await? {
-            return Ok(Stream::Plain(stream));
+            return Ok(ClientStream::Plain(stream));
         }
-        let stream = Stream::accept(stream, identity.server()).await?;
+        let stream = ClientStream::accept(stream, identity.server()).await?;
         if listener.scope == Scope::Metrics {
             let checked =
                 check_host(&stream, identity, "client-skip-client-san-verification").await;
@@ -181,7 +185,7 @@ async fn linger(transport: &Transport, connections: &Connections, control: &Cont
     if control.close.get() {
         return;
     }
-    control.enter(Phase::Linger, connections.tick());
+    control.enter(ConnectionPhase::Linger, connections.tick());
     let mut sent = false;
     poll_fn(|context| {
         control.register(context);

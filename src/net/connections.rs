@@ -162,7 +162,7 @@ impl Connections {
     }
 
     /// Adds a connection to the shard's registry for timeouts and shutdown, until the returned guard is dropped.
-    pub(super) fn open(self: &Rc<Self>) -> Open {
+    pub(super) fn open(self: &Rc<Self>) -> OpenConnection {
         let is_first = self.controls.borrow().is_empty();
         if is_first {
             // The task that checks timeouts sleeps while there are no connections, so update its stale clock and wake it.
@@ -173,7 +173,12 @@ impl Connections {
         let key = self.controls.borrow_mut().insert(Rc::clone(&control));
         self.statistics.open.set(self.statistics.open.get() + 1);
         add(&self.statistics.accepted, 1);
-        Open { connections: Rc::clone(self), control, key, number: self.statistics.accepted.get() }
+        OpenConnection {
+            connections: Rc::clone(self),
+            control,
+            key,
+            number: self.statistics.accepted.get(),
+        }
     }
 
     /// A coarse clock: the time since this registry was created, in units of [`Options::tick`], as of the last timeout check.
@@ -197,7 +202,7 @@ impl Connections {
         at: Instant,
         calls: Weak<dyn Expire>,
         key: usize,
-    ) -> deadline::Key {
+    ) -> deadline::DeadlineKey {
         let (key, is_earliest) = self.deadlines.insert(at, Expiry { calls, key });
         if is_earliest && self.alarm.planned.get().is_none_or(|planned| at < planned) {
             self.alarm.ring();
@@ -205,7 +210,7 @@ impl Connections {
         key
     }
 
-    pub(super) fn deadline_remove(&self, key: deadline::Key) {
+    pub(super) fn deadline_remove(&self, key: deadline::DeadlineKey) {
         self.deadlines.remove(key);
     }
 
@@ -330,7 +335,7 @@ impl Alarm {
     }
 }
 
-pub(super) struct Open {
+pub(super) struct OpenConnection {
     pub(super) connections: Rc<Connections>,
     pub(super) control: Rc<Control>,
     /// Distinguishes the connections of one shard, from 1 on.
@@ -338,7 +343,7 @@ pub(super) struct Open {
     key: usize,
 }
 
-impl Drop for Open {
+impl Drop for OpenConnection {
     fn drop(&mut self) {
         let statistics = &self.connections.statistics;
         statistics.open.set(statistics.open.get() - 1);

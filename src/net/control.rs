@@ -4,14 +4,14 @@ use std::cell::{Cell, RefCell};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use urd_rpc::fair::Level;
+use urd_rpc::fair::MemoryPressure;
 
 use super::acks::Acks;
 use super::options::{Options, UNREAD_BYTES_MIN, UNREAD_TIMEOUT};
 
 /// The stage of a connection's life, which selects its timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum ConnectionPhase {
     /// The connection is in its TLS handshake, or waits for the first bytes, which show the HTTP version.
     #[default]
     Handshake,
@@ -32,7 +32,7 @@ const LINGER: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Control {
     waker: RefCell<Option<Waker>>,
-    phase: Cell<Phase>,
+    phase: Cell<ConnectionPhase>,
     phase_since: Cell<u64>,
     received: Cell<u64>,
     /// The clock tick in which the socket's send buffer became full. `None` while the socket accepts bytes.
@@ -71,7 +71,7 @@ impl Control {
         }
     }
 
-    pub(super) fn enter(&self, phase: Phase, tick: u64) {
+    pub(super) fn enter(&self, phase: ConnectionPhase, tick: u64) {
         self.phase.set(phase);
         self.phase_since.set(tick);
     }
@@ -105,7 +105,7 @@ impl Control {
         if self.unread_since.get().is_some() {
             self.unread_since.set(Some(tick));
         }
-        if self.phase.get() == Phase::Http1Idle {
+        if self.phase.get() == ConnectionPhase::Http1Idle {
             self.phase_since.set(tick);
         }
     }
@@ -117,11 +117,11 @@ impl Control {
             |since: u64, limit: Duration| tick.saturating_sub(since) > options.ticks(limit);
         let since = self.phase_since.get();
         let mut timed_out = match self.phase.get() {
-            Phase::Handshake => passed(since, options.handshake_timeout),
-            Phase::Http1Idle => passed(since, options.http1_idle_timeout),
-            Phase::Linger => passed(since, LINGER),
-            Phase::Http1Busy => false,
-            Phase::Http2 => match self.pinged.get() {
+            ConnectionPhase::Handshake => passed(since, options.handshake_timeout),
+            ConnectionPhase::Http1Idle => passed(since, options.http1_idle_timeout),
+            ConnectionPhase::Linger => passed(since, LINGER),
+            ConnectionPhase::Http1Busy => false,
+            ConnectionPhase::Http2 => match self.pinged.get() {
                 Some(pinged) => passed(pinged, options.keepalive_timeout),
                 None => {
                     if !options.keepalive_interval.is_zero()
@@ -139,7 +139,7 @@ impl Control {
         timed_out |=
             self.blocked_since.get().is_some_and(|since| passed(since, options.send_timeout));
         timed_out |= self.unread_since.get().is_some_and(|since| passed(since, UNREAD_TIMEOUT))
-            && options.memory.level() > Level::Plenty;
+            && options.memory.level() > MemoryPressure::Plenty;
         if !timed_out || self.close.get() {
             return false;
         }
@@ -159,7 +159,7 @@ mod tests {
             let keepalive_timeout = Duration::from_secs(seconds);
             let options = Options { keepalive_timeout, ..Options::default() };
             let control = Control::new(0);
-            control.enter(Phase::Http2, 0);
+            control.enter(ConnectionPhase::Http2, 0);
             let day = options.ticks(Duration::from_hours(24));
             assert!(!control.times_out(&options, day));
             assert_eq!(control.times_out(&options, 2 * day), is_closed);

@@ -22,7 +22,7 @@ pub(super) struct Deadlines<T> {
 
 /// Identifies a pending deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Key(usize);
+pub(super) struct DeadlineKey(usize);
 
 impl<T> Deadlines<T> {
     pub(super) fn new() -> Self {
@@ -30,8 +30,8 @@ impl<T> Deadlines<T> {
     }
 
     /// Adds a deadline. Returns true if it is now the earliest: the task that calls `expire` must then wake earlier.
-    pub(super) fn insert(&self, at: Instant, value: T) -> (Key, bool) {
-        let key = Key(self.entries.borrow_mut().insert((at, value)));
+    pub(super) fn insert(&self, at: Instant, value: T) -> (DeadlineKey, bool) {
+        let key = DeadlineKey(self.entries.borrow_mut().insert((at, value)));
         let is_earliest = self.earliest.get().is_none_or(|earliest| at < earliest);
         if is_earliest {
             self.earliest.set(Some(at));
@@ -40,7 +40,7 @@ impl<T> Deadlines<T> {
     }
 
     /// Removes a pending deadline. False if `key` is unused. After a deadline has expired, another one may reuse its key.
-    pub(super) fn remove(&self, key: Key) -> bool {
+    pub(super) fn remove(&self, key: DeadlineKey) -> bool {
         self.entries.borrow_mut().try_remove(key.0).is_some()
     }
 

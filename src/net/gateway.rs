@@ -15,12 +15,12 @@ use futures_lite::future::or;
 use http::{HeaderMap, Request, Response};
 use urd_base::error::Unavailable;
 use urd_rpc::counters::{ClientVersion, Moment};
-use urd_rpc::fair::Held;
-use urd_rpc::gateway::{self, Backlog, Connection, Settings};
-use urd_rpc::layer::{Layer, Step};
+use urd_rpc::fair::HeldMemory;
+use urd_rpc::gateway::{self, Backlog, GatewayConnection, GatewaySettings};
+use urd_rpc::layer::{CallStep, Layer};
 use urd_rpc::slow::SlowCall;
 use urd_rpc::status::DEADLINE_EXCEEDED;
-use urd_rpc::{Body, Call, Client, Code, Method, Pieces, Scope, Service, Status};
+use urd_rpc::{Body, Call, ClientInfo, Code, Method, Pieces, Scope, Service, Status};
 use urd_runtime::Timer;
 
 use super::connections::Connections;
@@ -33,7 +33,7 @@ pub(super) fn find<'a, S: Service>(
     scope: Scope,
     method: &http::Method,
     path: &str,
-) -> Option<Settings<'a>> {
+) -> Option<GatewaySettings<'a>> {
     let is_ours = scope.has_gateway() && gateway::is_ours(method, path);
     if is_ours { service.gateway() } else { None }
 }
@@ -41,8 +41,8 @@ pub(super) fn find<'a, S: Service>(
 /// Serves a request to the JSON gateway, and adds the CORS headers to the response.
 pub(super) async fn serve<S: Service>(
     service: &Rc<S>,
-    settings: Settings<'_>,
-    client: &Rc<Client>,
+    settings: GatewaySettings<'_>,
+    client: &Rc<ClientInfo>,
     backlog: Rc<dyn Backlog>,
     connections: &Rc<Connections>,
     request: Request<Body>,
@@ -50,7 +50,7 @@ pub(super) async fn serve<S: Service>(
     add(&connections.statistics().http_requests, 1);
     let origin = settings.origins.fields(request.headers());
     let options = connections.options();
-    let connection = Connection {
+    let connection = GatewayConnection {
         client: Rc::clone(client),
         message_bytes_max: options.message_bytes_max,
         memory: Arc::clone(&options.memory),
@@ -63,8 +63,8 @@ pub(super) async fn serve<S: Service>(
 
 async fn serve_in_time<S: Service>(
     service: &Rc<S>,
-    settings: &Settings<'_>,
-    connection: &Connection,
+    settings: &GatewaySettings<'_>,
+    connection: &GatewayConnection,
     connections: &Rc<Connections>,
     request: Request<Body>,
 ) -> Response<Body> {
@@ -142,7 +142,7 @@ fn count(mut call: Call, connections: &Rc<Connections>) -> Call {
     let method = call.method;
     let bytes = call.message.len();
     let start = connections.statistics().call_started(method, ClientVersion::default(), bytes);
-    let mut held = Held::until_the_end(Arc::clone(&connections.options().memory));
+    let mut held = HeldMemory::until_the_end(Arc::clone(&connections.options().memory));
     held.set(2 * bytes);
     let tally = Tally {
         _held: held,
@@ -161,7 +161,7 @@ fn count(mut call: Call, connections: &Rc<Connections>) -> Call {
 /// Counts a gateway call's messages in the statistics, and the call's end when this value is dropped.
 struct Tally {
     /// Counts the request, and its copy in a batch of writes, in the memory budget until the call ends.
-    _held: Held,
+    _held: HeldMemory,
     connections: Rc<Connections>,
     client: Option<SocketAddr>,
     method: Method,
@@ -198,18 +198,18 @@ impl Drop for Tally {
 impl Layer for Tally {
     const FOLLOWS_STREAM: bool = true;
 
-    fn observe(&mut self, step: Step<'_>) {
+    fn observe(&mut self, step: CallStep<'_>) {
         match step {
-            Step::Event(_) => {}
-            Step::Requested(message) => {
+            CallStep::Event(_) => {}
+            CallStep::Requested(message) => {
                 self.connections.statistics().call_received(self.method, message.len());
             }
-            Step::Sent(bytes) | Step::Begun(bytes) => self.sent(bytes),
-            Step::Unary(message, reply) => {
+            CallStep::Sent(bytes) | CallStep::Begun(bytes) => self.sent(bytes),
+            CallStep::Unary(message, reply) => {
                 self.code = Some(if reply.cancelled() { Code::Cancelled } else { Code::Ok });
                 self.sent(message.len());
             }
-            Step::Status(status) => self.code = Some(status.code),
+            CallStep::Status(status) => self.code = Some(status.code),
         }
     }
 }

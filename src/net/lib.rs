@@ -56,7 +56,7 @@ pub use http2::probe;
 pub use listener::{BindError, Bound, Listener, ListenerOptions};
 pub use options::Options;
 pub use statistics::Statistics;
-pub use transport::Stream;
+pub use transport::ClientStream;
 
 #[cfg(test)]
 mod tests;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use thiserror::Error;
-use urd_client::tls::Identity;
+use urd_client::tls::TlsIdentity;
 use urd_rpc::Scope;
 use urd_runtime::tcp::{self, Sharing};
 use urd_runtime::unix::{self as socket, SocketFile};
@@ -26,7 +26,7 @@ pub struct ListenerOptions {
     /// Which services this listener offers, such as gRPC, HTTP or both.
     pub scope: Scope,
     /// The certificates of an `https://` address. `None`: connections are not encrypted.
-    pub identity: Option<Arc<Identity>>,
+    pub identity: Option<Arc<TlsIdentity>>,
     /// Whether clients may also connect without TLS, because the address is configured with `http://` as well.
     pub is_tls_optional: bool,
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use urd_base::limits;
-use urd_rpc::fair::{Level, Memory};
+use urd_rpc::fair::{MemoryBudget, MemoryPressure};
 
 /// Limits and timeouts from the configuration. [`Options::default`] has etcd's defaults.
 #[derive(Clone, Debug)]
@@ -33,7 +33,7 @@ pub struct Options {
     /// Interval at which a shard checks the timeouts of its connections.
     pub tick: Duration,
     /// The shared memory budget against which connections count their requests and responses.
-    pub memory: Arc<Memory>,
+    pub memory: Arc<MemoryBudget>,
 }
 
 impl Default for Options {
@@ -100,7 +100,7 @@ pub(super) struct Allowance {
 }
 
 impl Allowance {
-    pub(super) const fn at(level: Level) -> Self {
+    pub(super) const fn at(level: MemoryPressure) -> Self {
         const fn reduced(bytes: usize) -> Allowance {
             Allowance {
                 queued: bytes,
@@ -111,15 +111,15 @@ impl Allowance {
             }
         }
         match level {
-            Level::Plenty => Self {
+            MemoryPressure::Plenty => Self {
                 queued: QUEUED_BYTES_MAX,
                 held: HELD_BYTES_MAX,
                 bodies: BODIES_BYTES_MAX,
                 send_buffer: SEND_BUFFER_BYTES,
                 is_reduced: false,
             },
-            Level::Short => reduced(limits::MIB),
-            Level::Scarce => reduced(64 * 1024),
+            MemoryPressure::Short => reduced(limits::MIB),
+            MemoryPressure::Scarce => reduced(64 * 1024),
         }
     }
 

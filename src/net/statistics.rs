@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use urd_rpc::counters::{Calls, ClientVersion, MethodCounters, Moment};
+use urd_rpc::counters::{CallCounters, ClientVersion, MethodCounters, Moment};
 use urd_rpc::{Code, Method};
 
 /// Counters of one shard. All but `open` and `calls_open` only grow.
@@ -26,7 +26,7 @@ pub struct Statistics {
     /// Connections closed by a timeout.
     pub timeouts: Cell<u64>,
     /// Counters of each gRPC method.
-    pub methods: Arc<Calls>,
+    pub methods: Arc<CallCounters>,
 }
 
 impl Statistics {

@@ -21,7 +21,7 @@ use super::options::{POLL_RECEIVE_BYTES, SEND_BUFFER_BYTES_SHORT};
 use super::statistics::add;
 
 /// A client's connection, encrypted or not.
-pub type Stream = urd_client::tls::Stream<TcpStream>;
+pub type ClientStream = urd_client::tls::MaybeTlsStream<TcpStream>;
 
 const RECEIVE_BYTES: usize = 32 * 1024;
 
@@ -37,7 +37,7 @@ pub(super) struct Transport {
 }
 
 struct Inner {
-    stream: Stream,
+    stream: ClientStream,
     /// Bytes received but not consumed yet: those peeked to detect the protocol, and those that did not fit into `hyper`'s
     /// buffer.
     unread: Vec<u8>,
@@ -55,7 +55,7 @@ struct Inner {
 
 impl Transport {
     pub(super) fn new(
-        stream: Stream,
+        stream: ClientStream,
         connections: Rc<Connections>,
         control: Rc<Control>,
     ) -> Rc<Self> {
@@ -141,7 +141,7 @@ impl Transport {
     fn poll_receive(
         &self,
         context: &mut Context<'_>,
-        stream: &mut Stream,
+        stream: &mut ClientStream,
         bytes_max: usize,
         take: impl FnOnce(&[u8]),
     ) -> Poll<io::Result<usize>> {
@@ -228,7 +228,7 @@ impl Transport {
     fn poll_send_from(
         &self,
         context: &mut Context<'_>,
-        stream: &mut Stream,
+        stream: &mut ClientStream,
         bytes: &mut Vec<u8>,
         sent: &mut usize,
     ) -> Poll<io::Result<()>> {

@@ -10,21 +10,21 @@ use urd_base::ids::MemberId;
 pub struct Peer {
     pub id: MemberId,
     /// The addresses at which the member listens for peers.
-    pub addresses: Vec<Address>,
+    pub addresses: Vec<PeerAddress>,
 }
 
 /// An address at which a member accepts connections of other members.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Address {
+pub struct PeerAddress {
     /// The TCP host and port, or the unix socket, at which the peer listens.
-    pub endpoint: Endpoint,
+    pub endpoint: PeerEndpoint,
     /// Whether connections use TLS, as in `https` and `unixs` URLs.
     pub is_encrypted: bool,
 }
 
 /// A TCP port or a unix socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Endpoint {
+pub enum PeerEndpoint {
     Tcp {
         /// A host name or an IP address, without brackets.
         host: String,
@@ -33,12 +33,12 @@ pub enum Endpoint {
     Unix(PathBuf),
 }
 
-impl Address {
+impl PeerAddress {
     /// The host name that the member's certificate must have. For a unix socket it is the file's name, as in etcd.
     pub(super) fn server_name(&self) -> &str {
         match &self.endpoint {
-            Endpoint::Tcp { host, .. } => host.trim_end_matches('.'),
-            Endpoint::Unix(path) => {
+            PeerEndpoint::Tcp { host, .. } => host.trim_end_matches('.'),
+            PeerEndpoint::Unix(path) => {
                 let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
                 name.split_once(':').map_or(name, |(host, _)| host)
             }
@@ -46,11 +46,11 @@ impl Address {
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for PeerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_encrypted = self.is_encrypted;
         match &self.endpoint {
-            Endpoint::Tcp { host, port } => {
+            PeerEndpoint::Tcp { host, port } => {
                 f.write_str(if is_encrypted { "https://" } else { "" })?;
                 if host.contains(':') {
                     write!(f, "[{host}]:{port}")
@@ -58,7 +58,7 @@ impl fmt::Display for Address {
                     write!(f, "{host}:{port}")
                 }
             }
-            Endpoint::Unix(path) => {
+            PeerEndpoint::Unix(path) => {
                 write!(f, "{}://{}", if is_encrypted { "unixs" } else { "unix" }, path.display())
             }
         }

@@ -16,15 +16,15 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
 use thiserror::Error;
 use urd_client::lookup;
-use urd_client::tls::{self, Identity};
+use urd_client::tls::{self, TlsIdentity};
 use urd_runtime::tcp;
 use urd_runtime::{self as runtime, TcpStream};
 
-use super::address::{Address, Endpoint};
-use super::frame::{self, Deframer, Hello, Kind, Malformed};
+use super::address::{PeerAddress, PeerEndpoint};
+use super::frame::{self, Deframer, Hello, MalformedFrame, PeerFrameKind};
 use super::refused;
 
-pub type Stream = tls::Stream<TcpStream>;
+pub type PeerStream = tls::MaybeTlsStream<TcpStream>;
 
 /// The ALPN name of the peer protocol. HTTP clients on a peer address do not offer it in their TLS handshake.
 pub const PROTOCOL: &[u8] = b"urd-peer";
@@ -38,7 +38,7 @@ thread_local! {
 
 /// Why a connection ended.
 #[derive(Debug, Error)]
-pub(super) enum Broken {
+pub(super) enum BrokenConnection {
     #[error("{}", refused::explain_outgoing(.0).unwrap_or_else(|| .0.to_string()))]
     Io(#[from] io::Error),
     #[error("the peer has closed the connection")]
@@ -48,23 +48,23 @@ pub(super) enum Broken {
     #[error("the peer has read nothing for {0:?}")]
     Stalled(Duration),
     #[error("malformed: {0}")]
-    Malformed(#[from] Malformed),
+    Malformed(#[from] MalformedFrame),
     #[error("{0}")]
     Version(String),
     #[error("the members have different histories or disks")]
     Refuted,
 }
 
-impl Broken {
+impl BrokenConnection {
     /// The error for a frame that the peer protocol does not allow in the connection's current state.
     pub(super) fn unexpected_frame() -> Self {
-        Malformed::Body("an unexpected frame").into()
+        MalformedFrame::Body("an unexpected frame").into()
     }
 }
 
-type Shared = Rc<RefCell<Stream>>;
+type Shared = Rc<RefCell<PeerStream>>;
 
-pub(super) struct Reader {
+pub(super) struct PeerFrameReader {
     stream: Shared,
     deframer: Deframer,
     /// Most bytes that the body of the next frame may have.
@@ -72,29 +72,32 @@ pub(super) struct Reader {
 }
 
 #[derive(Clone)]
-pub(super) struct Writer {
+pub(super) struct PeerFrameWriter {
     stream: Shared,
 }
 
-pub(super) fn halves(stream: Stream, body_max: usize) -> (Reader, Writer) {
+pub(super) fn halves(stream: PeerStream, body_max: usize) -> (PeerFrameReader, PeerFrameWriter) {
     // Turn off Nagle's algorithm, which could delay a heartbeat until the previous one is acknowledged. An error does no harm.
     stream.inner().set_nodelay(true).ok();
     let stream = Rc::new(RefCell::new(stream));
     let deframer = Deframer::default();
-    (Reader { stream: Rc::clone(&stream), deframer, body_max }, Writer { stream })
+    (PeerFrameReader { stream: Rc::clone(&stream), deframer, body_max }, PeerFrameWriter { stream })
 }
 
-impl Reader {
+impl PeerFrameReader {
     /// Reads the first frame of a connection to this member. `None` if it is not a HELLO.
-    pub(super) async fn hello(&mut self, time: Duration) -> Result<Option<Hello>, Broken> {
+    pub(super) async fn hello(
+        &mut self,
+        time: Duration,
+    ) -> Result<Option<Hello>, BrokenConnection> {
         let (kind, body) = self.frame_within(time).await?;
-        if kind != Kind::Hello {
+        if kind != PeerFrameKind::Hello {
             return Ok(None);
         }
         Ok(Some(Hello::decode(self.deframer.highest(), &body)?))
     }
 
-    pub(super) async fn frame(&mut self) -> Result<(Kind, Bytes), Broken> {
+    pub(super) async fn frame(&mut self) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
         loop {
             if let Some(frame) = self.deframer.next(self.body_max)? {
                 return Ok(frame);
@@ -109,32 +112,39 @@ impl Reader {
                 })
             });
             if receive.await? == 0 {
-                return Err(Broken::Closed);
+                return Err(BrokenConnection::Closed);
             }
         }
     }
 
     /// The next frame, which must be complete within `time`.
-    pub(super) async fn frame_within(&mut self, time: Duration) -> Result<(Kind, Bytes), Broken> {
-        within(time, Broken::Silent(time), self.frame()).await
+    pub(super) async fn frame_within(
+        &mut self,
+        time: Duration,
+    ) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
+        within(time, BrokenConnection::Silent(time), self.frame()).await
     }
 }
 
-impl Writer {
+impl PeerFrameWriter {
     /// Writes one frame, whose body `fill` appends. Returns the length of the whole frame.
     pub(super) async fn frame(
         &self,
-        kind: Kind,
+        kind: PeerFrameKind,
         stall_max: Duration,
         fill: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<usize, Broken> {
+    ) -> Result<usize, BrokenConnection> {
         let mut out = Vec::new();
         frame::put(&mut out, kind, fill);
         self.write(&out, stall_max).await.map(|()| out.len())
     }
 
     /// Writes all of `bytes`. Fails if the peer reads nothing for `stall_max`.
-    pub(super) async fn write(&self, bytes: &[u8], stall_max: Duration) -> Result<(), Broken> {
+    pub(super) async fn write(
+        &self,
+        bytes: &[u8],
+        stall_max: Duration,
+    ) -> Result<(), BrokenConnection> {
         let mut left = bytes;
         while !left.is_empty() {
             let once = async {
@@ -149,9 +159,9 @@ impl Writer {
                 }
                 Ok(written)
             };
-            let written = within(stall_max, Broken::Stalled(stall_max), once).await?;
+            let written = within(stall_max, BrokenConnection::Stalled(stall_max), once).await?;
             if written == 0 {
-                return Err(Broken::Closed);
+                return Err(BrokenConnection::Closed);
             }
             left = &left[written..];
         }
@@ -183,14 +193,14 @@ pub(super) async fn within<T, E>(
 /// The first release accepted `https://` in peer URLs, but did not encrypt. So that such a cluster can be upgraded, a member
 /// without any certificate file for peers connects without TLS if the peer does not support TLS.
 pub(super) async fn connect(
-    address: &Address,
-    identity: Option<&Identity>,
+    address: &PeerAddress,
+    identity: Option<&TlsIdentity>,
     time: Duration,
-) -> io::Result<Stream> {
+) -> io::Result<PeerStream> {
     let local = identity.and_then(|identity| identity.settings().local_address);
     let stream = open(address, local, time).await?;
     if !address.is_encrypted {
-        return Ok(Stream::Plain(stream));
+        return Ok(PeerStream::Plain(stream));
     }
     let identity = identity.ok_or_else(|| io::Error::other("TLS is not set up here"))?;
     match encrypt(stream, address, identity, time).await {
@@ -200,36 +210,40 @@ pub(super) async fn connect(
                 "connected to a member without TLS, though its peer URL says https: set TLS up, or correct the URL by \
                  `member update`"
             );
-            Ok(Stream::Plain(open(address, local, time).await?))
+            Ok(PeerStream::Plain(open(address, local, time).await?))
         }
         encrypted => encrypted,
     }
 }
 
-async fn open(address: &Address, local: Option<IpAddr>, time: Duration) -> io::Result<TcpStream> {
+async fn open(
+    address: &PeerAddress,
+    local: Option<IpAddr>,
+    time: Duration,
+) -> io::Result<TcpStream> {
     match &address.endpoint {
-        Endpoint::Unix(path) => TcpStream::connect_unix(path),
-        Endpoint::Tcp { host, port } => connect_tcp(host, *port, local, time).await,
+        PeerEndpoint::Unix(path) => TcpStream::connect_unix(path),
+        PeerEndpoint::Tcp { host, port } => connect_tcp(host, *port, local, time).await,
     }
 }
 
 async fn encrypt(
     stream: TcpStream,
-    address: &Address,
-    identity: &Identity,
+    address: &PeerAddress,
+    identity: &TlsIdentity,
     time: Duration,
-) -> io::Result<Stream> {
+) -> io::Result<PeerStream> {
     let late = io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long");
     let name = ServerName::try_from(address.server_name().to_owned()).map_err(io::Error::other)?;
     let mut config = ClientConfig::clone(&identity.client());
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     // The TLS handshake's future is boxed, since it is large and rarely needed.
-    Box::pin(within(time, late, Stream::connect(stream, Arc::new(config), name))).await
+    Box::pin(within(time, late, PeerStream::connect(stream, Arc::new(config), name))).await
 }
 
 /// Whether a handshake failed because the peer does not support TLS.
 fn is_without_tls(error: &io::Error) -> bool {
-    match tls::Failure::of(error) {
+    match tls::TlsFailure::of(error) {
         Some(failure) => matches!(failure.0, rustls::Error::InvalidMessage(_)),
         None => {
             matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
@@ -241,10 +255,10 @@ fn is_without_tls(error: &io::Error) -> bool {
 ///
 /// # Errors
 /// The client does not support TLS, has no valid certificate, or has closed the connection.
-pub async fn accept_tls(stream: TcpStream, identity: &Identity) -> io::Result<Stream> {
+pub async fn accept_tls(stream: TcpStream, identity: &TlsIdentity) -> io::Result<PeerStream> {
     let mut config = ServerConfig::clone(&identity.server());
     config.alpn_protocols.insert(0, PROTOCOL.to_vec());
-    Stream::accept(stream, Arc::new(config)).await
+    PeerStream::accept(stream, Arc::new(config)).await
 }
 
 async fn connect_tcp(

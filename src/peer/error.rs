@@ -25,13 +25,13 @@ pub enum RefusalReason {
     Malformed,
     /// The two members have different histories, or know different disks of a member.
     History,
-    /// The peer refused the connection for a reason that only a later release knows. `Refusal::text` explains it.
+    /// The peer refused the connection for a reason that only a later release knows. `PeerRefusal::text` explains it.
     Other,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{address} (member {peer}) refused: {text}")]
-pub struct Refusal {
+pub struct PeerRefusal {
     /// The id of the member that the refused connection was meant for; 0 for any member.
     pub peer: MemberId,
     pub address: String,
@@ -47,7 +47,7 @@ pub enum RequestError {
     #[error("member {0} is not known")]
     UnknownPeer(MemberId),
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] PeerRefusal),
     #[error("{0}")]
     Unreachable(String),
     #[error("no answer in time")]
@@ -64,7 +64,7 @@ pub enum SnapshotError {
     #[error("member {0} is not known")]
     UnknownPeer(MemberId),
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] PeerRefusal),
     #[error("the receiver rejected the snapshot: {0}")]
     Rejected(String),
     #[error("{0}")]

@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Enumeration;
 use thiserror::Error;
 use urd_base::ids::{ClusterId, MemberId};
-use urd_base::version::{self, Range, Version};
+use urd_base::version::{self, Version, VersionRange};
 use urd_member::admission::Card;
 use urd_member::condition::Condition;
 
@@ -21,7 +21,7 @@ const MAGIC: [u8; 8] = *b"urd-peer";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
-pub(super) enum Kind {
+pub(super) enum PeerFrameKind {
     Hello = 1,
     Welcome = 2,
     Refusal = 3,
@@ -41,7 +41,7 @@ pub(super) enum Kind {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub(super) enum Malformed {
+pub(super) enum MalformedFrame {
     #[error("a frame of {found} bytes, where at most {max} are allowed")]
     Length { found: usize, max: usize },
     #[error("a frame with checksum {found:08x} instead of {expected:08x}")]
@@ -61,7 +61,7 @@ fn checksum(kind: u8, body: &[u8]) -> u32 {
 }
 
 /// Appends a frame of the peer protocol to `out`: a head with length, kind and checksum, and the body that `fill` writes.
-pub(super) fn put(out: &mut Vec<u8>, kind: Kind, fill: impl FnOnce(&mut Vec<u8>)) {
+pub(super) fn put(out: &mut Vec<u8>, kind: PeerFrameKind, fill: impl FnOnce(&mut Vec<u8>)) {
     let at = out.len();
     out.resize(at + HEAD_BYTES, 0);
     fill(out);
@@ -76,7 +76,7 @@ pub(super) fn put(out: &mut Vec<u8>, kind: Kind, fill: impl FnOnce(&mut Vec<u8>)
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
-pub(super) enum Purpose {
+pub(super) enum ConnectionPurpose {
     Control = 1,
     Bulk = 2,
     Snapshot = 3,
@@ -86,7 +86,7 @@ pub(super) enum Purpose {
 /// Appends the first frame of a connection.
 pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
     let at = out.len();
-    put(out, Kind::Hello, |out| hello.encode(out));
+    put(out, PeerFrameKind::Hello, |out| hello.encode(out));
     let Version(highest) = hello.understood.highest;
     out[at + HIGHEST_AT..][..2].copy_from_slice(&[highest, !highest]);
 }
@@ -95,13 +95,13 @@ pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Hello {
     /// The protocol versions that the sender's release understands.
-    pub(super) understood: Range,
+    pub(super) understood: VersionRange,
     pub(super) cluster: ClusterId,
     /// The sender's id; 0 if it is not a member.
     pub(super) from: MemberId,
     /// The member that the sender wants to reach; 0 for any.
     pub(super) to: MemberId,
-    pub(super) purpose: Purpose,
+    pub(super) purpose: ConnectionPurpose,
 }
 
 /// Size of a HELLO frame's body. It cannot grow while peers may run the first protocol version, which refuses longer bodies.
@@ -119,20 +119,20 @@ impl Hello {
 
     /// Decodes a HELLO frame's body, which has the sender's lowest protocol version. `highest` is from the frame's head: the
     /// highest version and a check byte, or zeros if the sender supports only one version.
-    pub(super) fn decode(highest: [u8; 2], mut body: &[u8]) -> Result<Self, Malformed> {
+    pub(super) fn decode(highest: [u8; 2], mut body: &[u8]) -> Result<Self, MalformedFrame> {
         if body.len() < HELLO_BYTES || body[..8] != MAGIC {
-            return Err(Malformed::Body("not a hello of a member"));
+            return Err(MalformedFrame::Body("not a hello of a member"));
         }
         body.advance(MAGIC.len());
         let lowest = Version(u8::try_from(body.get_u32_le()).unwrap_or(u8::MAX));
         let highest = match highest {
             [0, 0] => lowest,
             [highest, inverted] if inverted == !highest && highest >= lowest.0 => Version(highest),
-            _ => return Err(Malformed::Body("a hello with damaged versions")),
+            _ => return Err(MalformedFrame::Body("a hello with damaged versions")),
         };
-        let understood = Range { lowest, highest };
-        let purpose = Purpose::try_from(body.get_i32_le())
-            .map_err(|_| Malformed::Body("a hello with an unknown purpose"))?;
+        let understood = VersionRange { lowest, highest };
+        let purpose = ConnectionPurpose::try_from(body.get_i32_le())
+            .map_err(|_| MalformedFrame::Body("a hello with an unknown purpose"))?;
         let cluster = ClusterId(body.get_u64_le());
         let from = MemberId(body.get_u64_le());
         let to = MemberId(body.get_u64_le());
@@ -146,7 +146,7 @@ pub(super) fn put_outcome(out: &mut Vec<u8>, outcome: &Result<(), String>) {
 }
 
 /// Appends a WELCOME frame's body: the protocol versions that this member supports. Peers of the first version ignore the body.
-pub(super) fn put_welcome(out: &mut Vec<u8>, understood: Range) {
+pub(super) fn put_welcome(out: &mut Vec<u8>, understood: VersionRange) {
     out.put_u8(understood.lowest.0);
     out.put_u8(understood.highest.0);
 }
@@ -161,24 +161,24 @@ pub(super) fn priority(body: &[u8]) -> u32 {
 
 /// Reads the protocol versions that a peer supports from its WELCOME frame. An empty body means only the first version. Extra
 /// bytes are ignored, so that later releases can add fields.
-pub(super) fn welcome(body: &[u8]) -> Result<Range, Malformed> {
+pub(super) fn welcome(body: &[u8]) -> Result<VersionRange, MalformedFrame> {
     match *body {
-        [] => Ok(Range { lowest: version::FIRST, highest: version::FIRST }),
+        [] => Ok(VersionRange { lowest: version::FIRST, highest: version::FIRST }),
         [lowest, highest, ..] if lowest <= highest => {
-            Ok(Range { lowest: Version(lowest), highest: Version(highest) })
+            Ok(VersionRange { lowest: Version(lowest), highest: Version(highest) })
         }
-        _ => Err(Malformed::Body("a welcome without versions")),
+        _ => Err(MalformedFrame::Body("a welcome without versions")),
     }
 }
 
 /// Reads the body of a CARD frame.
-pub(super) fn card(body: &[u8]) -> Result<Card, Malformed> {
-    Card::decode(body).ok_or(Malformed::Body("a card that is cut short or invalid"))
+pub(super) fn card(body: &[u8]) -> Result<Card, MalformedFrame> {
+    Card::decode(body).ok_or(MalformedFrame::Body("a card that is cut short or invalid"))
 }
 
 /// Reads the body of a CONDITION frame.
-pub(super) fn condition(body: &[u8]) -> Result<Condition, Malformed> {
-    Condition::decode(body).ok_or(Malformed::Body("a condition that is cut short"))
+pub(super) fn condition(body: &[u8]) -> Result<Condition, MalformedFrame> {
+    Condition::decode(body).ok_or(MalformedFrame::Body("a condition that is cut short"))
 }
 
 const REASONS: [RefusalReason; 10] = [
@@ -202,8 +202,8 @@ pub(super) fn put_refusal(out: &mut Vec<u8>, reason: RefusalReason, text: &str) 
 }
 
 /// Reads from a REFUSAL frame why a peer rejected the connection. A reason that a later version has added becomes `Other`.
-pub(super) fn refusal(body: &[u8]) -> Result<(RefusalReason, String), Malformed> {
-    let malformed = Malformed::Body("a refusal without a reason");
+pub(super) fn refusal(body: &[u8]) -> Result<(RefusalReason, String), MalformedFrame> {
+    let malformed = MalformedFrame::Body("a refusal without a reason");
     let (number, text) = body.split_first().ok_or(malformed)?;
     let reason = REASONS.get(usize::from(*number)).copied().unwrap_or(RefusalReason::Other);
     Ok((reason, String::from_utf8_lossy(text).into_owned()))
@@ -235,9 +235,9 @@ impl Numbered {
         out.put_slice(&self.body);
     }
 
-    pub(super) fn decode(mut body: Bytes) -> Result<Self, Malformed> {
+    pub(super) fn decode(mut body: Bytes) -> Result<Self, MalformedFrame> {
         if body.len() < Self::HEAD_BYTES {
-            return Err(Malformed::Body("a request or a response without a number"));
+            return Err(MalformedFrame::Body("a request or a response without a number"));
         }
         Ok(Self { number: body.get_u64_le(), kind: body.get_u8(), body })
     }
@@ -264,7 +264,10 @@ impl Deframer {
 
     /// The next frame's kind and body (not copied), or `None` until it is complete. A body of over `max` bytes is an error.
     /// Frames of unknown kinds are skipped: a peer of a later version may send them.
-    pub(super) fn next(&mut self, max: usize) -> Result<Option<(Kind, Bytes)>, Malformed> {
+    pub(super) fn next(
+        &mut self,
+        max: usize,
+    ) -> Result<Option<(PeerFrameKind, Bytes)>, MalformedFrame> {
         loop {
             let Some(mut head) = self.received.get(..HEAD_BYTES) else { return Ok(None) };
             let length = head.get_u32_le() as usize;
@@ -274,7 +277,7 @@ impl Deframer {
             let crc = head.get_u32_le();
             // Refuse a long body before memory is reserved for it.
             if length > max {
-                return Err(Malformed::Length { found: length, max });
+                return Err(MalformedFrame::Length { found: length, max });
             }
             let whole = HEAD_BYTES + length;
             if self.received.len() < whole {
@@ -285,10 +288,10 @@ impl Deframer {
             frame.advance(HEAD_BYTES);
             let expected = checksum(kind, &frame);
             if crc != expected {
-                return Err(Malformed::Checksum { expected, found: crc });
+                return Err(MalformedFrame::Checksum { expected, found: crc });
             }
             self.highest = highest;
-            if let Ok(kind) = Kind::try_from(i32::from(kind)) {
+            if let Ok(kind) = PeerFrameKind::try_from(i32::from(kind)) {
                 return Ok(Some((kind, frame)));
             }
         }
@@ -301,7 +304,7 @@ mod tests {
 
     use super::*;
 
-    fn framed(kind: Kind, body: &[u8]) -> Vec<u8> {
+    fn framed(kind: PeerFrameKind, body: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         put(&mut out, kind, |out| out.extend_from_slice(body));
         out
@@ -309,8 +312,8 @@ mod tests {
 
     #[test]
     fn frames_are_found_wherever_the_bytes_are_split() {
-        let mut wire = framed(Kind::Message, b"first");
-        wire.extend(framed(Kind::Ping, b""));
+        let mut wire = framed(PeerFrameKind::Message, b"first");
+        wire.extend(framed(PeerFrameKind::Ping, b""));
         for step in 1..wire.len() {
             let mut deframer = Deframer::default();
             let mut frames = Vec::new();
@@ -320,20 +323,26 @@ mod tests {
                     frames.push((kind, body.to_vec()));
                 }
             }
-            assert_eq!(frames, [(Kind::Message, b"first".to_vec()), (Kind::Ping, Vec::new())]);
+            assert_eq!(
+                frames,
+                [(PeerFrameKind::Message, b"first".to_vec()), (PeerFrameKind::Ping, Vec::new())]
+            );
         }
     }
 
     #[test]
     fn a_frame_of_an_unknown_kind_is_ignored() {
-        let mut wire = framed(Kind::Ping, b"of a later version");
+        let mut wire = framed(PeerFrameKind::Ping, b"of a later version");
         wire[4] = 200;
         let crc = checksum(200, &wire[HEAD_BYTES..]);
         wire[8..HEAD_BYTES].copy_from_slice(&crc.to_le_bytes());
-        wire.extend(framed(Kind::Message, b"known"));
+        wire.extend(framed(PeerFrameKind::Message, b"known"));
         let mut deframer = Deframer::default();
         deframer.extend(&wire);
-        assert_eq!(deframer.next(100), Ok(Some((Kind::Message, Bytes::from_static(b"known")))));
+        assert_eq!(
+            deframer.next(100),
+            Ok(Some((PeerFrameKind::Message, Bytes::from_static(b"known"))))
+        );
         assert_eq!(deframer.next(100), Ok(None));
     }
 
@@ -345,7 +354,7 @@ mod tests {
             cluster: ClusterId(7),
             from: MemberId(1),
             to: MemberId(2),
-            purpose: Purpose::Control,
+            purpose: ConnectionPurpose::Control,
         };
         let mut wire = Vec::new();
         put_hello(&mut wire, &hello);
@@ -357,7 +366,7 @@ mod tests {
         let (_, body) = deframer.next(HELLO_BYTES).unwrap().unwrap();
         assert_eq!(Hello::decode(deframer.highest(), &body), Ok(hello));
 
-        let first = Range { lowest: version::FIRST, highest: version::FIRST };
+        let first = VersionRange { lowest: version::FIRST, highest: version::FIRST };
         assert_eq!(Hello::decode([0; 2], &body).unwrap().understood, first);
         let [highest, inverted] = deframer.highest();
         assert!(Hello::decode([highest ^ 64, inverted], &body).is_err());
@@ -372,7 +381,7 @@ mod tests {
 
     #[test]
     fn a_flipped_bit_is_detected() {
-        let wire = framed(Kind::Message, b"some body");
+        let wire = framed(PeerFrameKind::Message, b"some body");
         for bit in 0..wire.len() * 8 {
             let mut damaged = wire.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
@@ -382,7 +391,9 @@ mod tests {
             let is_ignored = matches!(bit / 8, 5..8);
             match deframer.next(1 << 20) {
                 Ok(Some((kind, body))) => {
-                    assert!(is_ignored && kind == Kind::Message && body == b"some body"[..]);
+                    assert!(
+                        is_ignored && kind == PeerFrameKind::Message && body == b"some body"[..]
+                    );
                 }
                 Ok(None) => assert!(bit / 8 < 4, "bit {bit}"),
                 Err(_) => {}
@@ -393,8 +404,8 @@ mod tests {
     #[test]
     fn a_frame_that_is_too_long_is_refused_before_its_body_arrives() {
         let mut deframer = Deframer::default();
-        deframer.extend(&framed(Kind::Message, &[0; 101])[..HEAD_BYTES]);
-        assert_eq!(deframer.next(100), Err(Malformed::Length { found: 101, max: 100 }));
+        deframer.extend(&framed(PeerFrameKind::Message, &[0; 101])[..HEAD_BYTES]);
+        assert_eq!(deframer.next(100), Err(MalformedFrame::Length { found: 101, max: 100 }));
     }
 
     #[test]
@@ -420,7 +431,7 @@ mod tests {
             cluster: ClusterId(7),
             from: MemberId(0),
             to: MemberId(u64::MAX),
-            purpose: Purpose::Request,
+            purpose: ConnectionPurpose::Request,
         };
         let mut body = Vec::new();
         hello.encode(&mut body);

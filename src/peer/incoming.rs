@@ -15,11 +15,11 @@ use urd_member::admission::{Card, Mismatch};
 use urd_member::raft::message;
 use urd_runtime as runtime;
 
-use super::connection::{Broken, Reader, Stream, Writer, halves};
+use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter, PeerStream, halves};
 use super::error::RefusalReason;
-use super::frame::{self, Hello, Kind, Malformed, Numbered, Purpose};
-use super::remote::{Peers, Remote};
-use super::shared::Shared;
+use super::frame::{self, ConnectionPurpose, Hello, MalformedFrame, Numbered, PeerFrameKind};
+use super::remote::{Remote, RemotePeers};
+use super::shared::TransportState;
 use super::snapshot_reader::accept::accept_snapshot;
 
 /// Most connections that are accepted at a time from processes that are not members.
@@ -37,9 +37,9 @@ type Refused = (RefusalReason, String);
 
 /// Serves a connection to the peer port until it ends. If `objection` is set, refuses the handshake with that text.
 pub(super) async fn serve(
-    shared: Rc<Shared>,
-    peers: Rc<Peers>,
-    stream: Stream,
+    shared: Rc<TransportState>,
+    peers: Rc<RemotePeers>,
+    stream: PeerStream,
     objection: Option<String>,
 ) {
     let address = stream.inner().peer_addr();
@@ -55,7 +55,9 @@ pub(super) async fn serve(
             tracing::debug!(address, "the first frame is not a hello");
             return;
         }
-        Err(Broken::Malformed(malformed)) => Err((RefusalReason::Malformed, malformed.to_string())),
+        Err(BrokenConnection::Malformed(malformed)) => {
+            Err((RefusalReason::Malformed, malformed.to_string()))
+        }
         Err(broken) => {
             tracing::debug!(address, "no hello: {broken}");
             return;
@@ -66,43 +68,47 @@ pub(super) async fn serve(
         Err((reason, text)) => return shared.refuse(&address, &writer, reason, &text).await,
     };
     match shared.serve_checked(&peers, hello, reader, writer).await {
-        Ok(()) | Err(Broken::Closed) => {}
-        Err(Broken::Malformed(malformed)) => {
+        Ok(()) | Err(BrokenConnection::Closed) => {}
+        Err(BrokenConnection::Malformed(malformed)) => {
             tracing::warn!(address, member = %hello.from, "closed a connection: {malformed}");
         }
         Err(broken) => tracing::debug!(address, member = %hello.from, "{broken}"),
     }
 }
 
-impl Shared {
+impl TransportState {
     async fn serve_checked(
         self: &Rc<Self>,
-        peers: &Peers,
+        peers: &RemotePeers,
         hello: Hello,
-        mut reader: Reader,
-        writer: Writer,
-    ) -> Result<(), Broken> {
+        mut reader: PeerFrameReader,
+        writer: PeerFrameWriter,
+    ) -> Result<(), BrokenConnection> {
         assert!(
-            hello.from != MemberId(0) || hello.purpose == Purpose::Request,
+            hello.from != MemberId(0) || hello.purpose == ConnectionPurpose::Request,
             "invariant: a process that is not a member is admitted only for requests"
         );
         let welcome = |out: &mut Vec<u8>| {
             frame::put_welcome(out, self.options.understood);
             out.extend_from_slice(&self.options.priority.to_le_bytes());
         };
-        writer.frame(Kind::Welcome, limits::PEER_HANDSHAKE_TIMEOUT, welcome).await?;
+        writer.frame(PeerFrameKind::Welcome, limits::PEER_HANDSHAKE_TIMEOUT, welcome).await?;
         let peer = peers.get(hello.from);
         let _counted = ConnectionGuard::new(self, peer.as_ref(), &hello);
         if let Some(peer) = &peer {
             peer.understood.set(Some(hello.understood));
         }
         match (hello.purpose, peer) {
-            (Purpose::Control | Purpose::Bulk, Some(peer)) => {
+            (ConnectionPurpose::Control | ConnectionPurpose::Bulk, Some(peer)) => {
                 let taken = take_messages(self, &peer, hello.purpose, &mut reader, &writer);
                 or(taken, peer.has_left(self)).await
             }
-            (Purpose::Snapshot, Some(peer)) => accept_snapshot(self, &peer, reader, writer).await,
-            (Purpose::Request, peer) => respond(self, peer.as_deref(), &mut reader, &writer).await,
+            (ConnectionPurpose::Snapshot, Some(peer)) => {
+                accept_snapshot(self, &peer, reader, writer).await
+            }
+            (ConnectionPurpose::Request, peer) => {
+                respond(self, peer.as_deref(), &mut reader, &writer).await
+            }
             // Close the connection: the peer was removed after its HELLO was checked.
             (_, None) => Ok(()),
         }
@@ -111,10 +117,10 @@ impl Shared {
     /// Decides whether to accept a connection, and records the disk of an accepted member.
     async fn admit(
         &self,
-        peers: &Peers,
+        peers: &RemotePeers,
         hello: &Hello,
-        reader: &mut Reader,
-        writer: &Writer,
+        reader: &mut PeerFrameReader,
+        writer: &PeerFrameWriter,
     ) -> Result<(), Refused> {
         self.check_cluster(hello)?;
         if hello.from == MemberId(0) {
@@ -136,13 +142,17 @@ impl Shared {
         peer.meet(self, &card).await.map_err(|text| (RefusalReason::Busy, text))
     }
 
-    async fn exchange_cards(&self, reader: &mut Reader, writer: &Writer) -> Result<Card, Broken> {
+    async fn exchange_cards(
+        &self,
+        reader: &mut PeerFrameReader,
+        writer: &PeerFrameWriter,
+    ) -> Result<Card, BrokenConnection> {
         let time = limits::PEER_HANDSHAKE_TIMEOUT;
-        writer.frame(Kind::Card, time, |out| out.extend(self.card())).await?;
+        writer.frame(PeerFrameKind::Card, time, |out| out.extend(self.card())).await?;
         reader.body_max = limits::UNKNOWN_PEER_REQUEST_BYTES_MAX;
         match reader.frame_within(time).await? {
-            (Kind::Card, body) => Ok(frame::card(&body)?),
-            _ => Err(Broken::unexpected_frame()),
+            (PeerFrameKind::Card, body) => Ok(frame::card(&body)?),
+            _ => Err(BrokenConnection::unexpected_frame()),
         }
     }
 
@@ -164,7 +174,7 @@ impl Shared {
     }
 
     /// Checks the ids and the versions of a process of this cluster, or of one that is not a member.
-    fn check_hello(&self, peers: &Peers, hello: &Hello) -> Result<(), Refused> {
+    fn check_hello(&self, peers: &RemotePeers, hello: &Hello) -> Result<(), Refused> {
         let own = self.options.member;
         let is_member = hello.from != MemberId(0);
         // Check the sender's removal before the addressee's id (`hello.to`). A removed member must learn of its removal even if
@@ -186,7 +196,7 @@ impl Shared {
             return Err((RefusalReason::WrongMember, text));
         }
         if !is_member {
-            if hello.purpose != Purpose::Request {
+            if hello.purpose != ConnectionPurpose::Request {
                 let text = "only members may open this kind of connection".to_owned();
                 return Err((RefusalReason::NotAllowed, text));
             }
@@ -203,34 +213,40 @@ impl Shared {
         Ok(())
     }
 
-    async fn refuse(&self, address: &str, writer: &Writer, reason: RefusalReason, text: &str) {
+    async fn refuse(
+        &self,
+        address: &str,
+        writer: &PeerFrameWriter,
+        reason: RefusalReason,
+        text: &str,
+    ) {
         if reason != RefusalReason::Stopping && self.logged.is_new(text) {
             tracing::warn!(address, ?reason, "refused a connection: {text}");
         }
         let refusal = |out: &mut Vec<u8>| frame::put_refusal(out, reason, text);
         // A failed write is ignored: the peer dials again, and gets another refusal.
-        writer.frame(Kind::Refusal, limits::PEER_HANDSHAKE_TIMEOUT, refusal).await.ok();
+        writer.frame(PeerFrameKind::Refusal, limits::PEER_HANDSHAKE_TIMEOUT, refusal).await.ok();
         writer.close().await;
     }
 }
 
 /// Registers an incoming connection until dropped: in the count of non-members' connections, or as a peer's control connection.
 struct ConnectionGuard {
-    shared: Rc<Shared>,
+    shared: Rc<TransportState>,
     is_member: bool,
     control_of: Option<Rc<Remote>>,
     since: Instant,
 }
 
 impl ConnectionGuard {
-    fn new(shared: &Rc<Shared>, peer: Option<&Rc<Remote>>, hello: &Hello) -> Self {
+    fn new(shared: &Rc<TransportState>, peer: Option<&Rc<Remote>>, hello: &Hello) -> Self {
         let is_member = hello.from != MemberId(0);
         if !is_member {
             shared.non_members.set(shared.non_members.get() + 1);
         }
         let since = Instant::now();
         let mut control_of = None;
-        if hello.purpose == Purpose::Control
+        if hello.purpose == ConnectionPurpose::Control
             && let Some(peer) = peer
         {
             peer.liveness.begin_incoming(since);
@@ -256,14 +272,14 @@ impl Drop for ConnectionGuard {
 }
 
 async fn take_messages(
-    shared: &Shared,
+    shared: &TransportState,
     peer: &Remote,
-    purpose: Purpose,
-    reader: &mut Reader,
-    writer: &Writer,
-) -> Result<(), Broken> {
+    purpose: ConnectionPurpose,
+    reader: &mut PeerFrameReader,
+    writer: &PeerFrameWriter,
+) -> Result<(), BrokenConnection> {
     reader.body_max = match purpose {
-        Purpose::Control => PEER_CONTROL_BYTES_MAX,
+        ConnectionPurpose::Control => PEER_CONTROL_BYTES_MAX,
         _ => limits::PEER_MESSAGE_BYTES_MAX,
     };
     let mut out = Vec::new();
@@ -271,48 +287,48 @@ async fn take_messages(
         let (kind, body) = reader.frame_within(shared.options.silence_max).await?;
         peer.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
         match kind {
-            Kind::Message => {
+            PeerFrameKind::Message => {
                 let message = message::decode(&body, peer.id, shared.options.member)
-                    .map_err(frame::Malformed::from)?;
+                    .map_err(frame::MalformedFrame::from)?;
                 let Some(message) = message else { continue };
                 if message.get_msg_type() == MessageType::MsgAppend {
                     peer.traffic.borrow_mut().received_appends += 1;
                 }
                 shared.handler.message(message);
             }
-            Kind::Card => {
+            PeerFrameKind::Card => {
                 if let Err(mismatch) = shared.compare(peer.id, &frame::card(&body)?) {
                     peer.refute(shared, mismatch);
-                    return Err(Broken::Refuted);
+                    return Err(BrokenConnection::Refuted);
                 }
             }
-            Kind::Condition => peer.liveness.condition.set(Some(frame::condition(&body)?)),
-            Kind::Ping => {
+            PeerFrameKind::Condition => peer.liveness.condition.set(Some(frame::condition(&body)?)),
+            PeerFrameKind::Ping => {
                 check_ping(&body)?;
                 out.clear();
-                frame::put(&mut out, Kind::Pong, |out| out.extend_from_slice(&body));
+                frame::put(&mut out, PeerFrameKind::Pong, |out| out.extend_from_slice(&body));
                 writer.write(&out, shared.options.stall_max).await?;
             }
-            _ => return Err(Broken::unexpected_frame()),
+            _ => return Err(BrokenConnection::unexpected_frame()),
         }
     }
 }
 
 /// Checks a ping's length. The pong repeats the body, so long pings of a client that reads nothing could fill memory.
-fn check_ping(body: &[u8]) -> Result<(), Malformed> {
+fn check_ping(body: &[u8]) -> Result<(), MalformedFrame> {
     if body.len() == frame::PING_BYTES {
         return Ok(());
     }
-    Err(Malformed::Body("a ping with a wrong length"))
+    Err(MalformedFrame::Body("a ping with a wrong length"))
 }
 
 /// Responds to requests, not necessarily in their order. `peer` is `None` for a process that is not a member.
 async fn respond(
-    shared: &Rc<Shared>,
+    shared: &Rc<TransportState>,
     peer: Option<&Remote>,
-    reader: &mut Reader,
-    writer: &Writer,
-) -> Result<(), Broken> {
+    reader: &mut PeerFrameReader,
+    writer: &PeerFrameWriter,
+) -> Result<(), BrokenConnection> {
     reader.body_max = match peer {
         Some(_) => limits::PEER_REQUEST_BYTES_MAX + Numbered::HEAD_BYTES,
         None => limits::UNKNOWN_PEER_REQUEST_BYTES_MAX,
@@ -326,18 +342,18 @@ async fn respond(
             }
             let (kind, body) = reader.frame_within(shared.options.silence_max).await?;
             match kind {
-                Kind::Ping => {
+                PeerFrameKind::Ping => {
                     check_ping(&body)?;
-                    responses.put(Kind::Pong, |out| out.extend_from_slice(&body));
+                    responses.put(PeerFrameKind::Pong, |out| out.extend_from_slice(&body));
                 }
-                Kind::Request => {
+                PeerFrameKind::Request => {
                     if responses.pending.get() >= limits::PEER_REQUESTS_MAX {
-                        return Err(Malformed::Body("too many requests at once").into());
+                        return Err(MalformedFrame::Body("too many requests at once").into());
                     }
                     let request = Numbered::decode(body)?;
                     responses.start(shared, peer.map(|peer| peer.id), request);
                 }
-                _ => return Err(Broken::unexpected_frame()),
+                _ => return Err(BrokenConnection::unexpected_frame()),
             }
         }
     };
@@ -363,7 +379,7 @@ struct Responses {
 
 impl Responses {
     /// Processes a request in a task, which ends with the connection.
-    fn start(self: &Rc<Self>, shared: &Shared, from: Option<MemberId>, request: Numbered) {
+    fn start(self: &Rc<Self>, shared: &TransportState, from: Option<MemberId>, request: Numbered) {
         assert!(
             self.pending.get() < limits::PEER_REQUESTS_MAX,
             "invariant: a connection with too many requests was closed"
@@ -381,7 +397,8 @@ impl Responses {
                 Some(Ok(_)) => (1, Bytes::from_static(b"the response is too long")),
                 Some(Err(text)) => (1, Bytes::from(text)),
             };
-            responses.put(Kind::Response, |out| Numbered { number, kind, body }.encode(out));
+            responses
+                .put(PeerFrameKind::Response, |out| Numbered { number, kind, body }.encode(out));
         })
         .detach();
     }
@@ -393,7 +410,7 @@ impl Responses {
         None
     }
 
-    async fn write_to(&self, writer: &Writer) -> Result<(), Broken> {
+    async fn write_to(&self, writer: &PeerFrameWriter) -> Result<(), BrokenConnection> {
         loop {
             let bytes = self.bytes.take();
             self.taken.notify_one();
@@ -405,7 +422,7 @@ impl Responses {
         }
     }
 
-    fn put(&self, kind: Kind, fill: impl FnOnce(&mut Vec<u8>)) {
+    fn put(&self, kind: PeerFrameKind, fill: impl FnOnce(&mut Vec<u8>)) {
         frame::put(&mut self.bytes.borrow_mut(), kind, fill);
         self.wake.notify_one();
     }

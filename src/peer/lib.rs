@@ -35,10 +35,10 @@ mod tests;
 mod transfer;
 mod transport;
 
-pub use self::address::{Address, Endpoint, Peer};
-pub use self::connection::{PROTOCOL, Stream, accept_tls};
-pub use self::error::{Refusal, RefusalReason, RequestError, SnapshotError};
-pub use self::records::{Anonymous, Records, Stored};
-pub use self::shared::{Handler, Options, ResponseFuture};
+pub use self::address::{Peer, PeerAddress, PeerEndpoint};
+pub use self::connection::{PROTOCOL, PeerStream, accept_tls};
+pub use self::error::{PeerRefusal, RefusalReason, RequestError, SnapshotError};
+pub use self::records::{Anonymous, DiskRecorded, DiskRecords};
+pub use self::shared::{Handler, ResponseFuture, TransportOptions};
 pub use self::snapshot_reader::SnapshotReader;
 pub use self::transport::{Transport, request_once};

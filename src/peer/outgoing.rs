@@ -6,30 +6,30 @@ use std::time::{Duration, Instant};
 use futures_lite::future::or;
 use protobuf::Message as _;
 use urd_base::limits;
-use urd_base::version::Range;
-use urd_client::tls::Identity;
+use urd_base::version::VersionRange;
+use urd_client::tls::TlsIdentity;
 use urd_member::admission::Card;
 use urd_runtime::{self as runtime, next_tick, sleep, tick};
 
-use super::address::Address;
-use super::connection::{Broken, Reader, Writer, connect, halves};
-use super::error::{Refusal, RefusalReason, RequestError};
-use super::frame::{self, Hello, Kind, Numbered, Purpose};
+use super::address::PeerAddress;
+use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter, connect, halves};
+use super::error::{PeerRefusal, RefusalReason, RequestError};
+use super::frame::{self, ConnectionPurpose, Hello, Numbered, PeerFrameKind};
 use super::queue::{self, MessageQueue};
 use super::remote::Remote;
-use super::shared::Shared;
+use super::shared::TransportState;
 
 /// Bytes of messages that are combined into one write.
 const PEER_GATHER_BYTES: usize = 256 * 1024;
 
 /// Why a connection could not be made, or ended.
-pub(super) enum Ended {
-    Refused(Refusal),
+pub(super) enum ConnectionEnd {
+    Refused(PeerRefusal),
     Broken(String),
 }
 
-impl From<Broken> for Ended {
-    fn from(broken: Broken) -> Self {
+impl From<BrokenConnection> for ConnectionEnd {
+    fn from(broken: BrokenConnection) -> Self {
         Self::Broken(broken.to_string())
     }
 }
@@ -39,29 +39,29 @@ pub(super) struct Greeting {
     /// Empty if the peer runs an earlier release, or if the dialling side is not a member.
     card: Card,
     /// The versions that the peer understands, and its leader priority; or its refusal.
-    verdict: Result<(Range, u32), Refusal>,
+    verdict: Result<(VersionRange, u32), PeerRefusal>,
 }
 
 /// Connects to `address` as a process that is not a member.
 pub(super) async fn dial(
-    address: &Address,
-    identity: Option<&Identity>,
+    address: &PeerAddress,
+    identity: Option<&TlsIdentity>,
     hello: Hello,
     time: Duration,
-) -> Result<(Reader, Writer), Ended> {
+) -> Result<(PeerFrameReader, PeerFrameWriter), ConnectionEnd> {
     let (reader, writer, greeting) = greet(address, identity, hello, &Vec::new, time).await?;
-    greeting.verdict.map_err(Ended::Refused)?;
+    greeting.verdict.map_err(ConnectionEnd::Refused)?;
     Ok((reader, writer))
 }
 
 /// Connects to `address` and sends `hello`. Responds with `own_card` if the peer shows its card.
 async fn greet(
-    address: &Address,
-    identity: Option<&Identity>,
+    address: &PeerAddress,
+    identity: Option<&TlsIdentity>,
     hello: Hello,
     own_card: &dyn Fn() -> Vec<u8>,
     time: Duration,
-) -> Result<(Reader, Writer, Greeting), Ended> {
+) -> Result<(PeerFrameReader, PeerFrameWriter, Greeting), ConnectionEnd> {
     let greeted = async {
         let stream = connect(address, identity, time).await?;
         let (mut reader, writer) = halves(stream, limits::UNKNOWN_PEER_REQUEST_BYTES_MAX);
@@ -70,29 +70,32 @@ async fn greet(
         writer.write(&out, time).await?;
         let mut card = Card::default();
         let mut frame = reader.frame_within(time).await?;
-        if let (Kind::Card, body) = &frame {
+        if let (PeerFrameKind::Card, body) = &frame {
             card = frame::card(body)?;
-            writer.frame(Kind::Card, time, |out| out.extend(own_card())).await?;
+            writer.frame(PeerFrameKind::Card, time, |out| out.extend(own_card())).await?;
             frame = reader.frame_within(time).await?;
         }
         let verdict = match frame {
-            (Kind::Welcome, body) => Ok((frame::welcome(&body)?, frame::priority(&body))),
-            (Kind::Refusal, body) => {
+            (PeerFrameKind::Welcome, body) => Ok((frame::welcome(&body)?, frame::priority(&body))),
+            (PeerFrameKind::Refusal, body) => {
                 let (reason, text) = frame::refusal(&body)?;
-                Err(Refusal { peer: hello.to, address: address.to_string(), reason, text })
+                Err(PeerRefusal { peer: hello.to, address: address.to_string(), reason, text })
             }
-            _ => return Err(Broken::unexpected_frame()),
+            _ => return Err(BrokenConnection::unexpected_frame()),
         };
         Ok((reader, writer, Greeting { card, verdict }))
     };
-    greeted.await.map_err(|broken| Ended::Broken(format!("{address}: {broken}")))
+    greeted.await.map_err(|broken| ConnectionEnd::Broken(format!("{address}: {broken}")))
 }
 
 impl Remote {
     /// Starts a task for each connection to the peer: one for requests and, except during a repair, two for raft messages.
-    pub(super) fn start(self: &Rc<Self>, shared: &Rc<Shared>) {
-        let all = [Purpose::Control, Purpose::Bulk, Purpose::Request].into_iter();
-        for purpose in all.filter(|it| *it == Purpose::Request || !shared.options.is_absent) {
+    pub(super) fn start(self: &Rc<Self>, shared: &Rc<TransportState>) {
+        let all = [ConnectionPurpose::Control, ConnectionPurpose::Bulk, ConnectionPurpose::Request]
+            .into_iter();
+        for purpose in
+            all.filter(|it| *it == ConnectionPurpose::Request || !shared.options.is_absent)
+        {
             let peer = Rc::clone(self);
             let shared = Rc::clone(shared);
             runtime::spawn_local(async move { peer.stay_connected(&shared, purpose).await })
@@ -100,14 +103,14 @@ impl Remote {
         }
     }
 
-    /// Keeps the connection for `purpose` open, with backoff between attempts, until the peer is removed. For `Purpose::Request`,
-    /// connects only when a request waits to be sent.
-    async fn stay_connected(&self, shared: &Rc<Shared>, purpose: Purpose) {
+    /// Keeps the connection for `purpose` open, with backoff between attempts, until the peer is removed. For
+    /// `ConnectionPurpose::Request`, connects only when a request waits to be sent.
+    async fn stay_connected(&self, shared: &Rc<TransportState>, purpose: ConnectionPurpose) {
         let mut retry = limits::PEER_RETRY_MIN;
         // Addresses that are still to be tried at once, after a control connection has ended.
         let mut untried = 0;
         for attempt in 0.. {
-            if purpose == Purpose::Request && !self.requests.has_unsent() {
+            if purpose == ConnectionPurpose::Request && !self.requests.has_unsent() {
                 self.requests.wake.notified().await;
             }
             if self.may_end(purpose) {
@@ -117,11 +120,11 @@ impl Remote {
                 Ok((reader, writer)) => {
                     retry = limits::PEER_RETRY_MIN;
                     self.logged.clear();
-                    self.serve(shared, purpose, reader, writer).await.err().map(Ended::from)
+                    self.serve(shared, purpose, reader, writer).await.err().map(ConnectionEnd::from)
                 }
                 Err(ended) => Some(ended),
             };
-            if purpose == Purpose::Control {
+            if purpose == ConnectionPurpose::Control {
                 untried = self.end_attempt(shared, untried);
             }
             if self.may_end(purpose) {
@@ -141,7 +144,7 @@ impl Remote {
 
     /// Records that the control connection has ended, or could not be made. Returns how many addresses are now to be tried
     /// without a pause. If all of them fail, the peer is gone.
-    fn end_attempt(&self, shared: &Shared, untried: usize) -> usize {
+    fn end_attempt(&self, shared: &TransportState, untried: usize) -> usize {
         if let Some(since) = self.liveness.outgoing_since.take() {
             self.traffic.borrow_mut().disconnects += 1;
             // A peer that closes each connection at once must not be dialled in a tight loop.
@@ -156,21 +159,21 @@ impl Remote {
     }
 
     /// Whether the peer was removed from the cluster, and no message waits for the connection with this purpose.
-    fn may_end(&self, purpose: Purpose) -> bool {
+    fn may_end(&self, purpose: ConnectionPurpose) -> bool {
         self.is_leaving.get() && self.queue(purpose).is_none_or(MessageQueue::is_idle)
     }
 
     /// Dials one of the peer's addresses, and checks its versions and its card. `attempt` selects the address, round-robin.
     pub(super) async fn connect(
         &self,
-        shared: &Shared,
-        purpose: Purpose,
+        shared: &TransportState,
+        purpose: ConnectionPurpose,
         attempt: usize,
-    ) -> Result<(Reader, Writer), Ended> {
+    ) -> Result<(PeerFrameReader, PeerFrameWriter), ConnectionEnd> {
         let addresses = self.addresses.borrow().clone();
         let address = addresses.get(attempt % addresses.len().max(1));
         let address =
-            address.ok_or_else(|| Ended::Broken("the member has no address".to_owned()))?;
+            address.ok_or_else(|| ConnectionEnd::Broken("the member has no address".to_owned()))?;
         let hello = shared.hello(self.id, purpose);
         let time = limits::PEER_HANDSHAKE_TIMEOUT;
         let identity = shared.options.identity.as_deref();
@@ -181,22 +184,27 @@ impl Remote {
             if let (RefusalReason::History, Err(mismatch)) = (refusal.reason, compared) {
                 self.refute(shared, mismatch);
             }
-            Ended::Refused(refusal)
+            ConnectionEnd::Refused(refusal)
         })?;
         self.priority.set(priority);
         self.understood.set(Some(understood));
-        shared.check_versions(self.id, understood).map_err(Ended::Broken)?;
-        compared.map_err(|mismatch| Ended::Broken(self.refute(shared, mismatch)))?;
-        self.meet(shared, &card).await.map_err(Ended::Broken)?;
+        shared.check_versions(self.id, understood).map_err(ConnectionEnd::Broken)?;
+        compared.map_err(|mismatch| ConnectionEnd::Broken(self.refute(shared, mismatch)))?;
+        self.meet(shared, &card).await.map_err(ConnectionEnd::Broken)?;
         Ok((reader, writer))
     }
 
     /// Drops the messages and fails the requests of a connection that ended or could not be made. Logs and reports the loss.
-    fn lose_connection(&self, shared: &Shared, purpose: Purpose, ended: Option<Ended>) {
+    fn lose_connection(
+        &self,
+        shared: &TransportState,
+        purpose: ConnectionPurpose,
+        ended: Option<ConnectionEnd>,
+    ) {
         let (text, refusal) = match ended {
             None => ("closed".to_owned(), None),
-            Some(Ended::Broken(text)) => (text, None),
-            Some(Ended::Refused(refusal)) => (refusal.to_string(), Some(refusal)),
+            Some(ConnectionEnd::Broken(text)) => (text, None),
+            Some(ConnectionEnd::Refused(refusal)) => (refusal.to_string(), Some(refusal)),
         };
         let is_refused = refusal.as_ref().is_some_and(|it| it.reason != RefusalReason::Stopping);
         match self.logged.is_new(&text) {
@@ -213,10 +221,10 @@ impl Remote {
         }
         let dropped = self.queue(purpose).map_or(0, MessageQueue::clear);
         self.traffic.borrow_mut().dropped_messages += dropped;
-        if purpose == Purpose::Bulk {
+        if purpose == ConnectionPurpose::Bulk {
             shared.handler.unreachable(self.id);
         }
-        if purpose == Purpose::Request {
+        if purpose == ConnectionPurpose::Request {
             self.requests.fail_all(&match &refusal {
                 Some(refusal) => RequestError::Refused(refusal.clone()),
                 None => RequestError::Unreachable(text),
@@ -230,12 +238,12 @@ impl Remote {
     /// Sends and receives on a connection until it ends, or until the queue for a removed peer is empty.
     async fn serve(
         &self,
-        shared: &Rc<Shared>,
-        purpose: Purpose,
-        reader: Reader,
-        writer: Writer,
-    ) -> Result<(), Broken> {
-        if purpose == Purpose::Control {
+        shared: &Rc<TransportState>,
+        purpose: ConnectionPurpose,
+        reader: PeerFrameReader,
+        writer: PeerFrameWriter,
+    ) -> Result<(), BrokenConnection> {
+        if purpose == ConnectionPurpose::Control {
             self.liveness.begin_outgoing();
             // A new connection is logged in etcd's words, because entrypoint scripts wait for that line.
             tracing::info!(
@@ -261,29 +269,29 @@ impl Remote {
     /// Reads pongs and responses from an outgoing connection until it ends.
     async fn receive(
         &self,
-        shared: &Shared,
-        purpose: Purpose,
-        mut reader: Reader,
-    ) -> Result<(), Broken> {
+        shared: &TransportState,
+        purpose: ConnectionPurpose,
+        mut reader: PeerFrameReader,
+    ) -> Result<(), BrokenConnection> {
         reader.body_max = limits::PEER_REQUEST_BYTES_MAX + Numbered::HEAD_BYTES;
         loop {
             let (kind, body) = reader.frame_within(shared.options.silence_max).await?;
             self.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
             match kind {
-                Kind::Pong => {
+                PeerFrameKind::Pong => {
                     let Some(sent) = body.first_chunk::<8>() else { continue };
                     let took = shared.nanoseconds().saturating_sub(u64::from_le_bytes(*sent));
                     let took = Duration::from_nanos(took);
                     self.traffic.borrow_mut().record_round_trip(took);
-                    if purpose == Purpose::Control {
+                    if purpose == ConnectionPurpose::Control {
                         self.liveness.record_pong(took);
                     }
                 }
-                Kind::Response => {
+                PeerFrameKind::Response => {
                     let response = Numbered::decode(body)?;
                     self.requests.respond(response.number, response.into_result());
                 }
-                _ => return Err(Broken::unexpected_frame()),
+                _ => return Err(BrokenConnection::unexpected_frame()),
             }
         }
     }
@@ -294,11 +302,11 @@ impl Remote {
     /// whether its leader still receives.
     async fn send_messages(
         &self,
-        shared: &Shared,
-        purpose: Purpose,
+        shared: &TransportState,
+        purpose: ConnectionPurpose,
         queue: &MessageQueue,
-        writer: &Writer,
-    ) -> Result<(), Broken> {
+        writer: &PeerFrameWriter,
+    ) -> Result<(), BrokenConnection> {
         let mut out = Vec::new();
         // The first ping is due at once, to show that the new connection works.
         let mut ping_at = Instant::now();
@@ -307,29 +315,32 @@ impl Remote {
             debug_assert!(!queue.is_writing.get(), "invariant: one task writes a queue");
             self.check_handshake(shared)?;
             out.clear();
-            if purpose == Purpose::Control && self.cards.is_outdated.take() && self.knows_cards() {
-                frame::put(&mut out, Kind::Card, |out| out.extend(shared.card()));
+            if purpose == ConnectionPurpose::Control
+                && self.cards.is_outdated.take()
+                && self.knows_cards()
+            {
+                frame::put(&mut out, PeerFrameKind::Card, |out| out.extend(shared.card()));
             }
-            if purpose == Purpose::Control
+            if purpose == ConnectionPurpose::Control
                 && let Some(condition) = shared.condition.get()
                 && reported.replace(condition) != Some(condition)
                 && self.knows_cards()
             {
-                frame::put(&mut out, Kind::Condition, |out| condition.encode(out));
+                frame::put(&mut out, PeerFrameKind::Condition, |out| condition.encode(out));
             }
             while out.len() < PEER_GATHER_BYTES
                 && let Some(message) = queue.pop()
             {
                 queue.is_writing.set(true);
                 out.reserve(queue::size(&message));
-                frame::put(&mut out, Kind::Message, |out| {
+                frame::put(&mut out, PeerFrameKind::Message, |out| {
                     message
                         .write_to_vec(out)
                         .expect("invariant: a message whose fields are set is written to a Vec");
                 });
             }
             let now = Instant::now();
-            let may_join = purpose == Purpose::Control && !out.is_empty();
+            let may_join = purpose == ConnectionPurpose::Control && !out.is_empty();
             let early =
                 if may_join { shared.options.ping_interval * 2 / 3 } else { Duration::ZERO };
             if now + early >= ping_at {
@@ -357,14 +368,18 @@ impl Remote {
         }
     }
 
-    async fn send_requests(&self, shared: &Shared, writer: &Writer) -> Result<(), Broken> {
+    async fn send_requests(
+        &self,
+        shared: &TransportState,
+        writer: &PeerFrameWriter,
+    ) -> Result<(), BrokenConnection> {
         let mut out = Vec::new();
         loop {
             out.clear();
             while out.len() < PEER_GATHER_BYTES
                 && let Some(request) = self.requests.pop()
             {
-                frame::put(&mut out, Kind::Request, |out| request.encode(out));
+                frame::put(&mut out, PeerFrameKind::Request, |out| request.encode(out));
             }
             if out.is_empty() {
                 shared.put_ping(&mut out);

@@ -6,14 +6,14 @@ use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_member::raft::message;
 
-use super::frame::{self, Deframer, Hello, Kind, Malformed, Numbered};
+use super::frame::{self, Deframer, Hello, MalformedFrame, Numbered, PeerFrameKind};
 
 /// The kind of a frame with a raft message.
-pub const MESSAGE: u8 = Kind::Message as u8;
-pub const REQUEST: u8 = Kind::Request as u8;
-pub const PING: u8 = Kind::Ping as u8;
+pub const MESSAGE: u8 = PeerFrameKind::Message as u8;
+pub const REQUEST: u8 = PeerFrameKind::Request as u8;
+pub const PING: u8 = PeerFrameKind::Ping as u8;
 /// The kind of the frame that begins a snapshot transfer.
-pub const SNAPSHOT: u8 = Kind::Header as u8;
+pub const SNAPSHOT: u8 = PeerFrameKind::Header as u8;
 pub const HEAD_BYTES: usize = frame::HEAD_BYTES;
 
 /// A valid peer frame, decoded for the simulator or a fuzzer. Unlike on a real connection, any kind may come in any order.
@@ -31,7 +31,7 @@ pub enum Received {
 
 /// Encodes a frame of the peer protocol. `None` if `kind` is not the number of a frame kind.
 pub fn frame(kind: u8, body: &[u8]) -> Option<Vec<u8>> {
-    let kind = Kind::try_from(i32::from(kind)).ok()?;
+    let kind = PeerFrameKind::try_from(i32::from(kind)).ok()?;
     let mut out = Vec::new();
     frame::put(&mut out, kind, |out| out.extend_from_slice(body));
     Some(out)
@@ -67,22 +67,29 @@ pub fn receive_chunks<'a>(
     (frames, None)
 }
 
-fn decode(kind: Kind, body: Bytes, from: MemberId, to: MemberId) -> Result<Received, Malformed> {
+fn decode(
+    kind: PeerFrameKind,
+    body: Bytes,
+    from: MemberId,
+    to: MemberId,
+) -> Result<Received, MalformedFrame> {
     Ok(match kind {
-        Kind::Message => match message::decode(&body, from, to)? {
+        PeerFrameKind::Message => match message::decode(&body, from, to)? {
             Some(message) => Received::Message(message),
             None => Received::Other(kind as u8),
         },
-        Kind::Request | Kind::Response => {
+        PeerFrameKind::Request | PeerFrameKind::Response => {
             let Numbered { kind, body, .. } = Numbered::decode(body)?;
             Received::Request(kind, body)
         }
-        Kind::Header => Received::Snapshot(message::read_snapshot_message(&body, from, to)?),
-        Kind::Ping => Received::Ping(body),
-        Kind::Hello => Received::Other(Hello::decode([0; 2], &body)?.purpose as u8),
-        Kind::Card => frame::card(&body).map(|_| Received::Other(kind as u8))?,
-        Kind::Condition => frame::condition(&body).map(|_| Received::Other(kind as u8))?,
-        Kind::Refusal => frame::refusal(&body).map(|_| Received::Other(kind as u8))?,
+        PeerFrameKind::Header => {
+            Received::Snapshot(message::read_snapshot_message(&body, from, to)?)
+        }
+        PeerFrameKind::Ping => Received::Ping(body),
+        PeerFrameKind::Hello => Received::Other(Hello::decode([0; 2], &body)?.purpose as u8),
+        PeerFrameKind::Card => frame::card(&body).map(|_| Received::Other(kind as u8))?,
+        PeerFrameKind::Condition => frame::condition(&body).map(|_| Received::Other(kind as u8))?,
+        PeerFrameKind::Refusal => frame::refusal(&body).map(|_| Received::Other(kind as u8))?,
         _ => Received::Other(kind as u8),
     })
 }

@@ -68,7 +68,7 @@ pub(super) fn size(message: &Message) -> usize {
 type Response = Result<Bytes, RequestError>;
 
 #[derive(Default)]
-pub(super) struct Requests {
+pub(super) struct RequestQueue {
     last_number: Cell<u64>,
     unsent: RefCell<VecDeque<Numbered>>,
     /// The channels on which callers wait for responses, by the numbers of their requests.
@@ -76,8 +76,8 @@ pub(super) struct Requests {
     pub(super) wake: Notify,
 }
 
-impl Requests {
-    /// Queues a request. Returns its number, for [`Requests::cancel`], and the channel on which the response arrives.
+impl RequestQueue {
+    /// Queues a request. Returns its number, for [`RequestQueue::cancel`], and the channel on which the response arrives.
     pub(super) fn push(
         &self,
         kind: u8,

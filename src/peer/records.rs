@@ -7,14 +7,14 @@ use urd_base::ids::MemberId;
 use urd_member::admission::Card;
 
 /// Completes when a peer's disk is durable, or with the reason why it is not.
-pub type Stored = Pin<Box<dyn Future<Output = Result<(), String>>>>;
+pub type DiskRecorded = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
 /// This member's records of its log and of the members' disks.
-pub trait Records {
+pub trait DiskRecords {
     fn card(&self) -> Card;
 
-    /// Records the disk of `peer`, whose card agrees with this member's. The next [`Records::card`] has it.
-    fn meet(self: Rc<Self>, peer: MemberId, card: &Card) -> Stored;
+    /// Records the disk of `peer`, whose card agrees with this member's. The next [`DiskRecords::card`] has it.
+    fn meet(self: Rc<Self>, peer: MemberId, card: &Card) -> DiskRecorded;
 
     /// A handshake has shown that this member and `peer` must not exchange messages.
     fn conflict(&self, peer: MemberId, explanation: &str);
@@ -23,12 +23,12 @@ pub trait Records {
 /// The records of a process that knows no log and no disk, and keeps none.
 pub struct Anonymous;
 
-impl Records for Anonymous {
+impl DiskRecords for Anonymous {
     fn card(&self) -> Card {
         Card::default()
     }
 
-    fn meet(self: Rc<Self>, _: MemberId, _: &Card) -> Stored {
+    fn meet(self: Rc<Self>, _: MemberId, _: &Card) -> DiskRecorded {
         Box::pin(async { Ok(()) })
     }
 

@@ -6,7 +6,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use rustls::{AlertDescription, CertificateError, Error};
-use urd_client::tls::Failure;
+use urd_client::tls::TlsFailure;
 
 /// An error that has not occurred for this long is logged again.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
@@ -44,7 +44,7 @@ impl Logged {
 
 /// The cause and remedy of a TLS error on a connection to another member. `None` if `error` is not from TLS.
 pub(super) fn explain_outgoing(error: &io::Error) -> Option<String> {
-    let failure = Failure::of(error)?;
+    let failure = TlsFailure::of(error)?;
     let remedy = match &failure.0 {
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "the other member wants a certificate: set --peer-cert-file and --peer-key-file here"
@@ -76,7 +76,7 @@ pub(super) fn explain_outgoing(error: &io::Error) -> Option<String> {
 
 /// The cause and remedy of a TLS error on an incoming connection to the peer address. `None` if `error` is not from TLS.
 pub(super) fn explain_incoming(error: &io::Error) -> Option<String> {
-    let failure = Failure::of(error)?;
+    let failure = TlsFailure::of(error)?;
     let remedy = match &failure.0 {
         Error::AlertReceived(_) => {
             "the client refuses this member's certificate: its CA file must have the CA that issued --peer-cert-file here, \

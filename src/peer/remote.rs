@@ -9,16 +9,16 @@ use tokio::sync::Notify;
 use urd_base::ids::MemberId;
 use urd_base::random::SplitMix64;
 use urd_base::traffic::PeerTraffic;
-use urd_base::version::{Feature, Range};
+use urd_base::version::{Feature, VersionRange};
 use urd_member::admission::{Card, Mismatch};
 
-use super::address::Address;
-use super::connection::Broken;
-use super::frame::Purpose;
+use super::address::PeerAddress;
+use super::connection::BrokenConnection;
+use super::frame::ConnectionPurpose;
 use super::liveness::Liveness;
-use super::queue::{MessageQueue, Requests};
+use super::queue::{MessageQueue, RequestQueue};
 use super::refused::Logged;
-use super::shared::Shared;
+use super::shared::TransportState;
 
 /// How far the cards of this member and a peer are known to agree.
 #[derive(Default)]
@@ -31,16 +31,16 @@ pub(super) struct Cards {
 
 pub(super) struct Remote {
     pub(super) id: MemberId,
-    pub(super) addresses: RefCell<Vec<Address>>,
+    pub(super) addresses: RefCell<Vec<PeerAddress>>,
     /// Small raft messages, such as heartbeats and votes, that wait for the control connection.
     pub(super) control: MessageQueue,
     /// Raft messages queued for the peer's bulk connection: those with entries, and those that must not overtake them.
     pub(super) bulk: MessageQueue,
-    pub(super) requests: Requests,
+    pub(super) requests: RequestQueue,
     pub(super) traffic: Rc<RefCell<PeerTraffic>>,
     pub(super) liveness: Liveness,
     /// The protocol versions that the peer's release understands, from its last handshake. `None` before the first one.
-    pub(super) understood: Cell<Option<Range>>,
+    pub(super) understood: Cell<Option<VersionRange>>,
     pub(super) priority: Cell<u32>,
     pub(super) cards: Cards,
     /// The peer was removed. Its connections end when everything in the queues is written.
@@ -53,13 +53,13 @@ pub(super) struct Remote {
 }
 
 impl Remote {
-    pub(super) fn new(id: MemberId, addresses: Vec<Address>, seed: u64) -> Rc<Self> {
+    pub(super) fn new(id: MemberId, addresses: Vec<PeerAddress>, seed: u64) -> Rc<Self> {
         Rc::new(Self {
             id,
             addresses: RefCell::new(addresses),
             control: MessageQueue::default(),
             bulk: MessageQueue::default(),
-            requests: Requests::default(),
+            requests: RequestQueue::default(),
             traffic: Rc::new(RefCell::new(PeerTraffic::new(id))),
             liveness: Liveness::default(),
             understood: Cell::new(None),
@@ -82,7 +82,7 @@ impl Remote {
     }
 
     /// Queues a raft message, or drops it if the queue is full. Returns false only if it dropped a `MsgAppend`.
-    pub(super) fn send(&self, shared: &Shared, message: Message) -> bool {
+    pub(super) fn send(&self, shared: &TransportState, message: Message) -> bool {
         // Send even an empty `MsgAppend` on the connection for entries (`bulk`), so that it cannot overtake earlier appends.
         let is_append = message.get_msg_type() == MessageType::MsgAppend;
         let is_bulk = is_append || message.get_msg_type() == MessageType::MsgPropose;
@@ -99,11 +99,11 @@ impl Remote {
     }
 
     /// The queue of raft messages for the connection with `purpose`. `None` if that connection carries no raft messages.
-    pub(super) fn queue(&self, purpose: Purpose) -> Option<&MessageQueue> {
+    pub(super) fn queue(&self, purpose: ConnectionPurpose) -> Option<&MessageQueue> {
         match purpose {
-            Purpose::Control => Some(&self.control),
-            Purpose::Bulk => Some(&self.bulk),
-            Purpose::Snapshot | Purpose::Request => None,
+            ConnectionPurpose::Control => Some(&self.control),
+            ConnectionPurpose::Bulk => Some(&self.bulk),
+            ConnectionPurpose::Snapshot | ConnectionPurpose::Request => None,
         }
     }
 
@@ -127,7 +127,7 @@ impl Remote {
     }
 
     /// Waits until the peer is removed (`Ok`), or its handshake no longer holds (`Err`).
-    pub(super) async fn has_left(&self, shared: &Shared) -> Result<(), Broken> {
+    pub(super) async fn has_left(&self, shared: &TransportState) -> Result<(), BrokenConnection> {
         while !self.is_leaving.get() {
             self.check_handshake(shared)?;
             self.left.notified().await;
@@ -136,34 +136,34 @@ impl Remote {
     }
 
     /// Records the disk on the peer's card, which agrees with this member's. Nothing may be taken from the peer before this ends.
-    pub(super) async fn meet(&self, shared: &Shared, card: &Card) -> Result<(), String> {
+    pub(super) async fn meet(&self, shared: &TransportState, card: &Card) -> Result<(), String> {
         self.cards.is_refuted.set(false);
         let stored = Rc::clone(&shared.records).meet(self.id, card).await;
         stored.map_err(|error| format!("cannot record the disk of member {}: {error}", self.id))
     }
 
     /// Ends all connections with the peer, because its card does not agree with this member's.
-    pub(super) fn refute(&self, shared: &Shared, mismatch: Mismatch) -> String {
+    pub(super) fn refute(&self, shared: &TransportState, mismatch: Mismatch) -> String {
         self.cards.is_refuted.set(true);
         self.wake_connections();
         shared.report(self.id, mismatch)
     }
 
     /// Fails if the last handshake no longer holds: the peer's release is too old for the cluster version, or the cards disagree.
-    pub(super) fn check_handshake(&self, shared: &Shared) -> Result<(), Broken> {
+    pub(super) fn check_handshake(&self, shared: &TransportState) -> Result<(), BrokenConnection> {
         if self.cards.is_refuted.get() {
-            return Err(Broken::Refuted);
+            return Err(BrokenConnection::Refuted);
         }
         let Some(understood) = self.understood.get() else { return Ok(()) };
-        shared.check_versions(self.id, understood).map_err(Broken::Version)
+        shared.check_versions(self.id, understood).map_err(BrokenConnection::Version)
     }
 }
 
 /// All peers by their ids.
 #[derive(Default)]
-pub(super) struct Peers(pub(super) RefCell<BTreeMap<MemberId, Rc<Remote>>>);
+pub(super) struct RemotePeers(pub(super) RefCell<BTreeMap<MemberId, Rc<Remote>>>);
 
-impl Peers {
+impl RemotePeers {
     pub(super) fn get(&self, id: MemberId) -> Option<Rc<Remote>> {
         self.0.borrow().get(&id).cloned()
     }

@@ -15,14 +15,14 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
-use urd_base::version::{self, Range, UNDERSTOOD, Version};
-use urd_client::tls::Identity;
+use urd_base::version::{self, UNDERSTOOD, Version, VersionRange};
+use urd_client::tls::TlsIdentity;
 use urd_member::admission::{Card, Mismatch};
 use urd_member::condition::Condition;
 
-use super::error::Refusal;
-use super::frame::{self, Hello, Kind, PRIORITY_DEFAULT, Purpose};
-use super::records::Records;
+use super::error::PeerRefusal;
+use super::frame::{self, ConnectionPurpose, Hello, PRIORITY_DEFAULT, PeerFrameKind};
+use super::records::DiskRecords;
 use super::refused::Logged;
 use super::snapshot_reader::{Resumable, SnapshotReader};
 
@@ -31,13 +31,13 @@ const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
 
 /// This member's identity, and the limits of its connections.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct TransportOptions {
     /// 0 in a process that is not a member yet, and would join any cluster.
     pub cluster: ClusterId,
     /// 0 in a process that is not a member yet. It refuses members, and serves requests of others like itself.
     pub member: MemberId,
     /// The cluster versions that this release understands: [`UNDERSTOOD`], except in tests.
-    pub understood: Range,
+    pub understood: VersionRange,
     /// This member's `--leader-priority`, which it sends to each peer that connects.
     pub priority: u32,
     /// This member takes no part in raft. It makes no connections for messages, so its peers count it as not connected.
@@ -55,10 +55,10 @@ pub struct Options {
     /// Most bytes of messages that may be queued for one connection.
     pub queue_bytes_max: usize,
     /// This member's TLS certificates. Without them it cannot dial peer addresses that need TLS.
-    pub identity: Option<Arc<Identity>>,
+    pub identity: Option<Arc<TlsIdentity>>,
 }
 
-impl Options {
+impl TransportOptions {
     /// Options with the default limits. A dead connection ends within two election timeouts.
     pub fn new(
         cluster: ClusterId,
@@ -101,15 +101,15 @@ pub trait Handler {
     /// Receives a snapshot. `header` is the encoded raft message that announces it, and `reader` yields its chunks.
     fn snapshot(&self, from: MemberId, header: Bytes, reader: SnapshotReader);
     /// A peer refused a connection of this member.
-    fn refused(&self, refusal: &Refusal);
+    fn refused(&self, refusal: &PeerRefusal);
     /// Whether `member` was removed from the cluster. Its connections are refused with this reason.
     fn was_removed(&self, member: MemberId) -> bool;
 }
 
-pub(super) struct Shared {
-    pub(super) options: Options,
+pub(super) struct TransportState {
+    pub(super) options: TransportOptions,
     pub(super) handler: Rc<dyn Handler>,
-    pub(super) records: Rc<dyn Records>,
+    pub(super) records: Rc<dyn DiskRecords>,
     /// The instant from which the timestamps in pings are counted.
     started: Instant,
     pub(super) is_stopping: Cell<bool>,
@@ -123,11 +123,11 @@ pub(super) struct Shared {
     pub(super) resumable: Resumable,
 }
 
-impl Shared {
+impl TransportState {
     pub(super) fn new(
-        options: Options,
+        options: TransportOptions,
         handler: Rc<dyn Handler>,
-        records: Rc<dyn Records>,
+        records: Rc<dyn DiskRecords>,
     ) -> Rc<Self> {
         Rc::new(Self {
             options,
@@ -143,8 +143,8 @@ impl Shared {
         })
     }
 
-    pub(super) fn hello(&self, to: MemberId, purpose: Purpose) -> Hello {
-        let Options { cluster, member: from, understood, .. } = self.options;
+    pub(super) fn hello(&self, to: MemberId, purpose: ConnectionPurpose) -> Hello {
+        let TransportOptions { cluster, member: from, understood, .. } = self.options;
         Hello { understood, cluster, from, to, purpose }
     }
 
@@ -181,12 +181,12 @@ impl Shared {
 
     pub(super) fn put_ping(&self, out: &mut Vec<u8>) {
         let now = self.nanoseconds();
-        frame::put(out, Kind::Ping, |out| out.extend_from_slice(&now.to_le_bytes()));
+        frame::put(out, PeerFrameKind::Ping, |out| out.extend_from_slice(&now.to_le_bytes()));
     }
 
     /// Checks that the versions of `peer` (`other`) reach the cluster version and overlap with this member's. The error is a text
     /// that both sides log. `peer` is 0 if it is not a member.
-    pub(super) fn check_versions(&self, peer: MemberId, other: Range) -> Result<(), String> {
+    pub(super) fn check_versions(&self, peer: MemberId, other: VersionRange) -> Result<(), String> {
         let own = self.options.understood;
         let required = self.required.get();
         if other.highest >= required && own.common(other).is_some() {

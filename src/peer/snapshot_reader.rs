@@ -14,15 +14,15 @@ use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_base::traffic::PeerTraffic;
 
-use super::connection::{Broken, Reader, Writer, within};
+use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter, within};
 use super::error::SnapshotError;
-use super::frame::{self, Kind};
-use super::transfer::Transfer;
+use super::frame::{self, PeerFrameKind};
+use super::transfer::CountedTransfer;
 
 /// One connection on which a snapshot's chunks arrive. The transfer can resume on another if this one breaks.
 struct Link {
-    reader: Reader,
-    writer: Writer,
+    reader: PeerFrameReader,
+    writer: PeerFrameWriter,
     /// Position in the whole snapshot, counted in chunks from 0, of the next chunk that arrives on this connection.
     next: u64,
 }
@@ -33,17 +33,17 @@ pub(super) struct Resumable(RefCell<Option<(MemberId, Bytes, mpsc::Sender<Link>)
 
 impl Link {
     /// Acknowledges the previous snapshot chunk if `owes_ack` is set, and reads the next frame.
-    async fn frame(&mut self, owes_ack: bool) -> Result<(Kind, Bytes), Broken> {
+    async fn frame(&mut self, owes_ack: bool) -> Result<(PeerFrameKind, Bytes), BrokenConnection> {
         if owes_ack {
-            self.writer.frame(Kind::ChunkAck, limits::PEER_STALL_MAX, |_| {}).await?;
+            self.writer.frame(PeerFrameKind::ChunkAck, limits::PEER_STALL_MAX, |_| {}).await?;
         }
         self.reader.frame_within(limits::PEER_SNAPSHOT_STALL_MAX).await
     }
 
-    async fn end(self, outcome: &Result<(), String>) -> Result<(), Broken> {
+    async fn end(self, outcome: &Result<(), String>) -> Result<(), BrokenConnection> {
         let body = |out: &mut Vec<u8>| frame::put_outcome(out, outcome);
         let written =
-            self.writer.frame(Kind::Outcome, limits::PEER_STALL_MAX, body).await.map(drop);
+            self.writer.frame(PeerFrameKind::Outcome, limits::PEER_STALL_MAX, body).await.map(drop);
         self.writer.close().await;
         written
     }
@@ -56,7 +56,7 @@ pub struct SnapshotReader {
     links: mpsc::Receiver<Link>,
     can_resume: bool,
     traffic: Rc<RefCell<PeerTraffic>>,
-    transfer: Transfer,
+    transfer: CountedTransfer,
     /// The number of chunks that [`next`](Self::next) has returned.
     received: u64,
     /// Whether the last snapshot chunk received on the current connection is not acknowledged yet.
@@ -74,7 +74,7 @@ impl SnapshotReader {
             let (kind, body) = self.frame().await?;
             self.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
             match kind {
-                Kind::Chunk if self.link.next <= self.received => {
+                PeerFrameKind::Chunk if self.link.next <= self.received => {
                     self.link.next += 1;
                     self.owes_ack = true;
                     // Skip duplicates: after a reconnect, the sender repeats a chunk whose acknowledgement was lost.
@@ -84,12 +84,12 @@ impl SnapshotReader {
                         return Ok(Some(body));
                     }
                 }
-                Kind::End if self.link.next == self.received => self.is_complete = true,
-                Kind::Outcome => {
+                PeerFrameKind::End if self.link.next == self.received => self.is_complete = true,
+                PeerFrameKind::Outcome => {
                     let text = String::from_utf8_lossy(body.get(1..).unwrap_or_default());
                     return Err(SnapshotError::Source(text.into_owned()));
                 }
-                _ => return Err(Broken::unexpected_frame().into()),
+                _ => return Err(BrokenConnection::unexpected_frame().into()),
             }
         }
         self.links.close();
@@ -97,7 +97,7 @@ impl SnapshotReader {
     }
 
     /// Reads the next frame. Switches to a new connection as soon as the sender makes one, even if the old one seems alive.
-    async fn frame(&mut self) -> Result<(Kind, Bytes), SnapshotError> {
+    async fn frame(&mut self) -> Result<(PeerFrameKind, Bytes), SnapshotError> {
         let Self { link, links, owes_ack, can_resume, received, .. } = self;
         loop {
             let replaced = async { Err(links.recv().await) };
@@ -133,13 +133,13 @@ impl SnapshotReader {
     }
 }
 
-pub(super) fn not_resumed(broken: &Broken) -> SnapshotError {
+pub(super) fn not_resumed(broken: &BrokenConnection) -> SnapshotError {
     let time = limits::PEER_SNAPSHOT_RESUME_MAX;
     SnapshotError::Broken(format!("{broken}, and there was no other connection for {time:?}"))
 }
 
-impl From<Broken> for SnapshotError {
-    fn from(broken: Broken) -> Self {
+impl From<BrokenConnection> for SnapshotError {
+    fn from(broken: BrokenConnection) -> Self {
         Self::Broken(broken.to_string())
     }
 }

@@ -9,31 +9,35 @@ use bytes::Bytes;
 use urd_base::limits;
 use urd_runtime as runtime;
 
-use super::connection::{Broken, Reader, Writer};
+use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter};
 use super::error::SnapshotError;
-use super::frame::{self, Kind, Purpose};
-use super::outgoing::Ended;
+use super::frame::{self, ConnectionPurpose, PeerFrameKind};
+use super::outgoing::ConnectionEnd;
 use super::remote::Remote;
-use super::shared::Shared;
+use super::shared::TransportState;
 use super::snapshot_reader::not_resumed;
-use super::transfer::Transfer;
+use super::transfer::CountedTransfer;
 
 /// How long the sender of a snapshot waits until the receiver has installed it.
 const PEER_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The connection and the progress of a snapshot that is being sent to a peer.
 struct Sender<'a> {
-    shared: &'a Shared,
+    shared: &'a TransportState,
     peer: &'a Remote,
     header: Bytes,
-    reader: Reader,
-    writer: Writer,
+    reader: PeerFrameReader,
+    writer: PeerFrameWriter,
     /// The number of chunks that the receiver has acknowledged.
     acknowledged: u64,
 }
 
 impl Sender<'_> {
-    async fn write(&self, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> Result<(), Broken> {
+    async fn write(
+        &self,
+        kind: PeerFrameKind,
+        body: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<(), BrokenConnection> {
         let bytes = self.writer.frame(kind, limits::PEER_SNAPSHOT_STALL_MAX, body).await?;
         self.peer.traffic.borrow_mut().sent_bytes += bytes as u64;
         Ok(())
@@ -42,9 +46,9 @@ impl Sender<'_> {
     /// Sends a frame, and waits up to `time` for a response of kind `expected`. Reconnects and resends if the connection breaks.
     async fn exchange(
         &mut self,
-        kind: Kind,
+        kind: PeerFrameKind,
         body: &[u8],
-        expected: Kind,
+        expected: PeerFrameKind,
         time: Duration,
     ) -> Result<(), SnapshotError> {
         let mut give_up = None;
@@ -54,13 +58,15 @@ impl Sender<'_> {
             // Read briefly even after a failed write: a receiver that rejects the snapshot sends its reason before it closes.
             let time = if written.is_ok() { time } else { limits::PEER_RETRY_MIN };
             let broken = match self.reader.frame_within(time).await {
-                Ok((Kind::Outcome, body)) if body.first().is_some_and(|code| *code != 0) => {
+                Ok((PeerFrameKind::Outcome, body))
+                    if body.first().is_some_and(|code| *code != 0) =>
+                {
                     return Err(SnapshotError::Rejected(
                         String::from_utf8_lossy(&body[1..]).into(),
                     ));
                 }
                 Ok((kind, _)) if kind == expected => return Ok(()),
-                Ok(_) => return Err(Broken::unexpected_frame().into()),
+                Ok(_) => return Err(BrokenConnection::unexpected_frame().into()),
                 Err(broken) => written.err().unwrap_or(broken),
             };
             if !self.peer.can_resume() {
@@ -81,14 +87,14 @@ impl Sender<'_> {
                 pause = (2 * pause).min(limits::PEER_RETRY_MAX);
                 match self.resume().await {
                     Ok(()) => break,
-                    Err(Ended::Broken(_)) => {}
+                    Err(ConnectionEnd::Broken(_)) => {}
                     Err(refused) => return Err(refused.into()),
                 }
             }
         }
     }
 
-    async fn resume(&mut self) -> Result<(), Ended> {
+    async fn resume(&mut self) -> Result<(), ConnectionEnd> {
         let (reader, writer) = connect(self.shared, self.peer).await?;
         self.reader = reader;
         self.writer = writer;
@@ -96,7 +102,7 @@ impl Sender<'_> {
             out.extend_from_slice(&self.acknowledged.to_le_bytes());
             out.extend_from_slice(&self.header);
         };
-        self.write(Kind::Resume, body).await.map_err(Ended::from)
+        self.write(PeerFrameKind::Resume, body).await.map_err(ConnectionEnd::from)
     }
 }
 
@@ -106,15 +112,15 @@ impl Sender<'_> {
 /// # Errors
 /// Fails with a [`SnapshotError`] if the transfer does not complete.
 pub(super) async fn send(
-    shared: &Shared,
+    shared: &TransportState,
     peer: &Remote,
     header: Bytes,
     mut next: impl AsyncFnMut() -> Result<Option<Bytes>, String>,
 ) -> Result<(), SnapshotError> {
-    let transfer = Transfer::begin(&peer.traffic, |counted| &mut counted.snapshots_sent);
+    let transfer = CountedTransfer::begin(&peer.traffic, |counted| &mut counted.snapshots_sent);
     let (reader, writer) = connect(shared, peer).await?;
     let mut sender = Sender { shared, peer, header, reader, writer, acknowledged: 0 };
-    sender.write(Kind::Header, |out| out.extend_from_slice(&sender.header)).await?;
+    sender.write(PeerFrameKind::Header, |out| out.extend_from_slice(&sender.header)).await?;
     loop {
         let chunk = match next().await {
             Ok(Some(chunk)) => chunk,
@@ -122,7 +128,7 @@ pub(super) async fn send(
             Err(text) => {
                 // Notify the receiver that reading the snapshot failed, or it would wait for the transfer to resume.
                 let failed = |out: &mut Vec<u8>| frame::put_outcome(out, &Err(text.clone()));
-                sender.write(Kind::Outcome, failed).await.ok();
+                sender.write(PeerFrameKind::Outcome, failed).await.ok();
                 return Err(SnapshotError::Source(text));
             }
         };
@@ -131,33 +137,41 @@ pub(super) async fn send(
             "invariant: a chunk fits in a frame"
         );
         sender
-            .exchange(Kind::Chunk, &chunk, Kind::ChunkAck, limits::PEER_SNAPSHOT_STALL_MAX)
+            .exchange(
+                PeerFrameKind::Chunk,
+                &chunk,
+                PeerFrameKind::ChunkAck,
+                limits::PEER_SNAPSHOT_STALL_MAX,
+            )
             .await?;
         sender.acknowledged += 1;
     }
-    sender.exchange(Kind::End, &[], Kind::Outcome, PEER_INSTALL_TIMEOUT).await?;
+    sender.exchange(PeerFrameKind::End, &[], PeerFrameKind::Outcome, PEER_INSTALL_TIMEOUT).await?;
     transfer.succeeded();
     Ok(())
 }
 
 /// Connects to the first of the peer's addresses that accepts the connection.
-async fn connect(shared: &Shared, peer: &Remote) -> Result<(Reader, Writer), Ended> {
-    let mut connected = peer.connect(shared, Purpose::Snapshot, 0).await;
+async fn connect(
+    shared: &TransportState,
+    peer: &Remote,
+) -> Result<(PeerFrameReader, PeerFrameWriter), ConnectionEnd> {
+    let mut connected = peer.connect(shared, ConnectionPurpose::Snapshot, 0).await;
     let addresses = peer.addresses.borrow().len();
     for attempt in 1..addresses {
         if connected.is_ok() {
             break;
         }
-        connected = peer.connect(shared, Purpose::Snapshot, attempt).await;
+        connected = peer.connect(shared, ConnectionPurpose::Snapshot, attempt).await;
     }
     connected
 }
 
-impl From<Ended> for SnapshotError {
-    fn from(ended: Ended) -> Self {
+impl From<ConnectionEnd> for SnapshotError {
+    fn from(ended: ConnectionEnd) -> Self {
         match ended {
-            Ended::Refused(refusal) => Self::Refused(refusal),
-            Ended::Broken(text) => Self::Broken(text),
+            ConnectionEnd::Refused(refusal) => Self::Refused(refusal),
+            ConnectionEnd::Broken(text) => Self::Broken(text),
         }
     }
 }

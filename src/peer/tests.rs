@@ -10,14 +10,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
 use urd_base::ids::{ClusterId, MemberId};
-use urd_base::version::{FIRST, Range, UNDERSTOOD, Version};
+use urd_base::version::{FIRST, UNDERSTOOD, Version, VersionRange};
 use urd_runtime::{self as runtime, Executor, Task, TcpListener};
 
-use super::connection::{Broken, Reader, Writer, connect, halves};
-use super::frame::{self, Hello, Kind, Purpose};
+use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter, connect, halves};
+use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind};
 use super::{
-    Address, Endpoint, Handler, Options, Peer, Refusal, RefusalReason, RequestError,
-    ResponseFuture, SnapshotError, SnapshotReader, Stream, Transport, accept_tls, request_once,
+    Handler, Peer, PeerAddress, PeerEndpoint, PeerRefusal, PeerStream, RefusalReason, RequestError,
+    ResponseFuture, SnapshotError, SnapshotReader, Transport, TransportOptions, accept_tls,
+    request_once,
 };
 
 /// The longest time that anything here takes, on a slow machine.
@@ -28,7 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 struct Recorder {
     messages: RefCell<Vec<Message>>,
     unreachable: RefCell<Vec<MemberId>>,
-    refusals: RefCell<Vec<Refusal>>,
+    refusals: RefCell<Vec<PeerRefusal>>,
     removed: RefCell<Vec<MemberId>>,
     snapshots: RefCell<Vec<Snapshot>>,
 }
@@ -39,7 +40,7 @@ type Snapshot = (MemberId, Bytes, Result<Vec<u8>, SnapshotError>);
 struct Member {
     transport: Rc<Transport>,
     recorder: Rc<Recorder>,
-    address: Address,
+    address: PeerAddress,
     _accepting: Task<()>,
 }
 
@@ -89,7 +90,7 @@ impl Handler for Rc<Recorder> {
         .detach();
     }
 
-    fn refused(&self, refusal: &Refusal) {
+    fn refused(&self, refusal: &PeerRefusal) {
         self.refusals.borrow_mut().push(refusal.clone());
     }
 
@@ -98,24 +99,24 @@ impl Handler for Rc<Recorder> {
     }
 }
 
-fn options(cluster: u64, member: u64) -> Options {
+fn options(cluster: u64, member: u64) -> TransportOptions {
     let election_timeout = Duration::from_secs(2);
-    Options {
+    TransportOptions {
         queue_messages_max: 64,
         queue_bytes_max: 1 << 20,
-        ..Options::new(ClusterId(cluster), MemberId(member), 7, election_timeout)
+        ..TransportOptions::new(ClusterId(cluster), MemberId(member), 7, election_timeout)
     }
 }
 
 impl Member {
-    fn new(options: Options) -> Self {
+    fn new(options: TransportOptions) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        Self::at(Address::plain("127.0.0.1", port), listener, options)
+        Self::at(PeerAddress::plain("127.0.0.1", port), listener, options)
     }
 
     /// Uses TLS if the address requires it.
-    fn at(address: Address, listener: TcpListener, options: Options) -> Self {
+    fn at(address: PeerAddress, listener: TcpListener, options: TransportOptions) -> Self {
         let identity = if address.is_encrypted { options.identity.clone() } else { None };
         let recorder: Rc<Recorder> = Rc::default();
         let transport =
@@ -125,7 +126,7 @@ impl Member {
             while let Ok(accepted) = listener.accept().await {
                 let stream = accepted.bind_to_executor();
                 let stream = match &identity {
-                    None => Ok(Stream::Plain(stream)),
+                    None => Ok(PeerStream::Plain(stream)),
                     Some(identity) => accept_tls(stream, identity).await,
                 };
                 if let Ok(stream) = stream {
@@ -162,8 +163,8 @@ async fn until_connected(one: &Member, two: &Member) {
     .await;
 }
 
-fn only(version: u8) -> Range {
-    Range { lowest: Version(version), highest: Version(version) }
+fn only(version: u8) -> VersionRange {
+    VersionRange { lowest: Version(version), highest: Version(version) }
 }
 
 fn heartbeat(from: u64, to: u64, commit: u64) -> Message {
@@ -189,17 +190,20 @@ async fn until(what: &str, mut happened: impl FnMut() -> bool) {
 }
 
 /// Connects and sends `hello`. Returns the verdict of the other side as well.
-async fn greet(address: &Address, hello: Hello) -> (Kind, Bytes, Reader, Writer) {
+async fn greet(
+    address: &PeerAddress,
+    hello: Hello,
+) -> (PeerFrameKind, Bytes, PeerFrameReader, PeerFrameWriter) {
     let stream = connect(address, None, PATIENCE).await.unwrap();
     let (mut reader, writer) = halves(stream, 1 << 16);
     let mut out = Vec::new();
     frame::put_hello(&mut out, &hello);
     writer.write(&out, PATIENCE).await.unwrap();
     let mut frame = reader.frame_within(PATIENCE).await.unwrap();
-    if frame.0 == Kind::Card {
+    if frame.0 == PeerFrameKind::Card {
         let card =
             |out: &mut Vec<u8>| urd_member::admission::Card::default().encode(hello.from, out);
-        writer.frame(Kind::Card, PATIENCE, card).await.unwrap();
+        writer.frame(PeerFrameKind::Card, PATIENCE, card).await.unwrap();
         frame = reader.frame_within(PATIENCE).await.unwrap();
     }
     (frame.0, frame.1, reader, writer)
@@ -248,12 +252,12 @@ fn heartbeats_overtake_entries_that_the_peer_does_not_read() {
             let mut idle = Vec::new();
             loop {
                 let stream = listener.accept().await.unwrap().bind_to_executor();
-                let (mut reader, writer) = halves(Stream::Plain(stream), 1 << 20);
+                let (mut reader, writer) = halves(PeerStream::Plain(stream), 1 << 20);
                 let (_, hello) = reader.frame().await.unwrap();
                 let mut out = Vec::new();
-                frame::put(&mut out, Kind::Welcome, |_| {});
+                frame::put(&mut out, PeerFrameKind::Welcome, |_| {});
                 writer.write(&out, PATIENCE).await.unwrap();
-                if Hello::decode([0; 2], &hello).unwrap().purpose != Purpose::Control {
+                if Hello::decode([0; 2], &hello).unwrap().purpose != ConnectionPurpose::Control {
                     idle.push((reader, writer));
                     continue;
                 }
@@ -261,10 +265,12 @@ fn heartbeats_overtake_entries_that_the_peer_does_not_read() {
                 runtime::spawn_local(async move {
                     while let Ok((kind, body)) = reader.frame().await {
                         match kind {
-                            Kind::Message => *counted.borrow_mut() += 1,
+                            PeerFrameKind::Message => *counted.borrow_mut() += 1,
                             _ => {
                                 let mut out = Vec::new();
-                                frame::put(&mut out, Kind::Pong, |out| out.extend(body.iter()));
+                                frame::put(&mut out, PeerFrameKind::Pong, |out| {
+                                    out.extend(body.iter())
+                                });
                                 writer.write(&out, PATIENCE).await.unwrap();
                             }
                         }
@@ -273,7 +279,7 @@ fn heartbeats_overtake_entries_that_the_peer_does_not_read() {
                 .detach();
             }
         });
-        let address = Address::plain("127.0.0.1", port);
+        let address = PeerAddress::plain("127.0.0.1", port);
         one.transport.set_peers(&[Peer { id: MemberId(2), addresses: vec![address] }]);
         let mut index = 0;
         until("the bulk queue is full", || {
@@ -304,7 +310,7 @@ fn a_refused_member_gets_the_reason() {
             cluster: ClusterId(9),
             from: MemberId(2),
             to: MemberId(1),
-            purpose: Purpose::Control,
+            purpose: ConnectionPurpose::Control,
         };
         let cases = [
             (
@@ -335,13 +341,13 @@ fn a_refused_member_gets_the_reason() {
         ];
         for (hello, reason, text) in cases {
             let (kind, body, ..) = greet(&one.address, hello).await;
-            assert_eq!(kind, Kind::Refusal, "{hello:?}");
+            assert_eq!(kind, PeerFrameKind::Refusal, "{hello:?}");
             let refusal = frame::refusal(&body).unwrap();
             assert_eq!(refusal.0, reason);
             assert!(refusal.1.contains(text), "{refusal:?}");
         }
         let (kind, ..) = greet(&one.address, good).await;
-        assert_eq!(kind, Kind::Welcome);
+        assert_eq!(kind, PeerFrameKind::Welcome);
         drop(two);
 
         let three = Member::new(options(8, 3));
@@ -356,9 +362,9 @@ fn a_refused_member_gets_the_reason() {
 fn an_older_member_is_refused_once_the_cluster_needs_a_higher_version() {
     run(async {
         let newest = Version(UNDERSTOOD.highest.0 + 1);
-        let newer = Range { lowest: FIRST, highest: newest };
-        let one = Member::new(Options { understood: newer, ..options(9, 1) });
-        let two = Member::new(Options { understood: only(2), ..options(9, 2) });
+        let newer = VersionRange { lowest: FIRST, highest: newest };
+        let one = Member::new(TransportOptions { understood: newer, ..options(9, 1) });
+        let two = Member::new(TransportOptions { understood: only(2), ..options(9, 2) });
         let three = Member::new(options(9, 3));
         let peers = [one.peer(1), two.peer(2), three.peer(3)];
         [&one, &two, &three].iter().for_each(|member| member.transport.set_peers(&peers));
@@ -399,11 +405,11 @@ fn a_message_with_another_sender_or_receiver_ends_the_connection() {
                 cluster: ClusterId(9),
                 from: MemberId(2),
                 to: MemberId(1),
-                purpose: Purpose::Control,
+                purpose: ConnectionPurpose::Control,
             };
             let (_, _, mut reader, writer) = greet(&one.address, hello).await;
             let mut out = Vec::new();
-            frame::put(&mut out, Kind::Message, |out| {
+            frame::put(&mut out, PeerFrameKind::Message, |out| {
                 protobuf::Message::write_to_vec(&foreign, out).unwrap();
             });
             writer.write(&out, PATIENCE).await.unwrap();
@@ -420,7 +426,7 @@ fn connections_are_made_again() {
         let reserved = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = reserved.local_addr().unwrap().port();
         drop(reserved);
-        let address = Address::plain("127.0.0.1", port);
+        let address = PeerAddress::plain("127.0.0.1", port);
         let one = Member::new(options(9, 1));
         one.transport.set_peers(&[Peer { id: MemberId(2), addresses: vec![address] }]);
         let failures = || one.transport.traffic(MemberId(2)).unwrap().failures;
@@ -434,7 +440,7 @@ fn connections_are_made_again() {
                 let accepted = listener.accept().await.unwrap();
                 match nth {
                     0..6 => drop(accepted.bind_to_executor()),
-                    _ => transport.serve(Stream::Plain(accepted.bind_to_executor()), None),
+                    _ => transport.serve(PeerStream::Plain(accepted.bind_to_executor()), None),
                 }
             }
         });
@@ -510,7 +516,7 @@ fn requests_get_responses() {
         assert_eq!(response.unwrap(), "who");
         let failed = request_once(&two.address, None, FAIL, Bytes::new(), PATIENCE).await;
         assert_eq!(failed, Err(RequestError::Failed("None has no permission".to_owned())));
-        let nobody = Address::plain("127.0.0.1", 1);
+        let nobody = PeerAddress::plain("127.0.0.1", 1);
         let nobody = request_once(&nobody, None, ECHO, Bytes::new(), PATIENCE).await;
         assert!(matches!(nobody, Err(RequestError::Unreachable(_))), "{nobody:?}");
     });
@@ -520,7 +526,7 @@ fn requests_get_responses() {
 fn a_burst_of_requests_does_not_wait_for_pings() {
     run(async {
         let member = |id| {
-            Member::new(Options {
+            Member::new(TransportOptions {
                 ping_interval: 2 * PATIENCE,
                 silence_max: 4 * PATIENCE,
                 ..options(9, id)
@@ -552,19 +558,19 @@ fn a_client_that_does_not_read_responses_is_not_read_from() {
             cluster: ClusterId(9),
             from: MemberId(0),
             to: MemberId(1),
-            purpose: Purpose::Request,
+            purpose: ConnectionPurpose::Request,
         };
         let pings = |body: &[u8], count: usize| {
             let mut out = Vec::new();
             for _ in 0..count {
-                frame::put(&mut out, Kind::Ping, |out| out.extend_from_slice(body));
+                frame::put(&mut out, PeerFrameKind::Ping, |out| out.extend_from_slice(body));
             }
             out
         };
         let (_, _, mut reader, writer) = greet(&one.address, hello).await;
         writer.write(&pings(&[1; 8], 1), PATIENCE).await.unwrap();
         let (kind, body) = reader.frame_within(PATIENCE).await.unwrap();
-        assert_eq!((kind, &body[..]), (Kind::Pong, &[1; 8][..]));
+        assert_eq!((kind, &body[..]), (PeerFrameKind::Pong, &[1; 8][..]));
         writer.write(&pings(&[1; 60_000], 1), PATIENCE).await.unwrap();
         assert!(reader.frame_within(PATIENCE).await.is_err(), "the connection is closed");
 
@@ -575,9 +581,9 @@ fn a_client_that_does_not_read_responses_is_not_read_from() {
             for _ in 0..1000 {
                 writer.write(&many, Duration::from_millis(500)).await?;
             }
-            Ok::<_, Broken>(())
+            Ok::<_, BrokenConnection>(())
         };
-        assert!(matches!(stalls.await, Err(Broken::Stalled(_))));
+        assert!(matches!(stalls.await, Err(BrokenConnection::Stalled(_))));
     });
 }
 
@@ -604,14 +610,14 @@ fn damaged_frames_end_the_connection() {
                 from: MemberId(2),
                 to: MemberId(1),
                 purpose: if random.draw().is_multiple_of(2) {
-                    Purpose::Bulk
+                    ConnectionPurpose::Bulk
                 } else {
-                    Purpose::Request
+                    ConnectionPurpose::Request
                 },
             };
             let (_, _, mut reader, writer) = greet(&one.address, hello).await;
             let mut out = Vec::new();
-            frame::put(&mut out, Kind::Message, |out| {
+            frame::put(&mut out, PeerFrameKind::Message, |out| {
                 protobuf::Message::write_to_vec(&append(2, 1, 4, 500), out).unwrap();
             });
             let at = usize::try_from(random.draw() % out.len() as u64).unwrap();
@@ -627,9 +633,9 @@ fn damaged_frames_end_the_connection() {
     });
 }
 
-impl Address {
+impl PeerAddress {
     /// A TCP port without TLS.
     fn plain(host: &str, port: u16) -> Self {
-        Self { endpoint: Endpoint::Tcp { host: host.to_owned(), port }, is_encrypted: false }
+        Self { endpoint: PeerEndpoint::Tcp { host: host.to_owned(), port }, is_encrypted: false }
     }
 }

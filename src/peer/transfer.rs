@@ -8,15 +8,15 @@ use urd_base::durations::Attempts;
 use urd_base::traffic::PeerTraffic;
 
 /// A snapshot transfer in progress. It counts as failed if it is dropped without
-/// [`Transfer::succeeded`].
-pub(super) struct Transfer {
+/// [`CountedTransfer::succeeded`].
+pub(super) struct CountedTransfer {
     traffic: Rc<RefCell<PeerTraffic>>,
     attempts: fn(&mut PeerTraffic) -> &mut Attempts<10>,
     begun: Instant,
     took: Option<Duration>,
 }
 
-impl Transfer {
+impl CountedTransfer {
     /// Counts the start of a snapshot transfer. `attempts` selects the counters in `traffic`: for sent or for received snapshots.
     pub(super) fn begin(
         traffic: &Rc<RefCell<PeerTraffic>>,
@@ -32,7 +32,7 @@ impl Transfer {
     }
 }
 
-impl Drop for Transfer {
+impl Drop for CountedTransfer {
     fn drop(&mut self) {
         (self.attempts)(&mut self.traffic.borrow_mut()).end(self.took);
     }

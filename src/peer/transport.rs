@@ -11,19 +11,19 @@ use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
 use urd_base::traffic::PeerTraffic;
 use urd_base::version::{UNDERSTOOD, Version};
-use urd_client::tls::Identity;
-use urd_member::Connection;
+use urd_client::tls::TlsIdentity;
+use urd_member::PeerConnection;
 use urd_member::condition::Condition;
 use urd_runtime as runtime;
 
-use super::address::{Address, Peer};
-use super::connection::{Broken, Stream, within};
+use super::address::{Peer, PeerAddress};
+use super::connection::{BrokenConnection, PeerStream, within};
 use super::error::{RequestError, SnapshotError};
-use super::frame::{Hello, Kind, Numbered, Purpose};
-use super::outgoing::{Ended, dial};
-use super::records::Records;
-use super::remote::{Peers, Remote};
-use super::shared::{Handler, Options, Shared};
+use super::frame::{ConnectionPurpose, Hello, Numbered, PeerFrameKind};
+use super::outgoing::{ConnectionEnd, dial};
+use super::records::DiskRecords;
+use super::remote::{Remote, RemotePeers};
+use super::shared::{Handler, TransportOptions, TransportState};
 use super::{incoming, refused, snapshot_sender};
 
 /// How long a shutdown, or the removal of a peer, waits until the messages queued for a peer are written.
@@ -31,14 +31,21 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This member's connections with its peers. Everything runs on the executor on which it was started.
 pub struct Transport {
-    shared: Rc<Shared>,
-    peers: Rc<Peers>,
+    shared: Rc<TransportState>,
+    peers: Rc<RemotePeers>,
 }
 
 impl Transport {
     /// Creates the transport without peers. [`Transport::set_peers`] adds them.
-    pub fn start(options: Options, handler: Rc<dyn Handler>, records: Rc<dyn Records>) -> Rc<Self> {
-        Rc::new(Self { shared: Shared::new(options, handler, records), peers: Rc::default() })
+    pub fn start(
+        options: TransportOptions,
+        handler: Rc<dyn Handler>,
+        records: Rc<dyn DiskRecords>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            shared: TransportState::new(options, handler, records),
+            peers: Rc::default(),
+        })
     }
 
     /// Sets the list of peers, ignoring this member's own entry, and connects to new ones. A removed peer still gets its queued
@@ -88,7 +95,7 @@ impl Transport {
     }
 
     /// Serves a connection to the peer port in a new task. If `objection` is set, refuses the handshake with that text.
-    pub fn serve(&self, stream: Stream, objection: Option<String>) {
+    pub fn serve(&self, stream: PeerStream, objection: Option<String>) {
         let shared = Rc::clone(&self.shared);
         let peers = Rc::clone(&self.peers);
         runtime::spawn_local(incoming::serve(shared, peers, stream, objection)).detach();
@@ -179,9 +186,9 @@ impl Transport {
     }
 
     /// The state of the control connections with `peer`. `None` unless both are there.
-    pub fn connection(&self, peer: MemberId) -> Option<Connection> {
+    pub fn connection(&self, peer: MemberId) -> Option<PeerConnection> {
         let peer = self.peers.get(peer)?;
-        Some(Connection {
+        Some(PeerConnection {
             age: peer.liveness.connected_since()?.elapsed(),
             understands: peer.understood.get().map(|range| range.highest),
             priority: peer.priority.get(),
@@ -241,8 +248,8 @@ async fn wait_for_flush(interval: Duration, is_flushed: impl Fn() -> bool) {
 /// # Errors
 /// Fails with a [`RequestError`] if there is no response, or if the member responds with an error.
 pub async fn request_once(
-    address: &Address,
-    identity: Option<&Identity>,
+    address: &PeerAddress,
+    identity: Option<&TlsIdentity>,
     kind: u8,
     body: Bytes,
     timeout: Duration,
@@ -252,32 +259,34 @@ pub async fn request_once(
         cluster: ClusterId(0),
         from: MemberId(0),
         to: MemberId(0),
-        purpose: Purpose::Request,
+        purpose: ConnectionPurpose::Request,
     };
     let responded = async {
         let (mut reader, writer) = dial(address, identity, hello, timeout).await?;
         let request = Numbered { number: 1, kind, body };
-        writer.frame(Kind::Request, timeout, |out| request.encode(out)).await?;
+        writer.frame(PeerFrameKind::Request, timeout, |out| request.encode(out)).await?;
         reader.body_max = limits::PEER_REQUEST_BYTES_MAX + Numbered::HEAD_BYTES;
         match reader.frame().await? {
-            (Kind::Response, body) => Numbered::decode(body).map_err(Broken::from)?.into_result(),
-            _ => Err(Broken::unexpected_frame().into()),
+            (PeerFrameKind::Response, body) => {
+                Numbered::decode(body).map_err(BrokenConnection::from)?.into_result()
+            }
+            _ => Err(BrokenConnection::unexpected_frame().into()),
         }
     };
     within(timeout, RequestError::TimedOut, responded).await
 }
 
-impl From<Ended> for RequestError {
-    fn from(ended: Ended) -> Self {
+impl From<ConnectionEnd> for RequestError {
+    fn from(ended: ConnectionEnd) -> Self {
         match ended {
-            Ended::Refused(refusal) => Self::Refused(refusal),
-            Ended::Broken(text) => Self::Unreachable(text),
+            ConnectionEnd::Refused(refusal) => Self::Refused(refusal),
+            ConnectionEnd::Broken(text) => Self::Unreachable(text),
         }
     }
 }
 
-impl From<Broken> for RequestError {
-    fn from(broken: Broken) -> Self {
+impl From<BrokenConnection> for RequestError {
+    fn from(broken: BrokenConnection) -> Self {
         Self::Unreachable(broken.to_string())
     }
 }

@@ -8,12 +8,12 @@ use clap::{ArgAction, Args};
 use urd_base::url::Url;
 use urd_base::values;
 use urd_client::dns;
-use urd_client::tls::{self, CipherSuite, Names, Version};
-use urd_client::{Source, connect};
+use urd_client::tls::{self, CertificateNames, CipherSuite, TlsVersion};
+use urd_client::{SourceCluster, connect};
 use urd_net as net;
 use urd_rpc::Scope;
 
-use super::grpc::{GrpcProxy, OwnCertificate, Resolver, Settings};
+use super::grpc::{GrpcProxy, OwnCertificate, ProxySettings, Resolver};
 use super::tcp::{Endpoint, Gateway};
 
 /// Flags of `gateway start`.
@@ -75,7 +75,7 @@ impl DiscoveryOptions {
             return Ok(endpoints.iter().filter(|endpoint| !endpoint.is_empty()).cloned().collect());
         }
         let found = dns::find("etcd-client", &self.discovery_srv_name, domain);
-        let is_accepted = |server: &&dns::Server| server.is_encrypted || self.insecure_discovery;
+        let is_accepted = |server: &&dns::SrvTarget| server.is_encrypted || self.insecure_discovery;
         let accepted: Vec<String> =
             found.servers.iter().filter(is_accepted).map(ToString::to_string).collect();
         if !accepted.is_empty() {
@@ -183,8 +183,8 @@ struct TlsOptions {
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     listen_cipher_suites: Vec<String>,
     /// The oldest TLS version that clients may use: TLS1.2 or TLS1.3.
-    #[arg(long, value_name = "VERSION", value_parser = Version::parse, default_value = "TLS1.2")]
-    tls_min_version: Version,
+    #[arg(long, value_name = "VERSION", value_parser = TlsVersion::parse, default_value = "TLS1.2")]
+    tls_min_version: TlsVersion,
     /// The newest TLS version that clients may use. If empty: TLS1.3.
     #[arg(long, value_name = "VERSION", default_value = "")]
     tls_max_version: String,
@@ -296,7 +296,7 @@ impl GrpcOptions {
             own,
             cluster: self.cluster.source()?,
             sync_interval: self.cluster.endpoints_auto_sync_interval,
-            settings: Settings {
+            settings: ProxySettings {
                 sent_bytes_max: self.cluster.max_send_bytes,
                 received_bytes_max: self.cluster.max_recv_bytes,
                 advertised: self.advertise_client_url.clone(),
@@ -333,12 +333,12 @@ impl GrpcOptions {
 }
 
 impl ClusterOptions {
-    fn source(&self) -> Result<Source, String> {
+    fn source(&self) -> Result<SourceCluster, String> {
         if self.cert.is_some() != self.key.is_some() {
             return Err("--cert and --key must both be present or both absent".into());
         }
         if let Some(path) = &self.cert {
-            let names = Names::read(path).map_err(|error| format!("--cert: {error}"))?;
+            let names = CertificateNames::read(path).map_err(|error| format!("--cert: {error}"))?;
             if !names.common_name.is_empty() {
                 return Err(format!(
                     "--cert: cert has non empty Common Name ({}): {}: members would treat clients without a token as this \
@@ -373,7 +373,7 @@ impl ClusterOptions {
             skip_server_verification: self.insecure_skip_tls_verify,
             ..tls::Settings::default()
         };
-        Ok(Source { endpoints, tls, login: None, ca_flag: "--cacert" })
+        Ok(SourceCluster { endpoints, tls, login: None, ca_flag: "--cacert" })
     }
 }
 
@@ -389,8 +389,10 @@ impl TlsOptions {
             return Err("--self-signed-cert-validity must be 1 or more".into());
         }
         let max_version = match &*self.tls_max_version {
-            "" => Version::Tls13,
-            text => Version::parse(text).map_err(|error| format!("--tls-max-version: {error}"))?,
+            "" => TlsVersion::Tls13,
+            text => {
+                TlsVersion::parse(text).map_err(|error| format!("--tls-max-version: {error}"))?
+            }
         };
         if self.tls_min_version > max_version {
             let min_version = self.tls_min_version;
@@ -410,7 +412,7 @@ impl TlsOptions {
             })
             .collect::<Result<_, _>>()
             .map_err(|error| format!("--listen-cipher-suites: {error}"))?;
-        if self.tls_min_version == Version::Tls13 && !cipher_suites.is_empty() {
+        if self.tls_min_version == TlsVersion::Tls13 && !cipher_suites.is_empty() {
             return Err("cipher suites cannot be configured when only TLS1.3 is enabled".into());
         }
         Ok(tls::Settings {

@@ -15,7 +15,7 @@ use super::trace_parent::TraceParent;
 use crate::Secret;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Client {
+pub struct ClientInfo {
     /// The client's address. `None` for a unix socket, or if the connection has ended.
     pub address: Option<SocketAddr>,
     /// The common name of the client's verified TLS certificate. `None` if no certificate names a user.
@@ -24,8 +24,8 @@ pub struct Client {
     pub connection: u64,
 }
 
-impl Client {
-    /// Copies this `Client` without its certificate's common name, which must not authenticate calls through a gateway.
+impl ClientInfo {
+    /// Copies this `ClientInfo` without its certificate's common name, which must not authenticate calls through a gateway.
     pub fn without_common_name(self: &Rc<Self>) -> Rc<Self> {
         match self.common_name {
             Some(_) => Rc::new(Self { common_name: None, ..**self }),
@@ -39,7 +39,7 @@ impl Client {
 pub struct Credentials {
     /// The token in the call's metadata, not verified.
     pub token: Option<Secret<Bytes>>,
-    pub client: Rc<Client>,
+    pub client: Rc<ClientInfo>,
 }
 
 /// A call whose request has arrived. If the method [streams its requests](Method::streams_requests), the message is

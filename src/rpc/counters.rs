@@ -84,7 +84,7 @@ impl fmt::Display for ClientVersion {
 }
 
 #[derive(Debug, Default)]
-pub struct Client {
+pub struct ClientVersionCounts {
     pub version: OnceLock<ClientVersion>,
     pub unary: Count,
     pub streams: Count,
@@ -108,14 +108,14 @@ pub struct MethodCounters {
 
 /// The counters of all gRPC calls of one shard.
 #[derive(Debug)]
-pub struct Calls {
+pub struct CallCounters {
     methods: [MethodCounters; Method::ALL.len()],
-    pub clients: [Client; CLIENTS_MAX],
+    pub clients: [ClientVersionCounts; CLIENTS_MAX],
     /// Counts the calls of clients whose API version is not among the `CLIENTS_MAX` versions that have separate counters.
-    pub other_clients: Client,
+    pub other_clients: ClientVersionCounts,
 }
 
-impl Default for Calls {
+impl Default for CallCounters {
     fn default() -> Self {
         Self {
             methods: std::array::from_fn(|_| MethodCounters {
@@ -127,20 +127,22 @@ impl Default for Calls {
                 requests: [const { Histogram::new(&REQUEST_BOUNDS) }; 2],
             }),
             clients: Default::default(),
-            other_clients: Client::default(),
+            other_clients: ClientVersionCounts::default(),
         }
     }
 }
 
-impl Calls {
+impl CallCounters {
     pub fn method(&self, method: Method) -> &MethodCounters {
         self.methods.get(method as usize).expect("invariant: every method has counters")
     }
 
-    /// Counts the start of a gRPC call. Returns the current time, from which [`Calls::handled`] computes the call's duration.
+    /// Counts the start of a gRPC call. Returns the current time, from which [`CallCounters::handled`] computes the call's
+    /// duration.
     pub fn started(&self, method: Method, version: ClientVersion) -> Moment {
         self.method(method).started.add(1);
-        let is_known = |client: &&Client| *client.version.get_or_init(|| version) == version;
+        let is_known =
+            |client: &&ClientVersionCounts| *client.version.get_or_init(|| version) == version;
         let client = self.clients.iter().find(is_known).unwrap_or(&self.other_clients);
         match method.streaming() {
             Streaming::Unary => client.unary.add(1),

@@ -5,14 +5,14 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 
 use super::encoded::{Encoded, Frames};
-use super::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
+use super::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond};
 use super::status::Status;
 
 /// An event in the life of a gRPC call, such as a sent message. A `Layer` observes it before it is passed on.
 #[derive(Clone, Copy)]
-pub enum Step<'a> {
+pub enum CallStep<'a> {
     /// The service has reported an event for the audit log and traces, with [`Respond::record`].
-    Event(Event<'a>),
+    Event(CallEvent<'a>),
     /// A request of a stream has arrived.
     Requested(&'a Bytes),
     /// A whole message of a stream is sent, with this many bytes.
@@ -30,7 +30,7 @@ pub trait Layer: Sized + 'static {
     /// Whether the layer observes the call's stream. Otherwise the layer is dropped when the stream begins.
     const FOLLOWS_STREAM: bool;
 
-    fn observe(&mut self, step: Step<'_>);
+    fn observe(&mut self, step: CallStep<'_>);
 
     /// The authenticated user of the call. By default, the one that the wrapped reply `inner` reports.
     fn proven<'a>(&'a self, inner: &'a dyn Reply) -> Option<&'a Proven> {
@@ -54,12 +54,12 @@ impl<L: Layer> Respond for Wrapped<L, dyn Reply> {
     }
 
     fn unary(mut self: Box<Self>, message: Encoded) {
-        self.layer.observe(Step::Unary(message.payload(), &*self.inner));
+        self.layer.observe(CallStep::Unary(message.payload(), &*self.inner));
         self.inner.unary(message);
     }
 
     fn fail(mut self: Box<Self>, status: Status) {
-        self.layer.observe(Step::Status(&status));
+        self.layer.observe(CallStep::Status(&status));
         self.inner.fail(status);
     }
 
@@ -67,8 +67,8 @@ impl<L: Layer> Respond for Wrapped<L, dyn Reply> {
         self.layer.proven(&*self.inner)
     }
 
-    fn record(&mut self, event: Event<'_>) {
-        self.layer.observe(Step::Event(event));
+    fn record(&mut self, event: CallEvent<'_>) {
+        self.layer.observe(CallStep::Event(event));
         self.inner.record(event);
     }
 }
@@ -109,23 +109,23 @@ impl<L: Layer> ReplyStream for Wrapped<L, dyn ReplyStream> {
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         let request = self.inner.poll_request(context);
         if let Poll::Ready(Some(Ok(message))) = &request {
-            self.layer.observe(Step::Requested(message));
+            self.layer.observe(CallStep::Requested(message));
         }
         request
     }
 
     fn send(&mut self, message: Encoded) {
-        self.layer.observe(Step::Sent(message.payload_len()));
+        self.layer.observe(CallStep::Sent(message.payload_len()));
         self.inner.send(message);
     }
 
     fn send_all(&mut self, messages: Frames) {
-        messages.sizes().for_each(|bytes| self.layer.observe(Step::Sent(bytes)));
+        messages.sizes().for_each(|bytes| self.layer.observe(CallStep::Sent(bytes)));
         self.inner.send_all(messages);
     }
 
     fn begin_message(&mut self, bytes: u32) {
-        self.layer.observe(Step::Begun(bytes as usize));
+        self.layer.observe(CallStep::Begun(bytes as usize));
         self.inner.begin_message(bytes);
     }
 
@@ -138,7 +138,7 @@ impl<L: Layer> ReplyStream for Wrapped<L, dyn ReplyStream> {
     }
 
     fn finish(mut self: Box<Self>, status: Status) {
-        self.layer.observe(Step::Status(&status));
+        self.layer.observe(CallStep::Status(&status));
         self.inner.finish(status);
     }
 }

@@ -40,10 +40,10 @@ pub mod trace_parent;
 pub mod waker;
 
 pub use body::{Body, Pieces};
-pub use call::{Call, Client, Credentials};
+pub use call::{Call, ClientInfo, Credentials};
 pub use encoded::{Encoded, Frames};
 pub use method::Method;
-pub use reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
+pub use reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond};
 pub use scope::{APART, Scope};
 pub use service::Service;
 pub use status::{Code, Status};

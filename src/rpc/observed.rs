@@ -1,13 +1,13 @@
 //! Lets an observer follow a call until its outcome is known: the audit log and traces.
 
-use super::layer::{Layer, Step};
-use super::reply::{Event, Reply};
+use super::layer::{CallStep, Layer};
+use super::reply::{CallEvent, Reply};
 use super::status::Status;
 use crate::fair::Decoded;
 
 /// How a call has ended.
 #[derive(Clone, Copy, Debug)]
-pub enum End<'a> {
+pub enum CallEnding<'a> {
     /// The call has ended with this response message. For a large response to a write, the bytes are only its beginning.
     Message(&'a [u8]),
     /// A unary call has failed with this status, or a stream has ended with it, which may be OK.
@@ -17,52 +17,52 @@ pub enum End<'a> {
 }
 
 /// Follows one gRPC call, for the audit log or for traces: is notified of its messages and events, and of its outcome.
-pub trait Observer: Sized + 'static {
+pub trait CallObserver: Sized + 'static {
     /// Called for each stream message of the gRPC call, and for events such as its authentication. The outcome goes to `ended`.
-    fn observe(&mut self, _: Step<'_>) {}
+    fn observe(&mut self, _: CallStep<'_>) {}
 
     /// Called once with the call's outcome, before the client gets the response.
-    fn ended(self, end: End<'_>);
+    fn ended(self, end: CallEnding<'_>);
 
     fn attach(self, reply: Box<dyn Reply>) -> Box<dyn Reply> {
         Observed(Some(self)).wrap(reply)
     }
 }
 
-/// Connects an observer to a gRPC call's reply. Taking the observer out ensures that [`Observer::ended`] is called only once.
-struct Observed<O: Observer>(Option<O>);
+/// Connects an observer to a gRPC call's reply. Taking the observer out ensures that [`CallObserver::ended`] is called only once.
+struct Observed<O: CallObserver>(Option<O>);
 
-impl<O: Observer> Observed<O> {
-    fn end(&mut self, end: End<'_>) {
+impl<O: CallObserver> Observed<O> {
+    fn end(&mut self, end: CallEnding<'_>) {
         if let Some(observer) = self.0.take() {
             observer.ended(end);
         }
     }
 }
 
-impl<O: Observer> Drop for Observed<O> {
+impl<O: CallObserver> Drop for Observed<O> {
     fn drop(&mut self) {
-        self.end(End::Dropped);
+        self.end(CallEnding::Dropped);
     }
 }
 
-impl<O: Observer> Layer for Observed<O> {
+impl<O: CallObserver> Layer for Observed<O> {
     const FOLLOWS_STREAM: bool = true;
 
-    fn observe(&mut self, step: Step<'_>) {
+    fn observe(&mut self, step: CallStep<'_>) {
         match step {
-            Step::Unary(message, _) | Step::Event(Event::Applied(message)) => {
-                self.end(End::Message(message));
+            CallStep::Unary(message, _) | CallStep::Event(CallEvent::Applied(message)) => {
+                self.end(CallEnding::Message(message));
             }
-            Step::Status(status) => self.end(End::Status(status)),
+            CallStep::Status(status) => self.end(CallEnding::Status(status)),
             step => self.0.iter_mut().for_each(|observer| observer.observe(step)),
         }
     }
 }
 
 /// Lets a request's memory reservation be attached to its call, so that the memory is released when the call ends.
-impl Observer for Decoded {
-    fn ended(self, _: End<'_>) {}
+impl CallObserver for Decoded {
+    fn ended(self, _: CallEnding<'_>) {}
 }
 
 #[cfg(test)]
@@ -88,7 +88,7 @@ mod tests {
             None
         }
 
-        fn record(&mut self, _: Event<'_>) {}
+        fn record(&mut self, _: CallEvent<'_>) {}
     }
 
     impl Reply for Seventh {
@@ -115,8 +115,8 @@ mod tests {
 
     struct Ends(std::rc::Rc<std::cell::Cell<usize>>);
 
-    impl Observer for Ends {
-        fn ended(self, _: End<'_>) {
+    impl CallObserver for Ends {
+        fn ended(self, _: CallEnding<'_>) {
             self.0.set(self.0.get() + 1);
         }
     }

@@ -15,7 +15,7 @@ use urd_base::error::Unavailable;
 use urd_store::auth::Caller;
 
 use super::encoded::{Encoded, Frames};
-use super::slow::Stages;
+use super::slow::WriteStages;
 use super::status::{CANCELLED, Status};
 use crate::fair::Share;
 
@@ -28,11 +28,11 @@ pub struct Proven {
 
 /// Progress of a gRPC call before its response, which is reported to the audit log and to traces.
 #[derive(Clone, Copy)]
-pub enum Event<'a> {
+pub enum CallEvent<'a> {
     /// The call's user has been authenticated.
     Identified(&'a Caller),
     /// The timing of the call's completed write: how long each stage took, and when the write became visible to reads.
-    Written(&'a Stages, Instant),
+    Written(&'a WriteStages, Instant),
     /// The call's write was applied. Its response begins with these bytes, and may still fail or break off.
     Applied(&'a [u8]),
 }
@@ -58,7 +58,7 @@ pub trait Respond {
         self.proven().map(|proven| &proven.caller)
     }
     /// Reports a step of the call to the audit log and to traces.
-    fn record(&mut self, event: Event<'_>);
+    fn record(&mut self, event: CallEvent<'_>);
 }
 
 /// Sends the response of a call to its client, as one message or as a stream.
@@ -135,7 +135,7 @@ impl<F: FnOnce(Result<Encoded, Status>)> Respond for Callback<F> {
         None
     }
 
-    fn record(&mut self, _: Event<'_>) {}
+    fn record(&mut self, _: CallEvent<'_>) {}
 }
 
 /// Calls a function with the response to a request that the member makes itself.
@@ -166,7 +166,7 @@ impl<F: FnOnce(Box<dyn Reply>, Result<Encoded, Status>)> Respond for CallbackFor
         self.reply.proven()
     }
 
-    fn record(&mut self, _: Event<'_>) {
+    fn record(&mut self, _: CallEvent<'_>) {
         // Ignore the progress of this internal request: the audit log and traces follow only the client's own call.
     }
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use super::body::Body;
-use super::call::{Call, Client};
+use super::call::{Call, ClientInfo};
 use super::gateway;
 use super::scope::Scope;
 
@@ -18,7 +18,7 @@ pub trait Service: 'static {
     fn http(
         self: &Rc<Self>,
         scope: Scope,
-        client: &Rc<Client>,
+        client: &Rc<ClientInfo>,
         request: http::Request<Bytes>,
     ) -> impl Future<Output = http::Response<Body>>;
     /// Host names that HTTP requests without TLS may have. Empty: all.
@@ -26,7 +26,7 @@ pub trait Service: 'static {
         &[]
     }
     /// Settings of the JSON gateway. `None` if it is disabled.
-    fn gateway(&self) -> Option<gateway::Settings<'_>> {
+    fn gateway(&self) -> Option<gateway::GatewaySettings<'_>> {
         None
     }
 }

@@ -41,9 +41,14 @@ impl SlowLog {
     }
 
     /// Warns that a write or a read took long to apply. `prefix` is the log field of that name in etcd: empty for writes.
-    pub fn warn_of_apply(&self, took: Duration, prefix: &str, details: impl FnOnce() -> Details) {
+    pub fn warn_of_apply(
+        &self,
+        took: Duration,
+        prefix: &str,
+        details: impl FnOnce() -> SlowCallDetails,
+    ) {
         let LineVerdict::Write { left_out } = self.applies.take() else { return };
-        let Details { content, requests, response_bytes, response_count, .. } = details();
+        let SlowCallDetails { content, requests, response_bytes, response_count, .. } = details();
         let size = response_bytes.map_or_else(String::new, |bytes| format!("size:{bytes}"));
         let response = match response_count {
             Some(count) => format!("range_response_count:{count} {size}"),
@@ -63,12 +68,12 @@ impl SlowLog {
         );
     }
 
-    fn warn_of_request(&self, call: &SlowCall, details: impl FnOnce() -> Details) {
+    fn warn_of_request(&self, call: &SlowCall, details: impl FnOnce() -> SlowCallDetails) {
         let LineVerdict::Write { left_out } = self.requests.take() else { return };
-        let Details { content, request_count, response_count, stages, .. } = details();
+        let SlowCallDetails { content, request_count, response_count, stages, .. } = details();
         let start = DateTime::<Utc>::from(SystemTime::now() - call.took);
         let remote = call.client.map_or_else(|| "unix socket".to_owned(), |it| it.to_string());
-        let stage = |of: fn(&Stages) -> Duration| {
+        let stage = |of: fn(&WriteStages) -> Duration| {
             stages.as_ref().map(|stages| GoDuration(of(stages)).to_string())
         };
         tracing::warn!(
@@ -151,7 +156,7 @@ pub struct SlowCall {
 
 /// The stages of a write, as measured by the member that sends the response.
 #[derive(Clone, Copy, Debug)]
-pub struct Stages {
+pub struct WriteStages {
     /// Time from the arrival of the first request in the write's batch until the batch was proposed to raft.
     pub queue: Duration,
     /// Time in which this member wrote the request to its log.
@@ -164,7 +169,7 @@ pub struct Stages {
 
 /// Details of a slow call that only the service knows.
 #[derive(Debug, Default)]
-pub struct Details {
+pub struct SlowCallDetails {
     /// The request without values and passwords.
     content: String,
     /// etcd's log field `request count`: 1 for a put, 0 for a range or a deletion, `None` for other requests.
@@ -172,12 +177,12 @@ pub struct Details {
     /// Number of keys in the range that was read. `None` if it is unknown, or the request is not a `Range`.
     response_count: Option<i64>,
     response_bytes: Option<usize>,
-    stages: Option<Stages>,
+    stages: Option<WriteStages>,
     /// For a warning about a slow apply of writes: the number of requests that were applied together. Otherwise `None`.
     requests: Option<usize>,
 }
 
-impl Details {
+impl SlowCallDetails {
     /// The log fields for a warning about a slow `Range`. `count` is the number of keys in the range, if known.
     pub fn of_range(request: &RangeRequest, count: Option<i64>) -> Self {
         Self {
@@ -193,7 +198,7 @@ impl Details {
         Self { content: content::of_txn(request), ..Self::default() }
     }
 
-    pub fn of_command(command: &Command, stages: Option<Stages>) -> Self {
+    pub fn of_command(command: &Command, stages: Option<WriteStages>) -> Self {
         let request_count = match command {
             Command::Put(_) | Command::CompressedPut(_) => Some(1),
             Command::DeleteRange(_) => Some(0),
@@ -234,13 +239,13 @@ impl SlowCalls {
         if self.has_details.get() {
             self.pending.replace(Some(call));
         } else {
-            self.warn(&call, Details::default);
+            self.warn(&call, SlowCallDetails::default);
         }
     }
 
     /// Runs `answer`, which sends a call's response. If the call was slow, logs a warning with the fields from `details`.
     #[inline]
-    pub fn answer(&self, answer: impl FnOnce(), details: impl Fn() -> Details) {
+    pub fn answer(&self, answer: impl FnOnce(), details: impl Fn() -> SlowCallDetails) {
         self.answer_measured(None, answer, details);
     }
 
@@ -251,7 +256,7 @@ impl SlowCalls {
         &self,
         took: Option<Duration>,
         answer: impl FnOnce(),
-        details: impl Fn() -> Details,
+        details: impl Fn() -> SlowCallDetails,
     ) {
         self.has_details.set(true);
         answer();
@@ -262,17 +267,17 @@ impl SlowCalls {
     }
 
     #[cold]
-    fn warn_of_pending(&self, took: Option<Duration>, details: impl Fn() -> Details) {
+    fn warn_of_pending(&self, took: Option<Duration>, details: impl Fn() -> SlowCallDetails) {
         if let Some(call) = self.pending.take() {
             self.warn(&SlowCall { took: took.unwrap_or(call.took), ..call }, details);
         }
     }
 
-    fn warn(&self, call: &SlowCall, details: impl Fn() -> Details) {
+    fn warn(&self, call: &SlowCall, details: impl Fn() -> SlowCallDetails) {
         // Warn of a slow apply only for ranges: the log shard measures and logs writes itself.
         if call.method == Method::Range && call.took > self.log.apply {
             let response_bytes = Some(call.response_bytes);
-            let details = || Details { response_bytes, ..details() };
+            let details = || SlowCallDetails { response_bytes, ..details() };
             self.log.warn_of_apply(call.took, "read-only range ", details);
         }
         if call.took > self.log.request {

@@ -13,7 +13,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 
 use super::ring::driver::GLOMMIO_RING_ENTRIES;
-use super::ring::queue::{Level, Ring};
+use super::ring::queue::{Ring, RingLevel};
 
 /// The lowest `RLIMIT_MEMLOCK` with which glommio makes an executor.
 const LOCKED_BYTES_MIN: u64 = 512 << 10;
@@ -92,20 +92,20 @@ fn switched_off() -> Option<u8> {
 
 /// Whether this process uses io_uring or epoll, with the reason if io_uring is unavailable.
 #[derive(Debug)]
-pub struct Choice {
+pub struct IoChoice {
     pub io: Io,
     /// Why this process cannot use io_uring. `None` if it uses io_uring, or has not tried to.
     obstacle: Option<NoRing>,
     /// The features of io_uring that the rings use. `None` on epoll.
-    level: Option<Level>,
+    level: Option<RingLevel>,
 }
 
-impl Choice {
+impl IoChoice {
     fn best(executors: usize) -> Self {
         check_rings(executors).map_or_else(|obstacle| Self::epoll(Some(obstacle)), Self::uring)
     }
 
-    fn uring(level: Level) -> Self {
+    fn uring(level: RingLevel) -> Self {
         urd_wal::disk::ring::enable();
         Self { io: Io::Uring, obstacle: None, level: Some(level) }
     }
@@ -138,7 +138,7 @@ impl Choice {
     }
 }
 
-static CHOICE: OnceLock<Choice> = OnceLock::new();
+static CHOICE: OnceLock<IoChoice> = OnceLock::new();
 
 /// Chooses io_uring or epoll for a process with `executors` executors, and logs the choice. Without `wanted`, prefers io_uring.
 /// Call it before the first executor is made: a choice is final.
@@ -147,21 +147,21 @@ static CHOICE: OnceLock<Choice> = OnceLock::new();
 /// `wanted` is io_uring, which this process cannot use.
 pub fn choose(wanted: Option<Io>, executors: usize) -> Result<(), NoRing> {
     let chosen = match wanted {
-        None => Choice::best(executors),
-        Some(Io::Uring) => Choice::uring(check_rings(executors)?),
-        Some(Io::Epoll) => Choice::epoll(None),
+        None => IoChoice::best(executors),
+        Some(Io::Uring) => IoChoice::uring(check_rings(executors)?),
+        Some(Io::Epoll) => IoChoice::epoll(None),
     };
     CHOICE.get_or_init(|| chosen).log();
     Ok(())
 }
 
 /// Whether this process uses io_uring or epoll. If [`choose`] was not called, io_uring is used where possible.
-pub fn choice() -> &'static Choice {
-    CHOICE.get_or_init(|| Choice::best(1))
+pub fn choice() -> &'static IoChoice {
+    CHOICE.get_or_init(|| IoChoice::best(1))
 }
 
 /// Checks that io_uring works, by making as many rings as all executors need: some kernels count rings as a user's locked memory.
-fn check_rings(executors: usize) -> Result<Level, NoRing> {
+fn check_rings(executors: usize) -> Result<RingLevel, NoRing> {
     let ring = IoUring::new(GLOMMIO_RING_ENTRIES)?;
     let mut probe = Probe::new();
     ring.submitter().register_probe(&mut probe).map_err(|error| match error.kind() {

@@ -49,11 +49,11 @@ pub mod unix;
 mod usage;
 
 pub use self::allocator::keep_free_memory;
-pub use self::choice::{Choice, Io, NoRing, choice, choose};
+pub use self::choice::{Io, IoChoice, NoRing, choice, choose};
 pub use self::disk::{Disk, DiskThreads, open_disk};
 pub use self::executor::Executor;
 pub use self::socket::{AcceptedTcpStream, TcpListener, TcpStream};
 pub use self::task::{Task, spawn_blocking, spawn_local};
-pub use self::threads::{Pool, make_background, place, unpinned};
+pub use self::threads::{Pool, make_background, set_affinity, unpinned};
 pub use self::timer::{Timer, next_tick, sleep, tick, within};
 pub use self::usage::Usage;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::{pending, poll_once, yield_now, zip};
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use rustix::net::{AddressFamily, SocketType, bind, getsockname, socket};
-use urd_wal::{Entry, Log, Options};
+use urd_wal::{Log, LogOptions, NewEntry};
 
 use super::*;
 
@@ -257,12 +257,12 @@ fn short_and_long_writes_reach_the_log() {
     on_both(async || {
         let directory = tempfile::tempdir().unwrap();
         let disk = open_disk(directory.path(), &[]).await.unwrap();
-        let options = Options { segment_bytes: 4 << 20, ..Options::new(7) };
+        let options = LogOptions { segment_bytes: 4 << 20, ..LogOptions::new(7) };
         let (mut log, _) = Log::open(disk.clone(), options).await.unwrap();
         let payloads = [100, 9000, 700_000, 100, 20_000].map(|bytes| vec![bytes as u8; bytes]);
         let mut writes = Vec::new();
         for (index, payload) in (1..).zip(&payloads) {
-            let write = log.append(None, &[Entry { index, payload: [payload, &[]] }]).unwrap();
+            let write = log.append(None, &[NewEntry { index, payload: [payload, &[]] }]).unwrap();
             writes.push(spawn_local(write.done));
         }
         for write in writes {

@@ -13,7 +13,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use rustix::process::{getpriority_process, setpriority_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tokio::sync::oneshot;
-use urd_base::thread::{self, Output};
+use urd_base::thread::{self, BoxedOutput};
 
 /// Added to the nice value of a background thread. On a CPU that it shares with a busy shard, it gets a quarter of the time.
 const BACKGROUND_NICE: i32 = 5;
@@ -108,7 +108,7 @@ impl Pool {
         async move { restore(output.await.expect("invariant: work that panics ends the process")) }
     }
 
-    fn enqueue(&self, work: thread::Work) -> oneshot::Receiver<Output> {
+    fn enqueue(&self, work: thread::BoxedWork) -> oneshot::Receiver<BoxedOutput> {
         let (sender, receiver) = oneshot::channel();
         let work: Work = Box::new(move || {
             // An error is ignored: it only means that the caller has stopped waiting for the output.
@@ -132,7 +132,7 @@ impl Pool {
         let is_background = self.is_background;
         let thread = thread::spawn(self.name, move || {
             // If the CPU affinity cannot be set, the thread works on the CPU of the executor that started it.
-            let placed = if is_background { make_background(&cpus) } else { place(&cpus) };
+            let placed = if is_background { make_background(&cpus) } else { set_affinity(&cpus) };
             placed.ok();
             while let Some(work) = shared.next() {
                 work();
@@ -158,7 +158,7 @@ impl Drop for Pool {
 }
 
 /// Sets the calling thread's CPU affinity to `cpus`. After an error the affinity is unchanged.
-pub fn place(cpus: &[usize]) -> io::Result<()> {
+pub fn set_affinity(cpus: &[usize]) -> io::Result<()> {
     let mut set = CpuSet::new();
     for &cpu in cpus {
         set.set(cpu);
@@ -169,7 +169,7 @@ pub fn place(cpus: &[usize]) -> io::Result<()> {
 /// Runs `work` on this thread with its affinity widened to `cpus`, so that threads which `work` starts are not pinned.
 pub fn unpinned<T>(cpus: &[usize], work: impl FnOnce() -> T) -> T {
     let Ok(before) = sched_getaffinity(None) else { return work() };
-    let is_widened = place(cpus).is_ok();
+    let is_widened = set_affinity(cpus).is_ok();
     let result = work();
     if is_widened && let Err(error) = sched_setaffinity(None, &before) {
         tracing::warn!("cannot pin a thread to its CPU again: {error}");
@@ -180,7 +180,7 @@ pub fn unpinned<T>(cpus: &[usize], work: impl FnOnce() -> T) -> T {
 /// Lets the calling thread run on any of `cpus`, with a lower priority than shards. Otherwise it would share the CPU of
 /// the executor that started it. After an error the thread still works.
 pub fn make_background(cpus: &[usize]) -> io::Result<()> {
-    place(cpus)?;
+    set_affinity(cpus)?;
     // On Linux the nice value belongs to a thread, so the `_process` calls affect only the calling thread.
     let nice = getpriority_process(None)?;
     setpriority_process(None, (nice + BACKGROUND_NICE).min(NICE_MAX))?;
@@ -195,7 +195,7 @@ mod tests {
     fn a_thread_returns_to_its_cpu() {
         let own = || sched_getaffinity(None).unwrap();
         let allowed: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|cpu| own().is_set(*cpu)).collect();
-        place(&allowed[..1]).unwrap();
+        set_affinity(&allowed[..1]).unwrap();
         let inherited = unpinned(&allowed, || std::thread::spawn(own).join().unwrap());
         assert_eq!((inherited.count() as usize, own().count()), (allowed.len(), 1));
     }
@@ -207,7 +207,7 @@ mod tests {
         let thread = std::thread::spawn(move || {
             let before = getpriority_process(None).unwrap();
             // As a thread of an executor, which is bound to one CPU.
-            place(&cpus[..1]).unwrap();
+            set_affinity(&cpus[..1]).unwrap();
             make_background(&cpus).unwrap();
             let nice = getpriority_process(None).unwrap();
             assert_eq!(nice, (before + BACKGROUND_NICE).min(NICE_MAX));

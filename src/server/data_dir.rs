@@ -44,7 +44,7 @@ pub(super) use self::files::{
 };
 pub(super) use self::identity::{IDENTITY, store as store_identity};
 pub use self::identity::{StoredIdentity, refuse_first_release};
-pub(super) use self::layout::{Layout, has_member};
+pub(super) use self::layout::{DataDirLayout, has_member};
 
 pub(super) const LOCK: &str = "LOCK";
 
@@ -52,7 +52,7 @@ pub(super) const LOCK: &str = "LOCK";
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    layout: Layout,
+    layout: DataDirLayout,
     /// Whether the locks are shared ones, which admit other read-only users.
     is_shared: bool,
     /// The files and directories that this process has locked. Closing one releases its lock.
@@ -80,13 +80,13 @@ impl DataDir {
         fs::read_dir(path).map_err(|source| io_error("read the directory", path, source))?;
         let data_dir = Self::locked(path, is_shared)?;
         match data_dir.layout {
-            Layout::Moving => Err(DataDirError::Moving(path.to_owned())),
-            Layout::Current | Layout::Nested | Layout::Flat => Ok(data_dir),
+            DataDirLayout::Moving => Err(DataDirError::Moving(path.to_owned())),
+            DataDirLayout::Current | DataDirLayout::Nested | DataDirLayout::Flat => Ok(data_dir),
         }
     }
 
     fn locked(path: &Path, is_shared: bool) -> Result<Self, DataDirError> {
-        let layout = Layout::Current;
+        let layout = DataDirLayout::Current;
         let locks = Vec::new();
         let mut data_dir = Self { path: path.to_owned(), layout, is_shared, locks };
         data_dir.lock_directory(path)?;
@@ -96,7 +96,7 @@ impl DataDir {
                 data_dir.lock_file(directory)?;
             }
         }
-        data_dir.layout = Layout::of(path)?;
+        data_dir.layout = DataDirLayout::of(path)?;
         Ok(data_dir)
     }
 
@@ -144,14 +144,14 @@ impl DataDir {
     }
 
     /// Finds out again where the member's files are, after they were moved.
-    pub(super) fn update_layout(&mut self) -> Result<Layout, DataDirError> {
-        self.layout = Layout::of(&self.path)?;
+    pub(super) fn update_layout(&mut self) -> Result<DataDirLayout, DataDirError> {
+        self.layout = DataDirLayout::of(&self.path)?;
         Ok(self.layout)
     }
 
     /// Whether the member's files are where an earlier release has them.
     pub fn is_of_earlier_release(&self) -> bool {
-        self.layout != Layout::Current
+        self.layout != DataDirLayout::Current
     }
 
     /// The directory with the member's identity and `tree`.
@@ -197,13 +197,13 @@ impl DataDir {
     /// Moves the files of an earlier release to the state directory, or continues an interrupted move. The log is packed then.
     pub(super) fn move_files(&mut self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
         let path = self.path.clone();
-        if self.layout != Layout::Nested {
+        if self.layout != DataDirLayout::Nested {
             self.lock_file(&path)?;
             flat::move_files(&path, wal_dir)?;
         }
         flat::unlink(&path)?;
         nested::move_files(&path)?;
-        self.layout = Layout::Current;
+        self.layout = DataDirLayout::Current;
         tracing::info!(to = ?self.state_dir(), "moved the files of an earlier release");
         self.lock_member()
     }
@@ -213,11 +213,11 @@ impl DataDir {
     /// # Errors
     /// A file cannot be moved. This release still opens the directory, and the call can be repeated.
     pub fn move_back(&mut self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
-        if self.layout == Layout::Current {
+        if self.layout == DataDirLayout::Current {
             nested::move_back(&self.path, wal_dir)?;
-            self.layout = Layout::Nested;
+            self.layout = DataDirLayout::Nested;
         }
-        if self.layout == Layout::Nested {
+        if self.layout == DataDirLayout::Nested {
             nested::link_back(&self.path)?;
             let failed = |source| io_error("create links in", &self.path, source);
             flat::link(&self.path).map_err(failed)?;

@@ -5,7 +5,7 @@ use std::io;
 use thiserror::Error;
 use urd_base::ids::{MemberId, Revision};
 use urd_base::ownership;
-use urd_member::Failure;
+use urd_member::MemberFailure;
 use urd_member::raft::Fatal;
 use urd_net::BindError;
 use urd_system::SystemError;
@@ -25,7 +25,7 @@ pub enum RunError {
     Tls(#[from] urd_client::tls::Error),
     /// The flags that only a first start uses are wrong.
     #[error(transparent)]
-    InitialCluster(Box<urd_config::Failure>),
+    InitialCluster(Box<urd_config::ConfigFailure>),
     #[error(transparent)]
     Dns(#[from] DnsError),
     #[error(transparent)]
@@ -89,11 +89,11 @@ pub enum RunError {
     #[error("open the log in {directory}: {source}{}", ownership::explain(directory.as_ref(), source))]
     OpenLog { directory: String, source: urd_wal::OpenError },
     #[error("open the checkpoint's directory {directory}: {source}{}", ownership::explain(directory.as_ref(), source))]
-    TreeDir { directory: String, source: io::Error },
+    EngineDir { directory: String, source: io::Error },
     #[error("{source}{}", ownership::explain(directory.as_ref(), source))]
-    OpenCheckpoint { directory: String, source: urd_store::storage::Failure },
+    OpenCheckpoint { directory: String, source: urd_store::storage::EngineError },
     #[error("open the checkpoint: {0}")]
-    Store(#[from] urd_store::Fault),
+    Store(#[from] urd_store::StoreFault),
     #[error("replay the log: {0}")]
     Replay(Fatal),
     #[error(
@@ -123,9 +123,9 @@ pub enum RunError {
     #[error(transparent)]
     Audit(#[from] urd_monitoring::audit::OpenError),
     #[error(transparent)]
-    Archive(#[from] urd_formats::archive::OpenError),
+    Archive(#[from] urd_formats::archive::OpenArchiveError),
     #[error(transparent)]
-    Failed(#[from] Failure),
+    Failed(#[from] MemberFailure),
 }
 
 impl From<SystemError> for RunError {
@@ -137,8 +137,8 @@ impl From<SystemError> for RunError {
     }
 }
 
-impl From<urd_config::Failure> for RunError {
-    fn from(failure: urd_config::Failure) -> Self {
+impl From<urd_config::ConfigFailure> for RunError {
+    fn from(failure: urd_config::ConfigFailure) -> Self {
         Self::InitialCluster(Box::new(failure))
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
-use urd_engine::{Engine, Reader};
+use urd_engine::{Engine, EngineReader};
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
@@ -22,10 +22,10 @@ use super::view::View;
 
 /// The raised alarms, cached from the table `alarm`. Probes and metrics read them, and must not wait for the disk.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Raised(Arc<[AlarmMember]>);
+pub(super) struct RaisedAlarms(Arc<[AlarmMember]>);
 
-impl Raised {
-    pub(super) fn read(reader: &Reader) -> Self {
+impl RaisedAlarms {
+    pub(super) fn read(reader: &EngineReader) -> Self {
         Self(list(reader, AlarmType::None).into())
     }
 
@@ -95,7 +95,7 @@ pub(super) fn apply(
     AlarmResponse { header: header(revision), alarms }
 }
 
-fn list(reader: &Reader, wanted: AlarmType) -> Vec<AlarmMember> {
+fn list(reader: &EngineReader, wanted: AlarmType) -> Vec<AlarmMember> {
     let keys = reader.cursor_at(&keys::alarm(0, 0)).map_while(|(key, _)| keys::alarm_key(key));
     let alarms = keys.map(|(alarm, member_id)| AlarmMember { member_id, alarm });
     alarms.filter(|alarm| wanted == AlarmType::None || wanted == alarm.alarm()).collect()

@@ -8,23 +8,27 @@ use std::task::{Poll, ready};
 
 use urd_base::ids::Index;
 
-use super::apply::{Applier, Progress};
+use super::apply::{Applier, RequestProgress};
 use super::command::Batch;
-use super::outcome::Outcome;
+use super::outcome::CommandOutcome;
 
 /// How far a raft entry is applied. The store keeps it while a long entry is paused.
 #[derive(Debug)]
-pub(super) struct Application {
+pub(super) struct EntryProgress {
     index: Index,
     /// The outcomes of the requests applied so far.
-    outcomes: Vec<Outcome>,
+    outcomes: Vec<CommandOutcome>,
     /// How far the next request is applied.
-    progress: Progress,
+    progress: RequestProgress,
 }
 
-impl Application {
+impl EntryProgress {
     pub(super) fn new(index: Index, batch: &Batch) -> Self {
-        Self { index, outcomes: Vec::with_capacity(batch.len()), progress: Progress::default() }
+        Self {
+            index,
+            outcomes: Vec::with_capacity(batch.len()),
+            progress: RequestProgress::default(),
+        }
     }
 
     /// Applies the remaining requests of `batch`, and returns all outcomes. `Pending` if the budget `work` runs out first.
@@ -33,7 +37,7 @@ impl Application {
         applier: &mut Applier<'_>,
         batch: &Batch,
         work: &mut usize,
-    ) -> Poll<Vec<Outcome>> {
+    ) -> Poll<Vec<CommandOutcome>> {
         for (command, caller) in batch.requests().skip(self.outcomes.len()) {
             applier.look_up(batch, self.outcomes.len());
             if *work == 0 {
@@ -42,7 +46,7 @@ impl Application {
             let outcome = ready!(applier.apply(command, caller, &mut self.progress, work));
             self.progress.assert_ended();
             self.outcomes.push(outcome);
-            self.progress = Progress::default();
+            self.progress = RequestProgress::default();
         }
         assert_eq!(self.outcomes.len(), batch.len(), "invariant: each request has one outcome");
         Poll::Ready(std::mem::take(&mut self.outcomes))

@@ -9,40 +9,40 @@ use urd_engine::Engine;
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{CompactionResponse, PutRequest, TxnRequest};
 
-use super::alarm::{self, Raised};
+use super::alarm::{self, RaisedAlarms};
 use super::auth::{self, Caller};
 use super::command::{Batch, Command, LeaseExpiry};
 use super::compactions::Compactions;
-use super::compressed::Values;
+use super::compressed::ValueEncoding;
 use super::draft::Drafting;
 use super::encoding::header;
 use super::lease::LeaseChange;
-use super::lease_requests::Leases;
+use super::lease_requests::LeaseWriter;
 use super::look_ups::LookUps;
 use super::meta::Meta;
 use super::mirror::{self, Migrator};
-use super::mvcc::{Scratch, Writer, check_put};
-use super::outcome::{Outcome, Response};
-use super::state::State;
+use super::mvcc::{KeyWriter, Scratch, check_put};
+use super::outcome::{CommandOutcome, CommandResponse};
+use super::state::StoreState;
 use super::work::{self, spend};
 use super::{membership, txn, v2};
 
 /// How far one request of an entry is applied, so that applying can pause and resume.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct RequestProgress {
     /// Whether the request has passed the checks of alarms and permissions.
     is_admitted: bool,
     /// Number of key changes so far in the request's new revision.
     changes: u32,
     drafting: Drafting,
-    txn: txn::Progress,
+    txn: txn::TxnProgress,
     /// In a request that expires a list of leases: the position of the next lease to expire.
     leases: usize,
     copied: mirror::Unwritten,
-    v2: v2::Progress,
+    v2: v2::V2Progress,
 }
 
-impl Progress {
+impl RequestProgress {
     pub(super) fn assert_ended(&self) {
         debug_assert_eq!(self.changes, 0, "invariant: a request ends its revision");
         debug_assert!(self.drafting.is_empty(), "invariant: a response takes its reads");
@@ -52,12 +52,12 @@ impl Progress {
 /// Applies the requests of one raft entry. It borrows the parts of the store that requests change, and cannot publish them.
 pub(super) struct Applier<'a> {
     pub(super) engine: &'a mut Engine,
-    pub(super) state: &'a mut State,
+    pub(super) state: &'a mut StoreState,
     pub(super) compactions: &'a mut Compactions,
     pub(super) scratch: &'a mut Scratch,
     pub(super) look_ups: &'a mut LookUps,
     pub(super) lease_changes: &'a mut Vec<LeaseChange>,
-    pub(super) auth_changes: &'a mut Vec<auth::Change>,
+    pub(super) auth_changes: &'a mut Vec<auth::TokenChange>,
     /// Raft index of the entry.
     pub(super) index: Index,
     /// Whether the entry is [from etcd's log](super::command::FromEtcd).
@@ -99,45 +99,54 @@ impl Applier<'_> {
         &mut self,
         command: &Command,
         caller: Option<&Caller>,
-        progress: &mut Progress,
+        progress: &mut RequestProgress,
         work: &mut usize,
-    ) -> Poll<Outcome> {
+    ) -> Poll<CommandOutcome> {
         if !progress.is_admitted {
             progress.is_admitted = true;
             self.admit(command, caller)?;
         }
-        let Progress { changes, drafting, .. } = progress;
+        let RequestProgress { changes, drafting, .. } = progress;
         let response = match command {
-            Command::Put(request) => return self.put(request, Values::Plain, progress, work),
-            Command::CompressedPut(request) => {
-                return self.put(request, Values::Marked, progress, work);
+            Command::Put(request) => {
+                return self.put(request, ValueEncoding::Plain, progress, work);
             }
-            Command::Txn(request) => return self.txn(request, Values::Plain, progress, work),
+            Command::CompressedPut(request) => {
+                return self.put(request, ValueEncoding::Marked, progress, work);
+            }
+            Command::Txn(request) => {
+                return self.txn(request, ValueEncoding::Plain, progress, work);
+            }
             Command::CompressedTxn(request) => {
-                return self.txn(request, Values::Marked, progress, work);
+                return self.txn(request, ValueEncoding::Marked, progress, work);
             }
             Command::DeleteRange(request) => {
-                let response = ready!(self.write(Values::Plain, changes, |writer, _| {
+                let response = ready!(self.write(ValueEncoding::Plain, changes, |writer, _| {
                     drafting.delete(writer, request, work).map(Ok)
                 }))?;
                 std::mem::take(drafting).into_response(Operation::ResponseDeleteRange(response))
             }
             Command::LeaseRevoke(request) => {
                 let revoked = self.lease(changes, |leases| leases.revoke(request, work));
-                Response::LeaseRevoke(ready!(revoked)?)
+                CommandResponse::LeaseRevoke(ready!(revoked)?)
             }
             Command::LeaseExpiry(request) => return self.expire(request, progress, work),
             Command::Mirror(request) => {
                 ready!(self.migrator().apply(request, &mut progress.copied, work))?;
-                Response::Mirror
+                CommandResponse::Mirror
             }
             Command::V2(request) => {
                 let numbers = &mut self.state.v2;
-                Response::V2(ready!(progress.v2.apply(self.engine, numbers, request, work)))
+                CommandResponse::V2(ready!(progress.v2.apply(self.engine, numbers, request, work)))
             }
             Command::V2Expiry(request) => {
                 let numbers = &mut self.state.v2;
-                Response::V2Expiry(ready!(progress.v2.expire(self.engine, numbers, request, work)))
+                CommandResponse::V2Expiry(ready!(progress.v2.expire(
+                    self.engine,
+                    numbers,
+                    request,
+                    work
+                )))
             }
             _ => {
                 spend(work, work::OPERATION);
@@ -148,21 +157,21 @@ impl Applier<'_> {
     }
 
     /// Applies a request that always finishes in one call, such as a compaction, a lease grant or a membership change.
-    fn apply_short(&mut self, command: &Command, changes: &mut u32) -> Poll<Outcome> {
+    fn apply_short(&mut self, command: &Command, changes: &mut u32) -> Poll<CommandOutcome> {
         Poll::Ready(match command {
             Command::Compaction(request) => self.compact(Revision(request.revision)),
             Command::LeaseGrant(request) => {
                 let granted = self.lease(changes, |leases| leases.grant(request).into());
-                ready!(granted).map(Response::LeaseGrant)
+                ready!(granted).map(CommandResponse::LeaseGrant)
             }
             Command::LeaseCheckpoints(request) => ready!(self.lease(changes, |leases| {
                 leases.checkpoint(request);
-                Poll::Ready(Ok(Response::LeaseCheckpoints))
+                Poll::Ready(Ok(CommandResponse::LeaseCheckpoints))
             })),
             Command::Alarm(request) => {
                 let response = alarm::apply(self.engine, self.state.meta.revision, request);
-                self.state.alarms = Raised::read(self.engine);
-                Ok(Response::Alarm(response))
+                self.state.alarms = RaisedAlarms::read(self.engine);
+                Ok(CommandResponse::Alarm(response))
             }
             Command::MemberAdd(_)
             | Command::MemberRemove(_)
@@ -174,7 +183,9 @@ impl Applier<'_> {
             | Command::Downgrade(_) => membership::apply(self.engine, self.state, command),
             Command::Auth(request) => {
                 auth::apply(self.engine, &mut self.state.auth, self.auth_changes, request)?;
-                Ok(Response::Auth(auth::Response { header: header(self.state.meta.revision) }))
+                Ok(CommandResponse::Auth(auth::Response {
+                    header: header(self.state.meta.revision),
+                }))
             }
             Command::Put(_)
             | Command::CompressedPut(_)
@@ -189,9 +200,11 @@ impl Applier<'_> {
         })
     }
 
-    fn compact(&mut self, revision: Revision) -> Outcome {
+    fn compact(&mut self, revision: Revision) -> CommandOutcome {
         self.compactions.compact(&mut self.state.meta, revision)?;
-        Ok(Response::Compaction(CompactionResponse { header: header(self.state.meta.revision) }))
+        Ok(CommandResponse::Compaction(CompactionResponse {
+            header: header(self.state.meta.revision),
+        }))
     }
 
     fn migrator(&mut self) -> Migrator<'_> {
@@ -209,11 +222,11 @@ impl Applier<'_> {
     fn put(
         &mut self,
         request: &PutRequest,
-        values: Values,
-        progress: &mut Progress,
+        values: ValueEncoding,
+        progress: &mut RequestProgress,
         work: &mut usize,
-    ) -> Poll<Outcome> {
-        let Progress { changes, drafting, .. } = progress;
+    ) -> Poll<CommandOutcome> {
+        let RequestProgress { changes, drafting, .. } = progress;
         let response = ready!(self.write(values, changes, |writer, _| {
             check_put(writer.engine(), request)?;
             Poll::Ready(Ok(drafting.put(writer, request, work)))
@@ -224,11 +237,11 @@ impl Applier<'_> {
     fn txn(
         &mut self,
         request: &TxnRequest,
-        values: Values,
-        progress: &mut Progress,
+        values: ValueEncoding,
+        progress: &mut RequestProgress,
         work: &mut usize,
-    ) -> Poll<Outcome> {
-        let Progress { changes, drafting, txn, .. } = progress;
+    ) -> Poll<CommandOutcome> {
+        let RequestProgress { changes, drafting, txn, .. } = progress;
         let limits_compares =
             self.state.members.version().has(Feature::LimitedCompares) && !self.is_from_etcd;
         let response = ready!(self.write(values, changes, |writer, meta| {
@@ -241,9 +254,9 @@ impl Applier<'_> {
     fn expire(
         &mut self,
         request: &LeaseExpiry,
-        progress: &mut Progress,
+        progress: &mut RequestProgress,
         work: &mut usize,
-    ) -> Poll<Outcome> {
+    ) -> Poll<CommandOutcome> {
         while let Some(&id) = request.leases.get(progress.leases) {
             if *work == 0 {
                 return Poll::Pending;
@@ -253,18 +266,18 @@ impl Applier<'_> {
             }))?;
             progress.leases += 1;
         }
-        Poll::Ready(Ok(Response::LeaseExpiry))
+        Poll::Ready(Ok(CommandResponse::LeaseExpiry))
     }
 
     fn lease<T>(
         &mut self,
         changes: &mut u32,
-        request: impl FnOnce(&mut Leases<'_, '_>) -> Poll<Result<T, Rejected>>,
+        request: impl FnOnce(&mut LeaseWriter<'_, '_>) -> Poll<Result<T, Rejected>>,
     ) -> Poll<Result<T, Rejected>> {
         let index = self.index;
         let mut lease_changes = std::mem::take(self.lease_changes);
-        let result = self.write(Values::Plain, changes, |writer, _| {
-            request(&mut Leases { writer, index, changes: &mut lease_changes })
+        let result = self.write(ValueEncoding::Plain, changes, |writer, _| {
+            request(&mut LeaseWriter { writer, index, changes: &mut lease_changes })
         });
         *self.lease_changes = lease_changes;
         result
@@ -274,15 +287,15 @@ impl Applier<'_> {
     /// carries the number of its key changes across pauses.
     fn write<T>(
         &mut self,
-        values: Values,
+        values: ValueEncoding,
         changes: &mut u32,
-        request: impl FnOnce(&mut Writer<'_>, &Meta) -> Poll<Result<T, Rejected>>,
+        request: impl FnOnce(&mut KeyWriter<'_>, &Meta) -> Poll<Result<T, Rejected>>,
     ) -> Poll<Result<T, Rejected>> {
-        if values == Values::Marked {
+        if values == ValueEncoding::Marked {
             self.state.mark_compressed(self.engine);
         }
         let begin = self.state.meta.revision;
-        let mut writer = Writer::new(self.engine, self.scratch, begin).resume(values, *changes);
+        let mut writer = KeyWriter::new(self.engine, self.scratch, begin).resume(values, *changes);
         let result = request(&mut writer, &self.state.meta);
         *changes = writer.changes();
         let result = ready!(result);

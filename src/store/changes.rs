@@ -1,22 +1,22 @@
 //! All changes that the store keeps, in the order of revisions, for copies of the store in etcd's format.
 //!
-//! Such a copy begins with its length. [`Measure`] computes it, and divides the changes into blocks of similar length.
+//! Such a copy begins with its length. [`HistoryMeasure`] computes it, and divides the changes into blocks of similar length.
 //! [`View::for_each_change`] then reads a block. Both omit the changes that the last compaction made unreadable, even if
 //! this member has not removed them yet: the rest is what an etcd has after that compaction.
 
 use bytes::BytesMut;
 use urd_base::ids::Revision;
-use urd_engine::Change;
+use urd_engine::HistoryChange;
 
 use super::change_id::ChangeId;
-use super::encoding::{KeyValueFields, Shape, encode_key, field_bytes};
+use super::encoding::{KeyValueFields, KeyValueShape, encode_key, field_bytes};
 use super::record::Live;
 use super::view::View;
 use super::walk::is_newest;
 
 /// The most changes in one block of an export to etcd's format.
 const CHANGES_MAX: usize = 32 * 1024;
-/// [`Measure::step`] handles a limited number of records per call. A value counts as one extra record per this many bytes.
+/// [`HistoryMeasure::step`] handles a limited number of records per call. A value counts as one extra record per this many bytes.
 const RECORD_BYTES: usize = 1024;
 
 /// The position of a put or deletion in the history: main revision and sub revision, as in etcd.
@@ -28,7 +28,7 @@ pub struct ChangePlace {
 }
 
 impl ChangePlace {
-    fn of(change: &Change<'_>) -> Self {
+    fn of(change: &HistoryChange<'_>) -> Self {
         let ChangeId { main, sub } = change.id.into();
         Self { main, sub, is_deletion: !change.is_live }
     }
@@ -36,7 +36,7 @@ impl ChangePlace {
 
 /// Consecutive changes of the history that an export to etcd's format reads together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Block {
+pub struct ChangeBlock {
     pub first: ChangePlace,
     /// Number of changes in the block; at least 1.
     pub changes: usize,
@@ -46,15 +46,15 @@ pub struct Block {
 
 /// The `mvccpb.KeyValue` message of a change. For a deletion it has only the key.
 #[derive(Clone, Copy, Debug)]
-pub struct KeyValue<'a> {
+pub struct ChangeKeyValue<'a> {
     user_key: &'a [u8],
     live: Option<&'a Live<'a>>,
 }
 
-impl KeyValue<'_> {
+impl ChangeKeyValue<'_> {
     pub fn encode(&self, out: &mut BytesMut) {
         match self.live {
-            Some(live) => KeyValueFields::of(live, Shape::Whole).encode(out),
+            Some(live) => KeyValueFields::of(live, KeyValueShape::Whole).encode(out),
             None => encode_key(self.user_key, out),
         }
     }
@@ -62,21 +62,21 @@ impl KeyValue<'_> {
 
 /// Divides the history of a view into blocks and adds up their encoded sizes, for an export to etcd's format.
 #[derive(Debug)]
-pub struct Measure {
+pub struct HistoryMeasure {
     view: View,
     block_bytes: u64,
     next: urd_engine::ChangeId,
-    blocks: Vec<Block>,
+    blocks: Vec<ChangeBlock>,
 }
 
-impl Measure {
+impl HistoryMeasure {
     /// Begins to divide the history of `view` into blocks of about `block_bytes`, for an export to etcd's format.
     pub fn new(view: View, block_bytes: u64) -> Self {
         Self { view, block_bytes, next: Default::default(), blocks: Vec::new() }
     }
 
     /// Measures about `records` more changes for an export to etcd's format. Returns all blocks once every change is measured.
-    pub fn step(&mut self, mut records: usize) -> Option<Vec<Block>> {
+    pub fn step(&mut self, mut records: usize) -> Option<Vec<ChangeBlock>> {
         for change in self.view.snapshot().changes(self.next) {
             if records == 0 {
                 self.next = change.id;
@@ -87,7 +87,7 @@ impl Measure {
                 continue;
             }
             let bytes = match Live::of_change(&change) {
-                Some(live) => KeyValueFields::of(&live, Shape::Whole).encoded_len(),
+                Some(live) => KeyValueFields::of(&live, KeyValueShape::Whole).encoded_len(),
                 None => field_bytes(change.key.len()),
             } as u64;
             match self.blocks.last_mut() {
@@ -97,7 +97,11 @@ impl Measure {
                     last.changes += 1;
                     last.bytes += bytes;
                 }
-                _ => self.blocks.push(Block { first: ChangePlace::of(&change), changes: 1, bytes }),
+                _ => self.blocks.push(ChangeBlock {
+                    first: ChangePlace::of(&change),
+                    changes: 1,
+                    bytes,
+                }),
             }
         }
         Some(std::mem::take(&mut self.blocks))
@@ -106,7 +110,7 @@ impl Measure {
 
 impl View {
     /// Whether a change survives the last compaction, regardless of how much this member has physically removed so far.
-    pub(super) fn keeps(&self, change: &Change<'_>) -> bool {
+    pub(super) fn keeps(&self, change: &HistoryChange<'_>) -> bool {
         let main = ChangeId::from(change.id).main;
         let compacted = self.compacted();
         match change.is_live {
@@ -121,13 +125,16 @@ impl View {
         &self,
         first: ChangePlace,
         changes: usize,
-        mut show: impl FnMut(ChangePlace, KeyValue<'_>),
+        mut show: impl FnMut(ChangePlace, ChangeKeyValue<'_>),
     ) {
         let first = ChangeId { main: first.main, sub: first.sub };
         let kept = self.snapshot().changes(first.into()).filter(|change| self.keeps(change));
         for change in kept.take(changes) {
             let live = Live::of_change(&change);
-            show(ChangePlace::of(&change), KeyValue { user_key: change.key, live: live.as_ref() });
+            show(
+                ChangePlace::of(&change),
+                ChangeKeyValue { user_key: change.key, live: live.as_ref() },
+            );
         }
     }
 }

@@ -16,12 +16,12 @@ use urd_base::ids::LeaseId;
 
 use super::auth::{self, Auth};
 use super::change_id::ChangeId;
-use super::fault::Fault;
+use super::fault::StoreFault;
 use super::keys;
 use super::lease::{self, Lease};
 use super::members::Members;
 use super::meta::Meta;
-use super::record::{self, Live, Record};
+use super::record::{self, KeyRecord, Live};
 use super::view::View;
 use super::{mirror, v2};
 
@@ -29,10 +29,10 @@ use super::{mirror, v2};
 const FAULTS_MAX: usize = 20;
 
 /// Checks the store's data in `view` for damage and inconsistencies. Returns the faults found, if any.
-pub fn check(view: &View) -> Vec<Fault> {
+pub fn check(view: &View) -> Vec<StoreFault> {
     let mut check = Check { view, faults: Vec::new(), leased: 0 };
     if let Err(damage) = view.snapshot().check() {
-        return vec![Fault::from(damage)];
+        return vec![StoreFault::from(damage)];
     }
     if let Err(fault) = check_records(view) {
         return vec![fault];
@@ -51,23 +51,23 @@ pub fn check(view: &View) -> Vec<Fault> {
 ///
 /// # Errors
 /// The first record or change that fails the check.
-pub fn check_records(view: &View) -> Result<(), Fault> {
+pub fn check_records(view: &View) -> Result<(), StoreFault> {
     if let Some((key, _)) =
         view.snapshot().cursor_at(&[]).find(|(key, value)| !is_readable(key, value))
     {
-        return Err(Fault::new(&unreadable(key)));
+        return Err(StoreFault::new(&unreadable(key)));
     }
     for change in view.snapshot().changes(Default::default()) {
         let id = ChangeId::from(change.id);
         let key = change.key.escape_ascii();
         if id.main > view.revision() {
-            return Err(Fault::new(&format!(
+            return Err(StoreFault::new(&format!(
                 "{key} has a change beyond revision {}",
                 view.revision()
             )));
         }
         if !record::is_sound(&change) {
-            return Err(Fault::new(&format!("{key} is not readable at revision {}", id.main)));
+            return Err(StoreFault::new(&format!("{key} is not readable at revision {}", id.main)));
         }
     }
     Ok(())
@@ -88,7 +88,7 @@ pub(super) fn unreadable(key: &[u8]) -> String {
 
 struct Check<'a> {
     view: &'a View,
-    faults: Vec<Fault>,
+    faults: Vec<StoreFault>,
     /// Number of live keys with a lease that the check has seen so far.
     leased: u64,
 }
@@ -96,7 +96,7 @@ struct Check<'a> {
 impl Check<'_> {
     fn fault(&mut self, text: String) {
         if self.faults.len() < FAULTS_MAX {
-            self.faults.push(Fault::new(&text));
+            self.faults.push(StoreFault::new(&text));
         }
     }
 
@@ -151,7 +151,7 @@ impl Check<'_> {
     fn versions(&mut self) {
         let reader = self.view.snapshot();
         // The key version that was visited last: its key, and its record unless it is a deletion.
-        let mut newer: Option<(&[u8], Option<Record<'_>>)> = None;
+        let mut newer: Option<(&[u8], Option<KeyRecord<'_>>)> = None;
         for entry in reader.versions(&[]) {
             let name = || format!("{} at revision {}", entry.key.escape_ascii(), entry.id.revision);
             let record = Live::of_entry(reader, entry).map(|live| live.record);
@@ -201,8 +201,8 @@ impl Check<'_> {
     fn sequence(
         &mut self,
         name: impl Fn() -> String,
-        older: Option<Record<'_>>,
-        newer: Record<'_>,
+        older: Option<KeyRecord<'_>>,
+        newer: KeyRecord<'_>,
     ) {
         let follows = match older {
             None => newer.version == 1,
@@ -211,7 +211,7 @@ impl Check<'_> {
             }
         };
         if !follows {
-            let numbers = |record: Record<'_>| (record.create_revision, record.version);
+            let numbers = |record: KeyRecord<'_>| (record.create_revision, record.version);
             let older = older.map(numbers);
             let newer = numbers(newer);
             self.fault(format!("{} is {older:?}, the version after it {newer:?}", name()));

@@ -48,7 +48,7 @@ use super::auth::request::{AuthRequest, Envelope};
 use super::auth::state::Caller;
 use super::history::{Identify, Mark};
 use super::v2::request::{Action as V2Action, Expiry as V2Expiry, V2Request};
-use super::value::Value;
+use super::value::StoredValue;
 use super::{compressed, mirror};
 
 /// The version of the entry format, which is an entry's first byte. Other versions are rejected with a distinct error.
@@ -61,7 +61,7 @@ const REQUEST_HEAD_BYTES: usize = 1 + 4;
 /// The type of a request, as the byte before its length in a raft entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
-pub enum Kind {
+pub enum CommandKind {
     Put = 1,
     DeleteRange = 2,
     Txn = 3,
@@ -155,17 +155,17 @@ pub struct Downgrade {
 
 /// The new cluster version, if `entry` raises it. For other entries this reads only the first two bytes.
 pub fn raised_version(entry: &Bytes) -> Option<Version> {
-    let request = ClusterVersion::decode(sole_message(entry, Kind::ClusterVersion)?).ok()?;
+    let request = ClusterVersion::decode(sole_message(entry, CommandKind::ClusterVersion)?).ok()?;
     Some(request.version())
 }
 
 /// The mark of a term, if `entry` has one. For other kinds of entries this reads only the first two bytes.
 pub fn mark_of(entry: &Bytes) -> Option<Mark> {
-    Identify::decode(sole_message(entry, Kind::Identify)?).ok()?.mark
+    Identify::decode(sole_message(entry, CommandKind::Identify)?).ok()?.mark
 }
 
 /// The message of an entry that begins with a request of `kind`. Members propose such a request alone.
-fn sole_message(entry: &[u8], kind: Kind) -> Option<&[u8]> {
+fn sole_message(entry: &[u8], kind: CommandKind) -> Option<&[u8]> {
     if entry.get(..2)? != [FORMAT_VERSION, kind as u8] {
         return None;
     }
@@ -287,7 +287,7 @@ impl Command {
     }
 
     /// Whether `is_value_valid` accepts every value in a `CompressedPut`, `CompressedTxn` or `Mirror`. True for other requests.
-    fn all_values(&self, is_value_valid: impl Fn(Value<'_>) -> bool) -> bool {
+    fn all_values(&self, is_value_valid: impl Fn(StoredValue<'_>) -> bool) -> bool {
         let is_valid = |marked: &[u8]| compressed::value(marked).is_some_and(&is_value_valid);
         match self {
             Self::CompressedPut(request) => is_valid(&request.value),
@@ -315,33 +315,37 @@ impl Command {
     }
 
     /// Decodes the protobuf message of a request. `None` if this release does not know the request.
-    fn decode(kind: Kind, message: Bytes) -> Result<Option<Self>, prost::DecodeError> {
+    fn decode(kind: CommandKind, message: Bytes) -> Result<Option<Self>, prost::DecodeError> {
         Ok(Some(match kind {
-            Kind::Put => Self::Put(PutRequest::decode(message)?),
-            Kind::DeleteRange => Self::DeleteRange(DeleteRangeRequest::decode(message)?),
-            Kind::Txn => Self::Txn(txn::decode(&message)?),
-            Kind::CompressedPut => Self::CompressedPut(PutRequest::decode(message)?),
-            Kind::CompressedTxn => Self::CompressedTxn(txn::decode(&message)?),
-            Kind::Compaction => Self::Compaction(CompactionRequest::decode(message)?),
-            Kind::LeaseGrant => Self::LeaseGrant(LeaseGrantRequest::decode(message)?),
-            Kind::LeaseRevoke => Self::LeaseRevoke(LeaseRevokeRequest::decode(message)?),
-            Kind::LeaseCheckpoints => Self::LeaseCheckpoints(LeaseCheckpoints::decode(message)?),
-            Kind::LeaseExpiry => Self::LeaseExpiry(LeaseExpiry::decode(message)?),
-            Kind::Alarm => Self::Alarm(AlarmRequest::decode(message)?),
-            Kind::MemberAdd => Self::MemberAdd(MemberAdd::decode(message)?),
-            Kind::MemberRemove => Self::MemberRemove(MemberRemoveRequest::decode(message)?),
-            Kind::MemberPromote => Self::MemberPromote(MemberPromoteRequest::decode(message)?),
-            Kind::MemberUpdate => Self::MemberUpdate(MemberUpdateRequest::decode(message)?),
-            Kind::MemberPublish => Self::MemberPublish(Member::decode(message)?),
-            Kind::V2 => Self::V2(V2Request::decode(message)?),
-            Kind::V2Expiry => Self::V2Expiry(V2Expiry::decode(message)?),
-            Kind::ClusterVersion => Self::ClusterVersion(ClusterVersion::decode(message)?),
-            Kind::Downgrade => Self::Downgrade(Downgrade::decode(message)?),
-            Kind::Identify => Self::Identify(Identify::decode(message)?),
-            Kind::Auth => {
+            CommandKind::Put => Self::Put(PutRequest::decode(message)?),
+            CommandKind::DeleteRange => Self::DeleteRange(DeleteRangeRequest::decode(message)?),
+            CommandKind::Txn => Self::Txn(txn::decode(&message)?),
+            CommandKind::CompressedPut => Self::CompressedPut(PutRequest::decode(message)?),
+            CommandKind::CompressedTxn => Self::CompressedTxn(txn::decode(&message)?),
+            CommandKind::Compaction => Self::Compaction(CompactionRequest::decode(message)?),
+            CommandKind::LeaseGrant => Self::LeaseGrant(LeaseGrantRequest::decode(message)?),
+            CommandKind::LeaseRevoke => Self::LeaseRevoke(LeaseRevokeRequest::decode(message)?),
+            CommandKind::LeaseCheckpoints => {
+                Self::LeaseCheckpoints(LeaseCheckpoints::decode(message)?)
+            }
+            CommandKind::LeaseExpiry => Self::LeaseExpiry(LeaseExpiry::decode(message)?),
+            CommandKind::Alarm => Self::Alarm(AlarmRequest::decode(message)?),
+            CommandKind::MemberAdd => Self::MemberAdd(MemberAdd::decode(message)?),
+            CommandKind::MemberRemove => Self::MemberRemove(MemberRemoveRequest::decode(message)?),
+            CommandKind::MemberPromote => {
+                Self::MemberPromote(MemberPromoteRequest::decode(message)?)
+            }
+            CommandKind::MemberUpdate => Self::MemberUpdate(MemberUpdateRequest::decode(message)?),
+            CommandKind::MemberPublish => Self::MemberPublish(Member::decode(message)?),
+            CommandKind::V2 => Self::V2(V2Request::decode(message)?),
+            CommandKind::V2Expiry => Self::V2Expiry(V2Expiry::decode(message)?),
+            CommandKind::ClusterVersion => Self::ClusterVersion(ClusterVersion::decode(message)?),
+            CommandKind::Downgrade => Self::Downgrade(Downgrade::decode(message)?),
+            CommandKind::Identify => Self::Identify(Identify::decode(message)?),
+            CommandKind::Auth => {
                 return Ok(Envelope::decode(message)?.request.map(Self::Auth));
             }
-            Kind::Mirror => {
+            CommandKind::Mirror => {
                 let request = mirror::MirrorRequest::decode(message)?;
                 if request.step.is_none() {
                     return Ok(None);
@@ -381,7 +385,7 @@ impl BatchBuilder {
 
     /// Appends a request by its protobuf bytes. They must be those of a message that was decoded and validated: every
     /// member stops at an entry that it cannot read.
-    pub fn append(&mut self, kind: Kind, message: &[u8]) {
+    pub fn append(&mut self, kind: CommandKind, message: &[u8]) {
         self.bytes.reserve(REQUEST_HEAD_BYTES + message.len());
         self.append_head(kind as u8, message.len());
         self.bytes.put_slice(message);
@@ -391,32 +395,46 @@ impl BatchBuilder {
     /// Encodes a request, and appends it to the raft entry that is being built.
     pub fn append_command(&mut self, command: &Command) {
         match command {
-            Command::Put(message) => self.append_message(Kind::Put, message),
-            Command::DeleteRange(message) => self.append_message(Kind::DeleteRange, message),
-            Command::Txn(message) => self.append_message(Kind::Txn, message),
-            Command::CompressedPut(message) => self.append_message(Kind::CompressedPut, message),
-            Command::CompressedTxn(message) => self.append_message(Kind::CompressedTxn, message),
-            Command::Compaction(message) => self.append_message(Kind::Compaction, message),
-            Command::LeaseGrant(message) => self.append_message(Kind::LeaseGrant, message),
-            Command::LeaseRevoke(message) => self.append_message(Kind::LeaseRevoke, message),
-            Command::LeaseCheckpoints(message) => {
-                self.append_message(Kind::LeaseCheckpoints, message);
+            Command::Put(message) => self.append_message(CommandKind::Put, message),
+            Command::DeleteRange(message) => self.append_message(CommandKind::DeleteRange, message),
+            Command::Txn(message) => self.append_message(CommandKind::Txn, message),
+            Command::CompressedPut(message) => {
+                self.append_message(CommandKind::CompressedPut, message)
             }
-            Command::LeaseExpiry(message) => self.append_message(Kind::LeaseExpiry, message),
-            Command::Alarm(message) => self.append_message(Kind::Alarm, message),
-            Command::MemberAdd(message) => self.append_message(Kind::MemberAdd, message),
-            Command::MemberRemove(message) => self.append_message(Kind::MemberRemove, message),
-            Command::MemberPromote(message) => self.append_message(Kind::MemberPromote, message),
-            Command::MemberUpdate(message) => self.append_message(Kind::MemberUpdate, message),
-            Command::MemberPublish(message) => self.append_message(Kind::MemberPublish, message),
+            Command::CompressedTxn(message) => {
+                self.append_message(CommandKind::CompressedTxn, message)
+            }
+            Command::Compaction(message) => self.append_message(CommandKind::Compaction, message),
+            Command::LeaseGrant(message) => self.append_message(CommandKind::LeaseGrant, message),
+            Command::LeaseRevoke(message) => self.append_message(CommandKind::LeaseRevoke, message),
+            Command::LeaseCheckpoints(message) => {
+                self.append_message(CommandKind::LeaseCheckpoints, message);
+            }
+            Command::LeaseExpiry(message) => self.append_message(CommandKind::LeaseExpiry, message),
+            Command::Alarm(message) => self.append_message(CommandKind::Alarm, message),
+            Command::MemberAdd(message) => self.append_message(CommandKind::MemberAdd, message),
+            Command::MemberRemove(message) => {
+                self.append_message(CommandKind::MemberRemove, message)
+            }
+            Command::MemberPromote(message) => {
+                self.append_message(CommandKind::MemberPromote, message)
+            }
+            Command::MemberUpdate(message) => {
+                self.append_message(CommandKind::MemberUpdate, message)
+            }
+            Command::MemberPublish(message) => {
+                self.append_message(CommandKind::MemberPublish, message)
+            }
             Command::V2(message) => self.append_v2(message),
-            Command::V2Expiry(message) => self.append_message(Kind::V2Expiry, message),
-            Command::ClusterVersion(message) => self.append_message(Kind::ClusterVersion, message),
-            Command::Mirror(message) => self.append_message(Kind::Mirror, message),
-            Command::Downgrade(message) => self.append_message(Kind::Downgrade, message),
-            Command::Identify(message) => self.append_message(Kind::Identify, message),
+            Command::V2Expiry(message) => self.append_message(CommandKind::V2Expiry, message),
+            Command::ClusterVersion(message) => {
+                self.append_message(CommandKind::ClusterVersion, message)
+            }
+            Command::Mirror(message) => self.append_message(CommandKind::Mirror, message),
+            Command::Downgrade(message) => self.append_message(CommandKind::Downgrade, message),
+            Command::Identify(message) => self.append_message(CommandKind::Identify, message),
             Command::Auth(request) => {
-                self.append_head(Kind::Auth as u8, request.encoded_len());
+                self.append_head(CommandKind::Auth as u8, request.encoded_len());
                 request.encode(&mut self.bytes);
                 self.len += 1;
             }
@@ -439,10 +457,10 @@ impl BatchBuilder {
     }
 
     pub fn append_v2(&mut self, request: &V2Request) {
-        self.append_message(Kind::V2, request);
+        self.append_message(CommandKind::V2, request);
     }
 
-    fn append_message(&mut self, kind: Kind, message: &impl Message) {
+    fn append_message(&mut self, kind: CommandKind, message: &impl Message) {
         self.append_head(kind as u8, message.encoded_len());
         message.encode(&mut self.bytes).expect("invariant: a BytesMut grows as needed");
         self.len += 1;
@@ -621,16 +639,21 @@ impl Batch {
             require(at, entry, length)?;
             return FromEtcd::decode(entry.split_to(length)).map(Record::Origin).map_err(invalid);
         }
-        let kind = Kind::try_from(i32::from(found)).map_err(|_| DecodeError::Kind { at, found })?;
+        let kind =
+            CommandKind::try_from(i32::from(found)).map_err(|_| DecodeError::Kind { at, found })?;
         require(at, entry, length)?;
         Self::decode_request(at, kind, entry.split_to(length)).map(Record::Command)
     }
 
-    fn decode_request(at: usize, kind: Kind, message: Bytes) -> Result<Command, DecodeError> {
+    fn decode_request(
+        at: usize,
+        kind: CommandKind,
+        message: Bytes,
+    ) -> Result<Command, DecodeError> {
         let command = Command::decode(kind, message);
         let command = command.map_err(|source| DecodeError::Message { at, source })?;
         let unknown = match kind {
-            Kind::Mirror => DecodeError::Mirror { at },
+            CommandKind::Mirror => DecodeError::Mirror { at },
             _ => DecodeError::Auth { at },
         };
         match command.ok_or(unknown)? {

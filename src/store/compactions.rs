@@ -11,12 +11,12 @@ pub(super) struct Compactions {
     /// The revision up to which a compaction has begun to remove old versions of keys, so that they may be missing.
     pub(super) started: Revision,
     /// `None` if there was no compaction since the store was opened.
-    pub(super) last: Option<Compaction>,
+    pub(super) last: Option<CompactionSpan>,
 }
 
 /// The compacted revision before and after a compaction.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Compaction {
+pub(super) struct CompactionSpan {
     pub(super) from: Revision,
     pub(super) to: Revision,
 }
@@ -30,7 +30,7 @@ impl Compactions {
         if revision > meta.revision {
             return Err(Rejected::FutureRevision);
         }
-        self.last = Some(Compaction { from: meta.compacted, to: revision });
+        self.last = Some(CompactionSpan { from: meta.compacted, to: revision });
         meta.compacted = revision;
         Ok(())
     }

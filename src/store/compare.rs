@@ -9,13 +9,13 @@ use std::task::{Poll, ready};
 
 use urd_base::error::Rejected;
 use urd_base::limits;
-use urd_engine::Reader;
+use urd_engine::EngineReader;
 use urd_proto::etcdserverpb::Compare;
 use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
 use super::record::Live;
-use super::value::Value;
-use super::walk::{Bounds, walk_newest};
+use super::value::StoredValue;
+use super::walk::{KeyBounds, walk_newest};
 use super::work::{self, spend};
 
 /// Progress in the compares of one transaction and those nested in it.
@@ -24,7 +24,7 @@ pub(super) struct Compares {
     /// Number of the current transaction's compares that were true so far. A paused evaluation resumes after them.
     held: usize,
     /// The keys that a paused compare has yet to visit. `None` if no compare is paused.
-    rest: Option<Bounds>,
+    rest: Option<KeyBounds>,
     /// Cost of the keys and values compared so far; a transaction that exceeds a limit is rejected. Deleted keys cost nothing, so
     /// that all members compute the same cost.
     compared: u64,
@@ -35,7 +35,7 @@ impl Compares {
     /// keys exceed the store's live keys plus [`limits::COMPARED_KEYS_MAX`]. Bytes of compared values count towards that too.
     pub(super) fn all_hold(
         &mut self,
-        reader: &Reader,
+        reader: &EngineReader,
         compares: &[Compare],
         is_limited: bool,
         work: &mut usize,
@@ -55,15 +55,15 @@ impl Compares {
         Poll::Ready(Ok(all_hold))
     }
 
-    fn is_over_limit(&self, reader: &Reader) -> bool {
+    fn is_over_limit(&self, reader: &EngineReader) -> bool {
         let keys = self.compared / work::COMPARED_KEY as u64;
         keys > limits::COMPARED_KEYS_MAX && keys > limits::COMPARED_KEYS_MAX + reader.live_keys()
     }
 
-    fn holds(&mut self, reader: &Reader, compare: &Compare, work: &mut usize) -> Poll<bool> {
+    fn holds(&mut self, reader: &EngineReader, compare: &Compare, work: &mut usize) -> Poll<bool> {
         let mut has_keys = self.rest.is_some();
         let mut rest =
-            self.rest.take().unwrap_or_else(|| Bounds::new(&compare.key, &compare.range_end));
+            self.rest.take().unwrap_or_else(|| KeyBounds::new(&compare.key, &compare.range_end));
         let mut holds = true;
         let walked = walk_newest(reader, &mut rest, work, |live| {
             let (order, bytes) = order(compare, Some(&live));
@@ -108,7 +108,7 @@ fn order(compare: &Compare, live: Option<&Live<'_>>) -> (Ordering, usize) {
     let record = live.map(|live| live.record);
     let actual = match target {
         CompareTarget::Value => {
-            let value = record.map_or(Value::EMPTY, |record| record.value);
+            let value = record.map_or(StoredValue::EMPTY, |record| record.value);
             let given = given_value(compare);
             let bytes = value.len();
             if !orders_values(compare) && bytes != given.len() {

@@ -1,14 +1,14 @@
 //! Puts and transactions with compressed values, as they are in entries.
 //!
-//! In such a request, each value of a put begins with a byte for its [`Form`], unless it is empty. Values in compares stay as
-//! they are. Clients cannot send such requests: they have their own [kinds](super::command::Kind).
+//! In such a request, each value of a put begins with a byte for its [`ValueForm`], unless it is empty. Values in compares stay
+//! as they are. Clients cannot send such requests: they have their own [kinds](super::command::Kind).
 
 use bytes::Bytes;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
 use super::compression;
-use super::value::{Form, Value};
+use super::value::{StoredValue, ValueForm};
 
 /// At most this many bytes of a request's values are compressed, which takes up to 3 ms. Further values stay plain.
 const COMPRESSED_BYTES_PER_REQUEST: usize = 1 << 20;
@@ -58,7 +58,7 @@ fn compressed(value: &[u8], budget: &mut usize) -> Option<Bytes> {
         return None;
     }
     *budget -= value.len();
-    let mut marked = vec![Form::Zstd as u8];
+    let mut marked = vec![ValueForm::Zstd as u8];
     if !compress(value, &mut marked) {
         return None;
     }
@@ -93,29 +93,29 @@ fn looks_random(value: &[u8]) -> bool {
 }
 
 /// The form in which to store an imported value: compressed into `buffer` if that saves enough, or else unchanged.
-pub(super) fn for_record<'a>(value: Value<'a>, buffer: &'a mut Vec<u8>) -> Value<'a> {
+pub(super) fn for_record<'a>(value: StoredValue<'a>, buffer: &'a mut Vec<u8>) -> StoredValue<'a> {
     buffer.clear();
-    let is_compressed = value.form() == Form::Plain && compress(value.stored_bytes(), buffer);
-    if is_compressed { Value::stored(Form::Zstd, buffer) } else { value }
+    let is_compressed = value.form() == ValueForm::Plain && compress(value.stored_bytes(), buffer);
+    if is_compressed { StoredValue::stored(ValueForm::Zstd, buffer) } else { value }
 }
 
 /// Prefixes a value with the byte that marks it as uncompressed. An empty value stays empty.
 fn marked(value: &[u8]) -> Bytes {
-    if value.is_empty() { Bytes::new() } else { [&[Form::Plain as u8], value].concat().into() }
+    if value.is_empty() { Bytes::new() } else { [&[ValueForm::Plain as u8], value].concat().into() }
 }
 
 /// Whether the values of a request's puts begin with a byte that names their compression (`Marked`) or not (`Plain`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Values {
+pub(super) enum ValueEncoding {
     #[default]
     Plain,
     Marked,
 }
 
-impl Values {
-    pub(super) fn of(self, request: &PutRequest) -> Value<'_> {
+impl ValueEncoding {
+    pub(super) fn of(self, request: &PutRequest) -> StoredValue<'_> {
         match self {
-            Self::Plain => Value::plain(&request.value),
+            Self::Plain => StoredValue::plain(&request.value),
             Self::Marked => {
                 value(&request.value).expect("invariant: marked values were checked by decoding")
             }
@@ -124,10 +124,11 @@ impl Values {
 }
 
 /// Parses a put's value, in which the first byte names the compression. `None` if it is invalid, but damage within a compressed
-/// value is only found by [`Value::is_readable`].
-pub(super) fn value(marked: &[u8]) -> Option<Value<'_>> {
-    let Some((&form, stored)) = marked.split_first() else { return Some(Value::EMPTY) };
-    Some(Value::stored(Form::from_number(form)?, stored)).filter(|value| value.is_sound())
+/// value is only found by [`StoredValue::is_readable`].
+pub(super) fn value(marked: &[u8]) -> Option<StoredValue<'_>> {
+    let Some((&form, stored)) = marked.split_first() else { return Some(StoredValue::EMPTY) };
+    Some(StoredValue::stored(ValueForm::from_number(form)?, stored))
+        .filter(|value| value.is_sound())
 }
 
 /// Whether `is_valid` holds for all values of a transaction's puts.
@@ -150,7 +151,7 @@ pub(super) fn plain_txn(request: &TxnRequest) -> TxnRequest {
 }
 
 fn plain(marked: &[u8]) -> Bytes {
-    value(marked).filter(|value| value.is_readable()).map(Value::to_bytes).unwrap_or_default()
+    value(marked).filter(|value| value.is_readable()).map(StoredValue::to_bytes).unwrap_or_default()
 }
 
 fn for_each_put(request: &TxnRequest, show: &mut impl FnMut(&PutRequest)) {

@@ -7,10 +7,10 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use urd_engine::{Count, Reader};
+use urd_engine::{CountProgress, EngineReader};
 
 use super::change_id::ChangeId;
-use super::walk::Bounds;
+use super::walk::KeyBounds;
 
 /// The most range counts in the cache. Each paginated list in progress needs one.
 const RECENT_MAX: usize = 512;
@@ -22,7 +22,7 @@ const CELL_COST_BYTES: usize = 8;
 /// A cached result: the number of keys that the range `bounds` had just after the change `until`.
 #[derive(Debug)]
 struct RangeCount {
-    bounds: Bounds,
+    bounds: KeyBounds,
     until: ChangeId,
     keys: u64,
 }
@@ -38,9 +38,9 @@ impl RecentCounts {
     }
 
     /// The smallest cached key count as of `until`, among the ranges that contain `bounds` and have the same end.
-    fn find(&self, bounds: &Bounds, until: ChangeId) -> Option<Arc<RangeCount>> {
+    fn find(&self, bounds: &KeyBounds, until: ChangeId) -> Option<Arc<RangeCount>> {
         let contains = |counted: &&Arc<RangeCount>| {
-            let Bounds { from, to, .. } = &counted.bounds;
+            let KeyBounds { from, to, .. } = &counted.bounds;
             counted.until == until && *from <= bounds.from && bounds.to == *to
         };
         self.lock().iter().filter(contains).min_by_key(|counted| counted.keys).cloned()
@@ -71,12 +71,12 @@ pub(super) struct Counter {
 #[derive(Clone, Debug)]
 struct OldCount {
     recent: Arc<RecentCounts>,
-    bounds: Bounds,
+    bounds: KeyBounds,
     until: ChangeId,
     /// The cached key count of a range with the same end as `bounds` and an earlier start. If set, the result is this count minus
     /// the keys between the two starts.
     larger: Option<Arc<RangeCount>>,
-    count: Count,
+    count: CountProgress,
 }
 
 impl Counter {
@@ -89,11 +89,16 @@ impl Counter {
     }
 
     /// Prepares to count the keys that the range `bounds` had at an older revision, just after the change `until`.
-    pub(super) fn old(recent: &Arc<RecentCounts>, bounds: &Bounds, until: ChangeId) -> Self {
+    pub(super) fn old(recent: &Arc<RecentCounts>, bounds: &KeyBounds, until: ChangeId) -> Self {
         let larger = recent.find(bounds, until);
         let recent = Arc::clone(recent);
-        let old =
-            OldCount { recent, bounds: bounds.clone(), until, larger, count: Count::default() };
+        let old = OldCount {
+            recent,
+            bounds: bounds.clone(),
+            until,
+            larger,
+            count: CountProgress::default(),
+        };
         Self { old: Some(Box::new(old)), ..Self::known(0) }
     }
 
@@ -110,7 +115,7 @@ impl Counter {
     }
 
     /// Returns a range response's `count`, once its key-values are read. `None` if `budget` ran out first: call it again.
-    pub(super) fn finish(&mut self, reader: &Reader, budget: &mut usize) -> Option<u64> {
+    pub(super) fn finish(&mut self, reader: &EngineReader, budget: &mut usize) -> Option<u64> {
         let Some(old) = &mut self.old else { return Some(self.keys) };
         let OldCount { recent, bounds, until, larger, count } = &mut **old;
         let (from, to) = match larger {

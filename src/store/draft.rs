@@ -5,7 +5,7 @@
 //! them, from the view that publishes the entry. That view has all versions that are needed, because a compaction removes
 //! nothing until one pass after the compaction was published.
 //!
-//! A short draft is completed at once ([`Draft::complete`]), a long one in parts ([`LargeRead`](super::LargeRead)).
+//! A short draft is completed at once ([`ResponseDraft::complete`]), a long one in parts ([`LargeRead`](super::LargeRead)).
 
 use std::task::{Poll, ready};
 
@@ -19,7 +19,7 @@ use urd_proto::etcdserverpb::{
 
 use super::change_id::ChangeId;
 use super::encoding::header;
-use super::mvcc::Writer;
+use super::mvcc::KeyWriter;
 use super::scan::Scan;
 use super::view::View;
 use super::work::{self, spend};
@@ -29,7 +29,7 @@ pub(super) const OPERATION_BYTES: usize = 1024;
 
 /// The response to an applied put, deletion or transaction, without its key-values. Only the responding member reads those.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Draft {
+pub struct ResponseDraft {
     pub(super) response: Operation,
     /// The pending reads of key-values that the response lacks, in the order of the operations.
     pub(super) reads: Vec<DeferredRead>,
@@ -87,7 +87,7 @@ impl Drafting {
     /// Applies a validated put. If it asks for `prev_kv`, records that the previous key-value must be read later.
     pub(super) fn put(
         &mut self,
-        writer: &mut Writer<'_>,
+        writer: &mut KeyWriter<'_>,
         request: &PutRequest,
         work: &mut usize,
     ) -> PutResponse {
@@ -106,7 +106,7 @@ impl Drafting {
     /// Deletes the keys of a range, and postpones the read for `prev_kv`. `Pending` if the budget `work` runs out first.
     pub(super) fn delete(
         &mut self,
-        writer: &mut Writer<'_>,
+        writer: &mut KeyWriter<'_>,
         request: &DeleteRangeRequest,
         work: &mut usize,
     ) -> Poll<DeleteRangeResponse> {
@@ -140,12 +140,12 @@ impl Drafting {
         self.reads.is_empty() && self.before_deletion.is_none()
     }
 
-    pub(super) fn finish(self, response: Operation) -> Draft {
-        Draft { response, reads: self.reads, operations: self.operations }
+    pub(super) fn finish(self, response: Operation) -> ResponseDraft {
+        ResponseDraft { response, reads: self.reads, operations: self.operations }
     }
 }
 
-impl Draft {
+impl ResponseDraft {
     /// The response without its key-values.
     pub fn response(&self) -> &Operation {
         &self.response

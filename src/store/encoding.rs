@@ -7,8 +7,8 @@ use urd_proto::etcdserverpb::range_request::SortTarget;
 use urd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use urd_proto::mvccpb::KeyValue;
 
-use super::record::{Live, Record};
-use super::value::Value;
+use super::record::{KeyRecord, Live};
+use super::value::StoredValue;
 
 /// Tag of `RangeResponse.kvs`: field 2, length-delimited.
 pub(super) const KVS_TAG: u8 = 2 << 3 | 2;
@@ -30,7 +30,7 @@ pub(super) fn header(revision: Revision) -> Option<ResponseHeader> {
 
 /// Which fields of a key-value a response includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shape {
+pub(super) enum KeyValueShape {
     Whole,
     /// A key-value without value and lease. etcd serves `keys_only` from its index, which has neither.
     Index,
@@ -38,7 +38,7 @@ pub(super) enum Shape {
     WithoutValue,
 }
 
-impl Shape {
+impl KeyValueShape {
     pub(super) fn of(request: &RangeRequest) -> Self {
         match request.keys_only {
             false => Self::Whole,
@@ -47,17 +47,17 @@ impl Shape {
         }
     }
 
-    pub(super) fn value<'a>(self, record: Record<'a>) -> Value<'a> {
-        if self == Self::Whole { record.value } else { Value::EMPTY }
+    pub(super) fn value<'a>(self, record: KeyRecord<'a>) -> StoredValue<'a> {
+        if self == Self::Whole { record.value } else { StoredValue::EMPTY }
     }
 
-    pub(super) fn lease(self, record: Record<'_>) -> LeaseId {
+    pub(super) fn lease(self, record: KeyRecord<'_>) -> LeaseId {
         if self == Self::Index { LeaseId(0) } else { record.lease }
     }
 }
 
 /// Copies a stored version into a `KeyValue` message, with the fields that `shape` selects.
-pub(super) fn key_value(live: &Live<'_>, shape: Shape) -> KeyValue {
+pub(super) fn key_value(live: &Live<'_>, shape: KeyValueShape) -> KeyValue {
     KeyValue {
         key: Bytes::copy_from_slice(live.key),
         create_revision: live.record.create_revision.0,
@@ -71,14 +71,14 @@ pub(super) fn key_value(live: &Live<'_>, shape: Shape) -> KeyValue {
 /// A `KeyValue` message that is encoded directly from the engine's bytes.
 pub(super) struct KeyValueFields<'a> {
     live: &'a Live<'a>,
-    value: Value<'a>,
+    value: StoredValue<'a>,
     /// Uncompressed length of the value.
     value_bytes: usize,
     lease: LeaseId,
 }
 
 impl<'a> KeyValueFields<'a> {
-    pub(super) fn of(live: &'a Live<'a>, shape: Shape) -> Self {
+    pub(super) fn of(live: &'a Live<'a>, shape: KeyValueShape) -> Self {
         let value = shape.value(live.record);
         let lease = shape.lease(live.record);
         Self { live, value, value_bytes: value.len(), lease }
@@ -129,7 +129,7 @@ impl<'a> KeyValueFields<'a> {
         }
     }
 
-    pub(super) fn value(&self) -> Value<'a> {
+    pub(super) fn value(&self) -> StoredValue<'a> {
         self.value
     }
 

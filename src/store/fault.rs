@@ -6,12 +6,12 @@ use urd_engine::Damage;
 /// The error for a store whose data are damaged, inconsistent, or written by a newer release.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-pub struct Fault {
+pub struct StoreFault {
     text: String,
     is_newer: bool,
 }
 
-impl Fault {
+impl StoreFault {
     pub(super) fn new(text: &str) -> Self {
         Self { text: text.to_owned(), is_newer: false }
     }
@@ -27,7 +27,7 @@ impl Fault {
     }
 }
 
-impl From<Box<Damage>> for Fault {
+impl From<Box<Damage>> for StoreFault {
     fn from(damage: Box<Damage>) -> Self {
         Self::new(&damage.to_string())
     }

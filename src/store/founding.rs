@@ -1,6 +1,6 @@
 //! Gives a store the members and the history with which a cluster begins. No raft entry records these changes.
 
-use urd_base::history::{History, LogId, Origin, Timeline};
+use urd_base::history::{ClusterHistory, LogId, Origin, Timeline};
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::random::SplitMix64;
 use urd_base::version::{Feature, UNDERSTOOD};
@@ -86,7 +86,7 @@ impl Store {
     }
 
     /// Gives data from a backup the history that the backup names.
-    pub fn restore_history(&mut self, history: &History) {
+    pub fn restore_history(&mut self, history: &ClusterHistory) {
         self.engine.insert(keys::HISTORY_KEY, &history.encode());
         self.publish_members();
     }
@@ -109,7 +109,7 @@ impl Store {
     pub fn found(&mut self, log: LogId) {
         assert!(self.members().log().is_none(), "invariant: a log is founded once");
         let branches = self.members().history().map(|it| it.branches.clone()).unwrap_or_default();
-        let history = History { origin: log.origin, timeline: log.timeline, branches };
+        let history = ClusterHistory { origin: log.origin, timeline: log.timeline, branches };
         let version = self.members().version().max(Feature::Histories.needs());
         self.engine.insert(keys::VERSION_KEY, &[version.0]);
         self.engine.insert(keys::HISTORY_KEY, &history.encode());

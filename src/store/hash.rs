@@ -11,7 +11,7 @@
 //!   is empty);
 //! - a tombstone at c itself never counts (versions of etcd differ in keeping it).
 //!
-//! [`TreeHash`] covers the tables and the history, for `Maintenance.Hash`. Like etcd's, it differs between members whose
+//! [`StoreHash`] covers the tables and the history, for `Maintenance.Hash`. Like etcd's, it differs between members whose
 //! removal of compacted changes has progressed differently.
 
 use std::ops::ControlFlow;
@@ -20,13 +20,13 @@ use bytes::{BufMut, BytesMut};
 use crc32c::{crc32c, crc32c_append};
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
-use urd_engine::{Change, Replaced};
+use urd_engine::{HistoryChange, ReplacedVersions};
 
 use super::change_id::ChangeId;
-use super::encoding::{KeyValueFields, Shape, encode_key};
+use super::encoding::{KeyValueFields, KeyValueShape, encode_key};
 use super::record::Live;
 use super::view::View;
-use super::walk::{Bounds, Direction, Progress, Walk};
+use super::walk::{Direction, KeyBounds, Walk, WalkProgress};
 
 /// The name of etcd's bucket of keys, which HashKV hashes first.
 const BUCKET: &[u8] = b"key";
@@ -54,7 +54,7 @@ pub struct HashScan {
     /// The compacted revision. Up to it, superseded changes and tombstones are not hashed, whether removed yet or not.
     compacted: Revision,
     /// Superseded key versions up to the compacted revision, which HashKV skips. `None` until the scan begins to collect them.
-    replaced: Option<Replaced>,
+    replaced: Option<ReplacedVersions>,
     /// A resumable search for any live key at `revision`: etcd's HashKV treats compacted revisions differently if there is none.
     search: Walk,
     hash: u32,
@@ -104,7 +104,7 @@ impl HashScan {
             revision,
             compacted,
             replaced: None,
-            search: Walk::new(Bounds::all(), ChangeId::last_of(revision), Direction::Ascending),
+            search: Walk::new(KeyBounds::all(), ChangeId::last_of(revision), Direction::Ascending),
             hash: crc32c(BUCKET),
             next: ChangeId::first_of(Revision(0)),
             buffer: BytesMut::new(),
@@ -117,7 +117,7 @@ impl HashScan {
         if self.replaced.is_none() {
             let kept = self.find_kept(&view, &mut budget_bytes)?;
             let unsigned = |revision: Revision| revision.0.max(0).cast_unsigned();
-            self.replaced = Some(Replaced::new(unsigned(self.compacted), unsigned(kept)));
+            self.replaced = Some(ReplacedVersions::new(unsigned(self.compacted), unsigned(kept)));
         }
         if !self.hash_slice(&view, budget_bytes) {
             return None;
@@ -138,7 +138,7 @@ impl HashScan {
             kept = self.revision;
             ControlFlow::Break(())
         });
-        if progress == Progress::Done { Some(kept) } else { None }
+        if progress == WalkProgress::Done { Some(kept) } else { None }
     }
 
     /// Hashes changes until `budget` is spent. True if the hash is complete.
@@ -176,12 +176,12 @@ impl HashScan {
 }
 
 /// Appends the bytes that etcd's HashKV hashes for a change: its revision and its `KeyValue`.
-fn encode_change(id: ChangeId, change: &Change<'_>, out: &mut BytesMut) {
+fn encode_change(id: ChangeId, change: &HistoryChange<'_>, out: &mut BytesMut) {
     out.put_i64(id.main.0);
     out.put_u8(b'_');
     out.put_u64(id.sub.into());
     match Live::of_change(change) {
-        Some(live) => KeyValueFields::of(&live, Shape::Whole).encode(out),
+        Some(live) => KeyValueFields::of(&live, KeyValueShape::Whole).encode(out),
         None => {
             out.put_u8(b't');
             encode_key(change.key, out);
@@ -191,7 +191,7 @@ fn encode_change(id: ChangeId, change: &Change<'_>, out: &mut BytesMut) {
 
 /// Computes a hash of all tables and changes of a view.
 #[derive(Debug)]
-pub struct TreeHash {
+pub struct StoreHash {
     view: View,
     hash: u32,
     /// The next key to hash in the store's unversioned tables, such as leases and users. `None` once all are hashed.
@@ -199,7 +199,7 @@ pub struct TreeHash {
     next_change: urd_engine::ChangeId,
 }
 
-impl TreeHash {
+impl StoreHash {
     pub fn new(view: View) -> Self {
         Self { view, hash: crc32c(&[]), next: Some(Vec::new()), next_change: Default::default() }
     }

@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 
 use crc32c::crc32c_append;
 use serde::{Deserialize, Serialize};
-use urd_base::history::{DiskId, History, LogId, Origin, Timeline};
+use urd_base::history::{ClusterHistory, DiskId, LogId, Origin, Timeline};
 use urd_base::ids::{MemberId, Revision};
-use urd_engine::{Engine, Reader};
+use urd_engine::{Engine, EngineReader};
 
 use super::keys;
 use super::view::View;
@@ -38,7 +38,7 @@ pub struct Mark {
 /// Records the disks of members, marks a term, or begins a timeline. Needs `Feature::Histories`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Identify {
-    /// The store's next [`History`], encoded. Empty if the history stays.
+    /// The store's next [`ClusterHistory`], encoded. Empty if the history stays.
     #[prost(bytes = "vec", tag = "1")]
     history: Vec<u8>,
     /// The timeline that `history` follows, or 0 if the store has none. If the store has another one, its history stays.
@@ -54,7 +54,7 @@ pub struct Identify {
 impl Identify {
     /// A request to replace the history `current` by `next`. It has no effect if the history has changed meanwhile.
     #[must_use]
-    pub fn history(current: Option<&History>, next: &History) -> Self {
+    pub fn history(current: Option<&ClusterHistory>, next: &ClusterHistory) -> Self {
         let after = current.map_or(0, |current| current.timeline.0);
         Self { history: next.encode(), after, ..Self::default() }
     }
@@ -73,8 +73,8 @@ impl Identify {
 
     /// The history that this request sets, if any.
     #[must_use]
-    pub fn next_history(&self) -> Option<History> {
-        History::decode(&self.history).filter(|next| next.timeline != Timeline::PENDING)
+    pub fn next_history(&self) -> Option<ClusterHistory> {
+        ClusterHistory::decode(&self.history).filter(|next| next.timeline != Timeline::PENDING)
     }
 
     pub fn disks(&self) -> impl Iterator<Item = (MemberId, DiskId)> {
@@ -114,7 +114,7 @@ impl Identify {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Recorded {
     /// `None` until a cluster of an earlier release has got its history, and for a backup that has none.
-    pub history: Option<History>,
+    pub history: Option<ClusterHistory>,
     /// `None` while there is no history, and for restored data until their cluster is formed.
     pub log: Option<LogId>,
     pub disks: BTreeMap<MemberId, DiskId>,
@@ -124,10 +124,10 @@ pub struct Recorded {
 
 impl Recorded {
     /// Reads the tables. `None` if a record is invalid.
-    pub(super) fn read(reader: &Reader) -> Option<Self> {
+    pub(super) fn read(reader: &EngineReader) -> Option<Self> {
         let mut recorded = Self::default();
         if let Some(bytes) = reader.get(keys::HISTORY_KEY) {
-            recorded.history = Some(History::decode(bytes)?);
+            recorded.history = Some(ClusterHistory::decode(bytes)?);
         }
         if let Some(bytes) = reader.get(keys::LOG_ID_KEY) {
             recorded.log = Some(LogId::decode(bytes)?);

@@ -13,11 +13,11 @@ use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 
 use super::change_id::ChangeId;
-use super::draft::{DeferredRead, Draft, OPERATION_BYTES};
-use super::encoding::{KVS_TAG, KeyValueFields, Shape};
+use super::draft::{DeferredRead, OPERATION_BYTES, ResponseDraft};
+use super::encoding::{KVS_TAG, KeyValueFields, KeyValueShape};
 use super::range_scan::RangeScan;
 use super::record::Live;
-use super::scan::{Measure, Scan, ScanEnd, Sink};
+use super::scan::{RangeSink, Scan, ScanEnd, ScanMeasure};
 use super::view::View;
 use super::work::{self, spend};
 
@@ -40,7 +40,7 @@ pub struct LargeRead {
     /// The response's reads of ranges and `prev_kv`s that are still to be measured, in order.
     waiting: std::vec::IntoIter<DeferredRead>,
     /// The range or `prev_kv` read that is being measured: (index of its operation, its scan, its encoded size so far).
-    current: Option<(usize, Box<Scan>, Measure)>,
+    current: Option<(usize, Box<Scan>, ScanMeasure)>,
     measured: VecDeque<Measured>,
     /// Encoded size of the large response's key-values, counting only the ranges and `prev_kv`s that are completely measured.
     bytes: u64,
@@ -61,13 +61,13 @@ impl LargeRead {
     pub fn range(scan: RangeScan, begun: Bytes) -> Self {
         let (view, scan) = scan.into_parts();
         let response = Operation::ResponseRange(RangeResponse::default());
-        let read = Self::draft(view, Draft { response, reads: Vec::new(), operations: 0 });
-        let current = Some((0, Box::new(scan), Measure::default()));
+        let read = Self::draft(view, ResponseDraft { response, reads: Vec::new(), operations: 0 });
+        let current = Some((0, Box::new(scan), ScanMeasure::default()));
         Self { held_bytes: begun.len(), begun, current, ..read }
     }
 
     /// Prepares to read from `view` the key-values that the response in `draft` lacks.
-    pub fn draft(view: View, draft: Draft) -> Self {
+    pub fn draft(view: View, draft: ResponseDraft) -> Self {
         Self {
             view,
             response: draft.response,
@@ -85,7 +85,7 @@ impl LargeRead {
         let snapshot = self.view.snapshot();
         while let Some((operation, mut scan, mut measure)) = self.current.take().or_else(|| {
             let read = self.waiting.next()?;
-            Some((read.operation, Box::new(read.scan(&self.view)), Measure::default()))
+            Some((read.operation, Box::new(read.scan(&self.view)), ScanMeasure::default()))
         }) {
             let Some(end) = scan.measure(snapshot, &mut budget_bytes, &mut measure) else {
                 self.current = Some((operation, scan, measure));
@@ -115,7 +115,7 @@ impl LargeRead {
     }
 
     /// Turns the response into a message to encode, with `head` as its header. [`LargeRead::measure`] must have returned true.
-    pub fn into_message(mut self, head: ResponseHeader) -> Message {
+    pub fn into_message(mut self, head: ResponseHeader) -> LargeMessage {
         let is_measured = self.current.is_none() && self.waiting.len() == 0;
         assert!(is_measured, "invariant: the response's length is known");
         *match &mut self.response {
@@ -125,7 +125,7 @@ impl LargeRead {
             Operation::ResponseTxn(response) => &mut response.header,
         } = Some(head);
         let mut layout =
-            Layout { message: Message::new(self.view), measured: self.measured, operation: 0 };
+            Layout { message: LargeMessage::new(self.view), measured: self.measured, operation: 0 };
         layout.message.push_bytes(self.begun);
         layout.add(self.response);
         assert!(layout.measured.is_empty(), "invariant: each read belongs to an operation");
@@ -135,7 +135,7 @@ impl LargeRead {
 
 /// Lays out a response as a sequence of encoded bytes and of range scans that are encoded later.
 struct Layout {
-    message: Message,
+    message: LargeMessage,
     measured: VecDeque<Measured>,
     /// Index of the next range, put or deletion to add to the response. Used to find that operation's key-values in `measured`.
     operation: usize,
@@ -212,7 +212,7 @@ impl Layout {
 
 /// A large gRPC response of known length. It is encoded from a view part by part, whenever the connection has space.
 #[derive(Debug)]
-pub struct Message {
+pub struct LargeMessage {
     view: View,
     pieces: VecDeque<Piece>,
     /// Bytes of the large response that are not encoded yet.
@@ -241,7 +241,7 @@ struct LongValue {
     decompressed: Option<Bytes>,
 }
 
-impl Message {
+impl LargeMessage {
     fn new(view: View) -> Self {
         Self { view, pieces: VecDeque::new(), left: 0, long: None }
     }
@@ -305,8 +305,8 @@ struct Part<'a> {
     long: &'a mut Option<LongValue>,
 }
 
-impl Sink for Part<'_> {
-    fn push(&mut self, live: &Live<'_>, shape: Shape) -> usize {
+impl RangeSink for Part<'_> {
+    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> usize {
         let fields = KeyValueFields::of(live, shape);
         let begin = self.out.len();
         if fields.is_long() && self.out.len() + fields.field_len() > self.space {
@@ -325,7 +325,7 @@ impl LongValue {
     /// Appends up to `space` more bytes of a long value to `out`. Returns true once its key-value is completely encoded.
     fn copy(&mut self, view: &View, space: usize, out: &mut BytesMut) -> bool {
         let live = Live::known(view.snapshot(), self.id);
-        let fields = KeyValueFields::of(&live, Shape::Whole);
+        let fields = KeyValueFields::of(&live, KeyValueShape::Whole);
         let value = fields.value();
         let made = self.made;
         let copy = |value: &[u8], out: &mut BytesMut| {

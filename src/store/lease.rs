@@ -15,7 +15,7 @@
 
 use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::{Index, LeaseId};
-use urd_engine::{Engine, Reader};
+use urd_engine::{Engine, EngineReader};
 
 use super::keys;
 use super::view::View;
@@ -82,7 +82,7 @@ pub enum LeaseChange {
     HoldEnded,
 }
 
-pub(super) fn find(reader: &Reader, id: LeaseId) -> Option<Lease> {
+pub(super) fn find(reader: &EngineReader, id: LeaseId) -> Option<Lease> {
     reader.get(&keys::lease(id)).map(Lease::read)
 }
 
@@ -97,7 +97,7 @@ pub(super) fn remove(engine: &mut Engine, id: LeaseId) -> bool {
 
 /// The keys that are attached to a lease, in ascending order from `from` on.
 pub(super) fn attached<'a>(
-    reader: &'a Reader,
+    reader: &'a EngineReader,
     id: LeaseId,
     from: &[u8],
 ) -> impl Iterator<Item = &'a [u8]> + use<'a> {

@@ -11,17 +11,17 @@ use urd_proto::etcdserverpb::{
 use super::command::LeaseCheckpoints;
 use super::encoding::header;
 use super::lease::{Lease, LeaseChange, find, insert, remove};
-use super::mvcc::Writer;
+use super::mvcc::KeyWriter;
 use super::work::{self, spend};
 
-pub(super) struct Leases<'a, 'engine> {
-    pub(super) writer: &'a mut Writer<'engine>,
+pub(super) struct LeaseWriter<'a, 'engine> {
+    pub(super) writer: &'a mut KeyWriter<'engine>,
     /// Raft index of the entry that is being applied.
     pub(super) index: Index,
     pub(super) changes: &'a mut Vec<LeaseChange>,
 }
 
-impl Leases<'_, '_> {
+impl LeaseWriter<'_, '_> {
     pub(super) fn grant(
         &mut self,
         request: &LeaseGrantRequest,

@@ -95,22 +95,22 @@ mod work;
 #[cfg(test)]
 mod tests;
 
-pub use changes::{Block, ChangePlace, KeyValue, Measure};
+pub use changes::{ChangeBlock, ChangeKeyValue, ChangePlace, HistoryMeasure};
 pub use check::{check, check_records};
-pub use draft::Draft;
-pub use fault::Fault;
-pub use hash::{HashKv, HashScan, TreeHash};
-pub use large::{LargeRead, Message};
+pub use draft::ResponseDraft;
+pub use fault::StoreFault;
+pub use hash::{HashKv, HashScan, StoreHash};
+pub use large::{LargeMessage, LargeRead};
 pub use meta::Stamp;
-pub use outcome::{Outcome, Response};
+pub use outcome::{CommandOutcome, CommandResponse};
 pub use prefetch::{LookUp, prefetch};
-pub use range_scan::{Begun, RangeScan, RangeTail, Step};
-pub use record::Record;
+pub use range_scan::{RangeScan, RangeStart, RangeStep, RangeTail};
+pub use record::KeyRecord;
 pub use store::Store;
-pub use tables::Table;
+pub use tables::ExportedTable;
 pub use txn::{TxnRead, has_writes, is_read_only, is_serializable};
-pub use value::Value;
-pub use versions::{Version, for_each_change, for_each_version};
+pub use value::StoredValue;
+pub use versions::{StoredVersion, for_each_change, for_each_version};
 pub use view::View;
 
-pub use urd_engine::Statistics;
+pub use urd_engine::EngineStatistics;

@@ -14,30 +14,30 @@ use urd_proto::etcdserverpb::AlarmMember;
 
 use super::change_id::ChangeId;
 use super::compressed::for_record;
-use super::fault::Fault;
+use super::fault::StoreFault;
 use super::lease::Lease;
 use super::meta::Meta;
 use super::mvcc::append;
-use super::record::{Live, Record};
+use super::record::{KeyRecord, Live};
 use super::store::Store;
-use super::value::Form;
+use super::value::ValueForm;
 use super::{auth, keys, v2};
 
 const OUT_OF_ORDER: &str = "not after the change before it";
 
 #[derive(Clone, Copy, Debug)]
-pub struct Change<'a> {
+pub struct ImportedChange<'a> {
     pub revision: Revision,
     /// The sub-revision, as in etcd's MVCC keys. It is not checked yet.
     pub sub: i64,
     pub key: &'a [u8],
     /// The version that the change wrote. `None`: the key was deleted.
-    pub put: Option<Record<'a>>,
+    pub put: Option<KeyRecord<'a>>,
 }
 
 /// The raft index, term and revisions at which a store built from imported data begins.
 #[derive(Clone, Copy, Debug)]
-pub struct Position {
+pub struct LoadPosition {
     /// The raft index that the new store counts as applied. The log continues after it.
     pub index: Index,
     pub term: Term,
@@ -48,23 +48,23 @@ pub struct Position {
 
 /// Why a store cannot be built from imported data.
 #[derive(Debug)]
-pub enum Refused<E> {
+pub enum LoadError<E> {
     /// The data to import cannot be read, or the new store's files cannot be written.
     Other(E),
     /// An imported change is out of order, has an empty key, or has a revision or version out of range.
     Change { revision: Revision, sub: i64, reason: &'static str },
     /// The newly built store fails its checks when it is opened, which is a bug.
-    Store(Fault),
+    Store(StoreFault),
 }
 
 /// The leases, alarms, users, roles and v2 records of a store that is built from imported data.
 #[derive(Debug, Default)]
-pub struct Contents {
+pub struct ImportedTables {
     records: BTreeMap<Vec<u8>, Vec<u8>>,
     leases: BTreeSet<LeaseId>,
 }
 
-impl Contents {
+impl ImportedTables {
     /// Adds a lease. `remaining` is its remaining TTL in seconds; 0 means all of `ttl`.
     pub fn lease(&mut self, id: LeaseId, ttl: i64, remaining: i64) {
         let record = Lease { ttl, remaining, granted: Index(0) }.encode();
@@ -113,32 +113,32 @@ impl Contents {
 
     /// Builds the store in an empty engine. `changes` returns all changes in the order of revisions, and is called twice.
     /// `relieve` is called after each change, so that the caller can write a checkpoint to free memory.
-    pub fn build<'a, E, I: Iterator<Item = Result<Change<'a>, E>>>(
+    pub fn build<'a, E, I: Iterator<Item = Result<ImportedChange<'a>, E>>>(
         self,
-        position: &Position,
+        position: &LoadPosition,
         changes: impl Fn() -> I,
         engine: Engine,
         mut relieve: impl FnMut(&mut Engine) -> Result<(), E>,
-    ) -> Result<Store, Refused<E>> {
+    ) -> Result<Store, LoadError<E>> {
         let mut loader = Loader::new(engine, self.check(changes())?);
         for change in changes() {
-            loader.add(&change.map_err(Refused::Other)?)?;
-            relieve(loader.engine()).map_err(Refused::Other)?;
+            loader.add(&change.map_err(LoadError::Other)?)?;
+            relieve(loader.engine()).map_err(LoadError::Other)?;
         }
-        loader.finish(&self, position).map_err(Refused::Store)
+        loader.finish(&self, position).map_err(LoadError::Store)
     }
 
     /// Checks that the imported changes are valid and ascend by revision, and finds the orphans among them.
     fn check<'a, E>(
         &self,
-        changes: impl Iterator<Item = Result<Change<'a>, E>>,
-    ) -> Result<Orphans, Refused<E>> {
+        changes: impl Iterator<Item = Result<ImportedChange<'a>, E>>,
+    ) -> Result<Orphans, LoadError<E>> {
         let mut orphans = BTreeMap::new();
         let mut last = None;
         for change in changes {
-            let change = change.map_err(Refused::Other)?;
+            let change = change.map_err(LoadError::Other)?;
             let refused =
-                |reason| Refused::Change { revision: change.revision, sub: change.sub, reason };
+                |reason| LoadError::Change { revision: change.revision, sub: change.sub, reason };
             let at = change_id(&change).map_err(refused)?;
             if last >= Some(at) {
                 return Err(refused(OUT_OF_ORDER));
@@ -192,9 +192,9 @@ impl Loader {
         &self.orphans
     }
 
-    pub fn add<E>(&mut self, change: &Change<'_>) -> Result<(), Refused<E>> {
+    pub fn add<E>(&mut self, change: &ImportedChange<'_>) -> Result<(), LoadError<E>> {
         let refused =
-            |reason| Refused::Change { revision: change.revision, sub: change.sub, reason };
+            |reason| LoadError::Change { revision: change.revision, sub: change.sub, reason };
         let at = change_id(change).map_err(refused)?;
         if self.last.replace(at) >= Some(at) {
             return Err(refused(OUT_OF_ORDER));
@@ -202,9 +202,9 @@ impl Loader {
         let Self { engine, orphans, head, compressed, attached, .. } = self;
         let put = change.put.map(|put| {
             let lease = if orphans.0.contains(&at) { Lease::NONE } else { put.lease };
-            Record { lease, value: for_record(put.value, compressed), ..put }
+            KeyRecord { lease, value: for_record(put.value, compressed), ..put }
         });
-        let (place, previous) = engine.place(change.key);
+        let (place, previous) = engine.look_up_for_write(change.key);
         let previous = previous.and_then(|entry| Live::of_entry(engine, entry));
         let former_lease = previous.map_or(Lease::NONE, |it| it.record.lease);
         let lease = put.map_or(Lease::NONE, |it| it.lease);
@@ -217,21 +217,21 @@ impl Loader {
             keys::attached(attached, lease, change.key);
             engine.insert(attached, &[]);
         }
-        if put.is_some_and(|put| put.value.form() != Form::Plain) {
+        if put.is_some_and(|put| put.value.form() != ValueForm::Plain) {
             engine.insert(keys::COMPRESSED_KEY, &[]);
         }
         Ok(())
     }
 
     /// Looks for keys with a lease that `contents` lack. If there are any, returns the orphans for a new loader.
-    pub fn find_orphans(&self, contents: &Contents) -> Option<Orphans> {
+    pub fn find_orphans(&self, contents: &ImportedTables) -> Option<Orphans> {
         let mut orphans = self.orphans.clone();
         let mut first = Vec::new();
         keys::attached(&mut first, LeaseId(i64::MIN), &[]);
         let attached = self.engine.cursor_in(&first, keys::attached_end(LeaseId(i64::MAX)));
         for (lease, key) in attached.map_while(|(record, _)| keys::attached_key(record)) {
             if !contents.leases.contains(&lease) {
-                let (_, newest) = self.engine.place(key);
+                let (_, newest) = self.engine.look_up_for_write(key);
                 orphans.0.insert(newest.expect("invariant: an attached key is live").id.into());
             }
         }
@@ -239,7 +239,11 @@ impl Loader {
     }
 
     /// Adds the smaller tables. `contents` must have the lease of each live key that is no known orphan.
-    pub fn finish(self, contents: &Contents, position: &Position) -> Result<Store, Fault> {
+    pub fn finish(
+        self,
+        contents: &ImportedTables,
+        position: &LoadPosition,
+    ) -> Result<Store, StoreFault> {
         let mut engine = self.engine;
         for (key, record) in &contents.records {
             engine.insert(key, record);
@@ -258,7 +262,7 @@ impl Loader {
 }
 
 /// The id of an imported change. Fails if its key is empty, or a revision or its version is out of range.
-fn change_id(change: &Change<'_>) -> Result<ChangeId, &'static str> {
+fn change_id(change: &ImportedChange<'_>) -> Result<ChangeId, &'static str> {
     let main = change.revision;
     let is_in_range = u64::try_from(main.0).is_ok_and(|it| it <= RECEIVED_NUMBER_MAX);
     let sub = match u32::try_from(change.sub) {

@@ -35,6 +35,6 @@ impl LookUps {
                 None => LookUp::of(engine, batch, first..batch.len(), Residence::Memory),
             };
         self.done = commands.end;
-        engine.adopt(found);
+        engine.cache_look_ups(found);
     }
 }

@@ -17,12 +17,12 @@ use std::collections::BTreeSet;
 use prost::Message;
 pub use urd_proto::etcdserverpb::Member;
 
-use urd_base::history::{History, LogId};
+use urd_base::history::{ClusterHistory, LogId};
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::version::{self, ETCD_CLUSTER_VERSION, UNDERSTOOD, Version};
-use urd_engine::{Engine, Reader};
+use urd_engine::{Engine, EngineReader};
 
-use super::fault::Fault;
+use super::fault::StoreFault;
 use super::history::Recorded;
 use super::keys;
 
@@ -40,7 +40,7 @@ pub struct Members {
 
 impl Members {
     /// Reads the members, the cluster version and the downgrade target from the tables. `None` if a record is invalid.
-    pub(super) fn read(reader: &Reader) -> Option<Self> {
+    pub(super) fn read(reader: &EngineReader) -> Option<Self> {
         let mut members = Vec::new();
         for (key, value) in reader.cursor_at(&keys::member(MemberId(0))) {
             let Some(id) = keys::member_key(key) else { break };
@@ -67,7 +67,7 @@ impl Members {
     }
 
     /// The origin and the timeline of the data. `None` until a cluster of an earlier release has got them.
-    pub fn history(&self) -> Option<&History> {
+    pub fn history(&self) -> Option<&ClusterHistory> {
         self.recorded.history.as_ref()
     }
 
@@ -135,7 +135,7 @@ impl Members {
     }
 
     /// Reports removed members that are still listed, and peer URLs that two members share, for the store's consistency check.
-    pub(super) fn faults(&self, reader: &Reader) -> Vec<String> {
+    pub(super) fn faults(&self, reader: &EngineReader) -> Vec<String> {
         let mut faults = Vec::new();
         let mut urls = BTreeSet::new();
         for member in &self.list {
@@ -163,7 +163,7 @@ pub fn has_run(member: &Member) -> bool {
     !member.client_ur_ls.is_empty()
 }
 
-pub(super) fn is_removed(reader: &Reader, id: MemberId) -> bool {
+pub(super) fn is_removed(reader: &EngineReader, id: MemberId) -> bool {
     reader.get(&keys::removed(id)).is_some()
 }
 
@@ -177,14 +177,14 @@ pub(super) fn remove(engine: &mut Engine, id: MemberId) {
 }
 
 /// Reads the members of a store that may be damaged.
-pub(super) fn open(reader: &Reader) -> Result<Members, Fault> {
-    let members =
-        Members::read(reader).ok_or_else(|| Fault::new("a member's record is not readable"))?;
+pub(super) fn open(reader: &EngineReader) -> Result<Members, StoreFault> {
+    let members = Members::read(reader)
+        .ok_or_else(|| StoreFault::new("a member's record is not readable"))?;
     let found = members.version;
     let highest = UNDERSTOOD.highest;
     if found > highest {
         let text = format!("the cluster has version {found}, this binary understands {highest}");
-        return Err(Fault::newer(&text));
+        return Err(StoreFault::newer(&text));
     }
     Ok(members)
 }

@@ -14,8 +14,8 @@ use super::command::{Command, Downgrade, MemberAdd};
 use super::history::write_disk;
 use super::keys;
 use super::members::{Member, Members, is_removed, remove, write};
-use super::outcome::{Outcome, Response};
-use super::state::State;
+use super::outcome::{CommandOutcome, CommandResponse};
+use super::state::StoreState;
 use super::view::View;
 
 struct Change<'a> {
@@ -120,53 +120,57 @@ impl Change<'_> {
 }
 
 /// Applies a request about the members, the cluster version, the history or a downgrade.
-pub(super) fn apply(engine: &mut Engine, state: &mut State, command: &Command) -> Outcome {
+pub(super) fn apply(
+    engine: &mut Engine,
+    state: &mut StoreState,
+    command: &Command,
+) -> CommandOutcome {
     let mut change = Change { engine, members: &state.members };
     // Responses about members carry no revision. The API layer fills in the header.
     let header = None;
     let mut response = match command {
         Command::MemberAdd(request) => {
             let member = Some(change.add(request)?);
-            Response::MemberAdd(MemberAddResponse { header, member, members: Vec::new() })
+            CommandResponse::MemberAdd(MemberAddResponse { header, member, members: Vec::new() })
         }
         Command::MemberRemove(request) => {
             change.remove(request.id)?;
-            Response::MemberRemove(MemberRemoveResponse { header, members: Vec::new() })
+            CommandResponse::MemberRemove(MemberRemoveResponse { header, members: Vec::new() })
         }
         Command::MemberPromote(request) => {
             change.promote(request.id)?;
-            Response::MemberPromote(MemberPromoteResponse { header, members: Vec::new() })
+            CommandResponse::MemberPromote(MemberPromoteResponse { header, members: Vec::new() })
         }
         Command::MemberUpdate(request) => {
             change.update(request)?;
-            Response::MemberUpdate(MemberUpdateResponse { header, members: Vec::new() })
+            CommandResponse::MemberUpdate(MemberUpdateResponse { header, members: Vec::new() })
         }
         Command::MemberPublish(member) => {
             change.publish(member)?;
-            Response::MemberPublish
+            CommandResponse::MemberPublish
         }
         Command::ClusterVersion(request) => {
             change.raise_version(request.version());
-            Response::ClusterVersion
+            CommandResponse::ClusterVersion
         }
         Command::Identify(request) => {
             request.apply(change.engine, change.members.recorded());
-            Response::ClusterVersion
+            CommandResponse::ClusterVersion
         }
         Command::Downgrade(request) => {
             change.downgrade(request)?;
             let header = crate::encoding::header(state.meta.revision);
             let version = request.version.clone();
-            Response::Downgrade(DowngradeResponse { header, version })
+            CommandResponse::Downgrade(DowngradeResponse { header, version })
         }
         _ => unreachable!("invariant: the caller hands over requests about members"),
     };
     state.read_members(engine);
     match &mut response {
-        Response::MemberAdd(MemberAddResponse { members, .. })
-        | Response::MemberRemove(MemberRemoveResponse { members, .. })
-        | Response::MemberPromote(MemberPromoteResponse { members, .. })
-        | Response::MemberUpdate(MemberUpdateResponse { members, .. }) => {
+        CommandResponse::MemberAdd(MemberAddResponse { members, .. })
+        | CommandResponse::MemberRemove(MemberRemoveResponse { members, .. })
+        | CommandResponse::MemberPromote(MemberPromoteResponse { members, .. })
+        | CommandResponse::MemberUpdate(MemberUpdateResponse { members, .. }) => {
             *members = state.members.to_vec();
         }
         _ => {}

@@ -11,16 +11,16 @@ use std::task::Poll;
 
 use urd_base::error::Rejected;
 use urd_base::ids::{LeaseId, Revision};
-use urd_engine::{Engine, InsertionPoint, Reader};
+use urd_engine::{Engine, EngineReader, InsertionPoint};
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
 use super::change_id::ChangeId;
-use super::compressed::Values;
+use super::compressed::ValueEncoding;
 use super::keys;
 use super::lease::{self, Lease};
-use super::record::{Live, Record};
-use super::value::Value;
-use super::walk::{Bounds, newest, walk_newest};
+use super::record::{KeyRecord, Live};
+use super::value::StoredValue;
+use super::walk::{KeyBounds, newest, walk_newest};
 use super::work::{self, spend};
 
 /// Work budget for one batch of a range deletion or a lease revocation, which collects up to 1024 keys and then deletes them.
@@ -35,23 +35,23 @@ pub(super) struct Scratch {
 
 /// Applies one write request.
 #[derive(Debug)]
-pub(super) struct Writer<'a> {
+pub(super) struct KeyWriter<'a> {
     engine: &'a mut Engine,
     scratch: &'a mut Scratch,
     /// The newest revision before this request.
     begin: Revision,
     changes: u32,
     /// Whether the values of the request's puts begin with a byte that names their compression.
-    values: Values,
+    values: ValueEncoding,
 }
 
-impl<'a> Writer<'a> {
+impl<'a> KeyWriter<'a> {
     pub(super) fn new(engine: &'a mut Engine, scratch: &'a mut Scratch, begin: Revision) -> Self {
-        Self { engine, scratch, begin, changes: 0, values: Values::Plain }
+        Self { engine, scratch, begin, changes: 0, values: ValueEncoding::Plain }
     }
 
     /// Sets how the request's values are encoded, and how many key `changes` it made before a pause; 0 for a new request.
-    pub(super) fn resume(self, values: Values, changes: u32) -> Self {
+    pub(super) fn resume(self, values: ValueEncoding, changes: u32) -> Self {
         Self { values, changes, ..self }
     }
 
@@ -60,7 +60,7 @@ impl<'a> Writer<'a> {
         self.engine
     }
 
-    /// The engine, for writing lease records. Clients' keys must be changed only through `Writer`'s other methods.
+    /// The engine, for writing lease records. Clients' keys must be changed only through `KeyWriter`'s other methods.
     pub(super) fn engine_mut(&mut self) -> &mut Engine {
         self.engine
     }
@@ -101,20 +101,20 @@ impl<'a> Writer<'a> {
         let value = match previous {
             Some(previous) if request.ignore_value => {
                 kept = previous.value.stored_bytes().to_vec();
-                Value::stored(previous.value.form(), &kept)
+                StoredValue::stored(previous.value.form(), &kept)
             }
             _ => self.values.of(request),
         };
         spend(work, work::OPERATION + request.key.len() + value.stored_bytes().len());
         let existed = previous.is_some();
-        let record = Record { create_revision, version, lease, value };
+        let record = KeyRecord { create_revision, version, lease, value };
         self.write(place, lease_before, at, &request.key, Some(&record));
         existed
     }
 
     /// Writes a change with the revision and version that a migration's source gave it. Earlier versions of the key may be
     /// missing. `at` must be later than all stored changes. Without a record, the change is a deletion.
-    pub(super) fn copy(&mut self, at: ChangeId, key: &[u8], record: Option<&Record<'_>>) {
+    pub(super) fn copy(&mut self, at: ChangeId, key: &[u8], record: Option<&KeyRecord<'_>>) {
         let (place, previous) = self.place(key);
         let lease_before = previous.map_or(Lease::NONE, |previous| previous.lease);
         self.write(place, lease_before, at, key, record);
@@ -122,8 +122,8 @@ impl<'a> Writer<'a> {
 
     /// Looks up a key. Returns the index position at which to insert its next change, and its newest version if the key exists.
     #[inline]
-    fn place(&self, key: &[u8]) -> (InsertionPoint, Option<Record<'_>>) {
-        let (place, entry) = self.engine.place(key);
+    fn place(&self, key: &[u8]) -> (InsertionPoint, Option<KeyRecord<'_>>) {
+        let (place, entry) = self.engine.look_up_for_write(key);
         (place, entry.and_then(|entry| Live::of_entry(self.engine, entry)).map(|live| live.record))
     }
 
@@ -135,7 +135,7 @@ impl<'a> Writer<'a> {
         lease_before: LeaseId,
         at: ChangeId,
         key: &[u8],
-        record: Option<&Record<'_>>,
+        record: Option<&KeyRecord<'_>>,
     ) {
         append(self.engine, place, at, key, record, &mut self.scratch.head);
         let lease = record.map_or(Lease::NONE, |record| record.lease);
@@ -151,7 +151,7 @@ impl<'a> Writer<'a> {
         request: &DeleteRangeRequest,
         work: &mut usize,
     ) -> Poll<()> {
-        let mut bounds = Bounds::new(&request.key, &request.range_end);
+        let mut bounds = KeyBounds::new(&request.key, &request.range_end);
         spend(work, work::OPERATION);
         self.delete_rounds(work, |engine, victims, work| {
             walk_newest(engine, &mut bounds, work, |live| {
@@ -178,7 +178,7 @@ impl<'a> Writer<'a> {
     fn delete_rounds(
         &mut self,
         work: &mut usize,
-        mut collect: impl FnMut(&Reader, &mut Victims, &mut usize) -> Poll<()>,
+        mut collect: impl FnMut(&EngineReader, &mut Victims, &mut usize) -> Poll<()>,
     ) -> Poll<()> {
         loop {
             let given = ROUND_WORK.min(*work);
@@ -197,7 +197,7 @@ impl<'a> Writer<'a> {
     fn set_attached(&mut self, lease: LeaseId, user_key: &[u8], is_attached: bool) {
         if lease != Lease::NONE {
             keys::attached(&mut self.scratch.key, lease, user_key);
-            self.engine.flip(&self.scratch.key, is_attached);
+            self.engine.set_unchecked(&self.scratch.key, is_attached);
         }
     }
 
@@ -219,7 +219,7 @@ pub(super) fn append(
     place: InsertionPoint,
     at: ChangeId,
     key: &[u8],
-    record: Option<&Record<'_>>,
+    record: Option<&KeyRecord<'_>>,
     head: &mut Vec<u8>,
 ) {
     let Some(record) = record else { return engine.delete(place, at.into(), key) };
@@ -228,7 +228,7 @@ pub(super) fn append(
 }
 
 /// Checks that a put's lease exists, and that its key exists if the put has `ignore_value` or `ignore_lease`.
-pub(super) fn check_put(reader: &Reader, request: &PutRequest) -> Result<(), Rejected> {
+pub(super) fn check_put(reader: &EngineReader, request: &PutRequest) -> Result<(), Rejected> {
     let id = LeaseId(request.lease);
     if id != Lease::NONE && lease::find(reader, id).is_none() {
         return Err(Rejected::LeaseNotFound);

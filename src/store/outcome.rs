@@ -1,4 +1,4 @@
-//! The outcomes of applied requests, and how a [`Draft`] becomes a whole response.
+//! The outcomes of applied requests, and how a [`ResponseDraft`] becomes a whole response.
 
 use urd_base::error::Rejected;
 use urd_proto::etcdserverpb::response_op::Response as Operation;
@@ -8,23 +8,23 @@ use urd_proto::etcdserverpb::{
     MemberUpdateResponse, PutResponse, TxnResponse,
 };
 
-use super::draft::{Draft, Drafting};
+use super::draft::{Drafting, ResponseDraft};
 use super::scan::ScanEnd;
 use super::view::View;
 use super::work::{self, spend};
 use super::{auth, v2};
 
 /// The result of a request, equal on every member.
-pub type Outcome = Result<Response, Rejected>;
+pub type CommandOutcome = Result<CommandResponse, Rejected>;
 
 /// The response to a request. Its header has only the revision: the API layer fills in the rest.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Response {
+pub enum CommandResponse {
     Put(PutResponse),
     DeleteRange(DeleteRangeResponse),
     Txn(TxnResponse),
     /// The response to a put, a deletion or a transaction, with its key-values (ranges, `prev_kv`) still to be read.
-    Draft(Box<Draft>),
+    Draft(Box<ResponseDraft>),
     Compaction(CompactionResponse),
     LeaseGrant(LeaseGrantResponse),
     LeaseRevoke(LeaseRevokeResponse),
@@ -51,28 +51,29 @@ pub enum Response {
 }
 
 impl Drafting {
-    /// The response to an applied request: a [`Draft`] if key-values must still be read for it, or else the final response.
-    pub(super) fn into_response(self, response: Operation) -> Response {
+    /// The response to an applied request: a [`ResponseDraft`] if key-values must still be read for it, or else the final
+    /// response.
+    pub(super) fn into_response(self, response: Operation) -> CommandResponse {
         match self.reads.is_empty() {
             true => whole(response),
-            false => Response::Draft(Box::new(self.finish(response))),
+            false => CommandResponse::Draft(Box::new(self.finish(response))),
         }
     }
 }
 
-fn whole(response: Operation) -> Response {
+fn whole(response: Operation) -> CommandResponse {
     match response {
-        Operation::ResponsePut(response) => Response::Put(response),
-        Operation::ResponseDeleteRange(response) => Response::DeleteRange(response),
-        Operation::ResponseTxn(response) => Response::Txn(response),
+        Operation::ResponsePut(response) => CommandResponse::Put(response),
+        Operation::ResponseDeleteRange(response) => CommandResponse::DeleteRange(response),
+        Operation::ResponseTxn(response) => CommandResponse::Txn(response),
         Operation::ResponseRange(_) => unreachable!("invariant: ranges are in transactions"),
     }
 }
 
-impl Draft {
+impl ResponseDraft {
     /// Fills in the response's key-values from `view`. Returns `Err(self)` if that costs more than copying about `work` bytes.
     #[expect(clippy::result_large_err, reason = "the draft is moved on, whatever the result")]
-    pub fn complete(mut self, view: &View, mut work: usize) -> Result<Response, Self> {
+    pub fn complete(mut self, view: &View, mut work: usize) -> Result<CommandResponse, Self> {
         let mut found = Vec::new();
         for read in &self.reads {
             if work == 0 {
@@ -118,8 +119,8 @@ fn for_each_operation(response: &mut Operation, visit: &mut impl FnMut(&mut Oper
 
 impl View {
     /// Fills in all key-values of a draft response at once. Call it on the first view published after the request was applied.
-    pub fn complete(&self, response: Response) -> Response {
-        let Response::Draft(draft) = response else { return response };
+    pub fn complete(&self, response: CommandResponse) -> CommandResponse {
+        let CommandResponse::Draft(draft) = response else { return response };
         draft.complete(self, usize::MAX).expect("invariant: work is left")
     }
 }

@@ -10,7 +10,7 @@ use std::hint::black_box;
 use std::ops::{ControlFlow, Range};
 
 use urd_base::ids::LeaseId;
-use urd_engine::{Found, Reader, Residence};
+use urd_engine::{CachedLookUps, EngineReader, Residence};
 use urd_proto::etcdserverpb::compare::CompareTarget;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
@@ -19,7 +19,7 @@ use super::command::{Batch, Command};
 use super::lease::{Lease, attached};
 use super::v2;
 use super::view::View;
-use super::walk::{Bounds, newest, walk_newest};
+use super::walk::{KeyBounds, newest, walk_newest};
 
 /// Cost of one look-up in a prefetch's byte budget.
 const LOOKUP_COST_BYTES: usize = 64;
@@ -32,13 +32,13 @@ const KEYS_TOGETHER: usize = 128;
 #[derive(Debug)]
 pub struct LookUp {
     pub(super) commands: Range<usize>,
-    pub(super) found: Found,
+    pub(super) found: CachedLookUps,
 }
 
 impl LookUp {
     /// Looks up the keys that `batch` puts at the positions `commands`. May stop early: the result has the positions covered.
     pub(super) fn of(
-        reader: &Reader,
+        reader: &EngineReader,
         batch: &Batch,
         commands: Range<usize>,
         from: Residence,
@@ -184,7 +184,7 @@ impl Prefetch<'_> {
         let reader = self.view.snapshot();
         let mut budget = self.budget;
         // Stop when the prefetch's byte budget is spent. The range's remaining keys are read when the request is applied.
-        _ = walk_newest(reader, &mut Bounds::new(key, range_end), &mut budget, |live| {
+        _ = walk_newest(reader, &mut KeyBounds::new(key, range_end), &mut budget, |live| {
             let value = if whole { live.record.value.stored_bytes() } else { &[] };
             if self.spend(LOOKUP_COST_BYTES + value.len()) {
                 ControlFlow::Continue(LOOKUP_COST_BYTES + value.len())

@@ -7,9 +7,9 @@ use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use urd_proto::mvccpb::KeyValue;
 
 use super::change_id::ChangeId;
-use super::encoding::{KeyValueFields, Shape, header, key_value};
+use super::encoding::{KeyValueFields, KeyValueShape, header, key_value};
 use super::record::Live;
-use super::scan::{Length, Scan, ScanEnd, Sink};
+use super::scan::{LengthSink, RangeSink, Scan, ScanEnd};
 use super::view::View;
 
 /// When a scan only computes a response's size, it reads no values. A key-value then uses at most this much of a step's budget.
@@ -23,7 +23,7 @@ pub struct RangeScan {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum RangeStep {
     /// This step of the range scan has used up its `budget_bytes`, and another step is needed.
     More,
     /// The scan has encoded all key-values of the range. Holds the other fields of the `RangeResponse`.
@@ -32,7 +32,7 @@ pub enum Step {
 
 /// The result of the first step of a range scan: finished, or a scan to continue.
 #[derive(Debug)]
-pub enum Begun {
+pub enum RangeStart {
     /// The range was too large for the scan's first step. Holds the scan of the rest.
     More(Box<RangeScan>),
     /// The scan's first step has encoded the whole range. Holds the fields of the `RangeResponse` besides its key-values.
@@ -60,17 +60,17 @@ impl RangeScan {
         request: &RangeRequest,
         budget_bytes: usize,
         out: &mut BytesMut,
-    ) -> Result<Begun, Rejected> {
+    ) -> Result<RangeStart, Rejected> {
         let mut scan = scan(view, request)?;
         Ok(match step(view, &mut scan, budget_bytes, out) {
-            Step::More => Begun::More(Box::new(Self { view: view.clone(), scan })),
-            Step::Done(tail) => Begun::Done(tail),
+            RangeStep::More => RangeStart::More(Box::new(Self { view: view.clone(), scan })),
+            RangeStep::Done(tail) => RangeStart::Done(tail),
         })
     }
 
     /// Appends key-values, as fields of a `RangeResponse`, until about `budget_bytes` are spent: bytes written, and a small
     /// cost for each record skipped. One key-value may exceed the budget.
-    pub fn step(&mut self, budget_bytes: usize, out: &mut BytesMut) -> Step {
+    pub fn step(&mut self, budget_bytes: usize, out: &mut BytesMut) -> RangeStep {
         step(&self.view, &mut self.scan, budget_bytes, out)
     }
 
@@ -90,11 +90,11 @@ fn scan(view: &View, request: &RangeRequest) -> Result<Scan, Rejected> {
     Scan::new(view, request, until)
 }
 
-fn step(view: &View, scan: &mut Scan, mut budget_bytes: usize, out: &mut BytesMut) -> Step {
+fn step(view: &View, scan: &mut Scan, mut budget_bytes: usize, out: &mut BytesMut) -> RangeStep {
     match scan.step(view.snapshot(), &mut budget_bytes, out) {
-        None => Step::More,
+        None => RangeStep::More,
         Some(ScanEnd { more, count }) => {
-            Step::Done(RangeTail { revision: view.revision(), more, count })
+            RangeStep::Done(RangeTail { revision: view.revision(), more, count })
         }
     }
 }
@@ -110,8 +110,8 @@ impl View {
     }
 }
 
-impl Sink for Vec<KeyValue> {
-    fn push(&mut self, live: &Live<'_>, shape: Shape) -> usize {
+impl RangeSink for Vec<KeyValue> {
+    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> usize {
         let kv = key_value(live, shape);
         let bytes = kv.key.len() + kv.value.len();
         self.push(kv);
@@ -119,8 +119,8 @@ impl Sink for Vec<KeyValue> {
     }
 }
 
-impl Sink for BytesMut {
-    fn push(&mut self, live: &Live<'_>, shape: Shape) -> usize {
+impl RangeSink for BytesMut {
+    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> usize {
         let before = self.len();
         let fields = KeyValueFields::of(live, shape);
         fields.encode_length(self);
@@ -129,8 +129,8 @@ impl Sink for BytesMut {
     }
 }
 
-impl Sink for Length {
-    fn push(&mut self, live: &Live<'_>, shape: Shape) -> usize {
+impl RangeSink for LengthSink {
+    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> usize {
         let bytes = KeyValueFields::of(live, shape).field_len();
         self.0 += bytes as u64;
         // Cap the charge to the scan step's byte budget: measuring a response's size reads only the lengths of values.

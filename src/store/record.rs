@@ -12,10 +12,10 @@
 
 use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::{LeaseId, Revision};
-use urd_engine::{Change, Entry, Reader};
+use urd_engine::{EngineReader, HistoryChange, IndexEntry};
 
 use super::change_id::ChangeId;
-use super::value::{Form, Value};
+use super::value::{StoredValue, ValueForm};
 
 const HAS_LEASE: u8 = 1 << 1;
 const FORM_SHIFT: u32 = 2;
@@ -23,13 +23,13 @@ const SOUND: &str = "invariant: a head was checked before it was stored";
 
 /// One version of a key, as a put wrote it: create revision, version, lease and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Record<'a> {
+pub struct KeyRecord<'a> {
     pub create_revision: Revision,
     /// Counts the puts since the key was created, from 1.
     pub version: i64,
     /// The id of the key's lease, or [`Lease::NONE`](crate::lease::Lease::NONE).
     pub lease: LeaseId,
-    pub value: Value<'a>,
+    pub value: StoredValue<'a>,
 }
 
 /// A key-value as a put wrote it, never a tombstone, with the id of that change.
@@ -37,39 +37,39 @@ pub struct Record<'a> {
 pub(super) struct Live<'a> {
     pub(super) key: &'a [u8],
     pub(super) id: ChangeId,
-    pub(super) record: Record<'a>,
+    pub(super) record: KeyRecord<'a>,
 }
 
 impl<'a> Live<'a> {
     /// Decodes the key-value of an index entry; `None` for a deletion. The value is read from the history on demand.
     #[inline]
-    pub(super) fn of_entry(reader: &'a Reader, entry: Entry<'a>) -> Option<Self> {
+    pub(super) fn of_entry(reader: &'a EngineReader, entry: IndexEntry<'a>) -> Option<Self> {
         if !entry.is_live {
             return None;
         }
         let id = ChangeId::from(entry.id);
         let value = |form, mut rest: &[u8]| {
             let len = decode_varint(&mut rest).expect(SOUND) as usize;
-            Value::in_history(form, len, reader, entry.id)
+            StoredValue::in_history(form, len, reader, entry.id)
         };
-        let record = Record::read(id, entry.payload, value).expect(SOUND);
+        let record = KeyRecord::read(id, entry.payload, value).expect(SOUND);
         Some(Self { key: entry.key, id, record })
     }
 
     /// Decodes the key-value that a change in the history wrote; `None` for a deletion.
     #[inline]
-    pub(super) fn of_change(change: &Change<'a>) -> Option<Self> {
+    pub(super) fn of_change(change: &HistoryChange<'a>) -> Option<Self> {
         if !change.is_live {
             return None;
         }
         let id = ChangeId::from(change.id);
-        let value = |form, _| Value::stored(form, change.value);
-        let record = Record::read(id, change.head, value).expect(SOUND);
+        let value = |form, _| StoredValue::stored(form, change.value);
+        let record = KeyRecord::read(id, change.head, value).expect(SOUND);
         Some(Self { key: change.key, id, record })
     }
 
     /// Reads the key-value that change `id` wrote. Panics if `reader` lacks that change, or if it is a deletion.
-    pub(super) fn known(reader: &'a Reader, id: ChangeId) -> Self {
+    pub(super) fn known(reader: &'a EngineReader, id: ChangeId) -> Self {
         let live = reader.change(id.into()).and_then(|change| Self::of_change(&change));
         live.expect("invariant: a snapshot keeps its versions")
     }
@@ -80,33 +80,33 @@ impl<'a> Live<'a> {
 }
 
 /// Checks a stored change for damage: a put's metadata must decode, and its value must decompress to the recorded length.
-pub(super) fn is_sound(change: &Change<'_>) -> bool {
+pub(super) fn is_sound(change: &HistoryChange<'_>) -> bool {
     let mut length = None;
-    let record = Record::read(change.id.into(), change.head, |form, mut rest| {
+    let record = KeyRecord::read(change.id.into(), change.head, |form, mut rest| {
         length = decode_varint(&mut rest).ok();
-        Value::stored(form, change.value)
+        StoredValue::stored(form, change.value)
     });
-    let is_whole = |record: Record<'_>| {
+    let is_whole = |record: KeyRecord<'_>| {
         record.value.is_readable() && length == Some(record.value.len() as u64)
     };
     !change.is_live || record.is_some_and(is_whole)
 }
 
-impl<'a> Record<'a> {
+impl<'a> KeyRecord<'a> {
     /// Decodes the metadata of the key-value that change `at` wrote: flags, create revision, version and lease. The closure
     /// `value` builds the value, and gets the bytes after the metadata. `None` if the metadata are invalid.
     #[inline]
     pub(super) fn read(
         at: ChangeId,
         bytes: &'a [u8],
-        value: impl FnOnce(Form, &'a [u8]) -> Value<'a>,
+        value: impl FnOnce(ValueForm, &'a [u8]) -> StoredValue<'a>,
     ) -> Option<Self> {
         let (&flags, mut rest) = bytes.split_first()?;
         let mut number = || decode_varint(&mut rest).ok().map(u64::cast_signed);
         let age = number().filter(|age| (0..=at.main.0).contains(age))?;
         let version = number().filter(|version| *version >= 0)?;
         let lease = LeaseId(if flags & HAS_LEASE == 0 { 0 } else { number()? });
-        let value = value(Form::from_number(flags >> FORM_SHIFT)?, rest);
+        let value = value(ValueForm::from_number(flags >> FORM_SHIFT)?, rest);
         Some(Self { create_revision: Revision(at.main.0 - age), version, lease, value })
     }
 

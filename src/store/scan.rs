@@ -15,32 +15,32 @@ use std::ops::ControlFlow;
 
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
-use urd_engine::Reader;
+use urd_engine::EngineReader;
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::change_id::ChangeId;
 use super::count::Counter;
-use super::encoding::Shape;
+use super::encoding::KeyValueShape;
 use super::record::Live;
 use super::sorted::Sorted;
 use super::view::View;
-use super::walk::{Bounds, Direction, Progress, Walk};
+use super::walk::{Direction, KeyBounds, Walk, WalkProgress};
 
 /// Accepts the key-values of a range.
-pub(super) trait Sink {
+pub(super) trait RangeSink {
     /// Accepts a key-value, and returns its cost in bytes for the scan's budget.
-    fn push(&mut self, live: &Live<'_>, shape: Shape) -> usize;
+    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> usize;
 }
 
 /// A sink that adds up the bytes that key-values take in a `RangeResponse`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Length(pub(super) u64);
+pub(super) struct LengthSink(pub(super) u64);
 
 /// Progress of [`Scan::measure`], which computes the encoded size of a range's key-values.
 #[derive(Debug, Default)]
-pub(super) struct Measure {
-    pub(super) bytes: Length,
+pub(super) struct ScanMeasure {
+    pub(super) bytes: LengthSink,
     /// A copy of the range scan that runs ahead to add up the response's size without reading values. The original does not move.
     ahead: Option<Box<Scan>>,
 }
@@ -74,7 +74,7 @@ impl Filter {
 pub(super) struct Scan {
     walk: Walk,
     walked: bool,
-    shape: Shape,
+    shape: KeyValueShape,
     filter: Filter,
     order: Order,
     /// The most key-values to yield; `None` for all. Never 0, which means "all" in a request.
@@ -126,7 +126,7 @@ impl Scan {
         let target = SortTarget::try_from(request.sort_target);
         let target = target.map_err(|_| Rejected::InvalidSortOption)?;
 
-        let bounds = Bounds::new(&request.key, &request.range_end);
+        let bounds = KeyBounds::new(&request.key, &request.range_end);
         let limit = u64::try_from(request.limit).ok().filter(|&limit| limit > 0);
         let reader = view.snapshot();
         let counter = if !stops_early(request) {
@@ -147,7 +147,7 @@ impl Scan {
         Ok(Self {
             walk,
             walked: request.count_only && !counter.is_walked(),
-            shape: Shape::of(request),
+            shape: KeyValueShape::of(request),
             filter: Filter {
                 mod_min: Revision(request.min_mod_revision),
                 mod_max: Revision(request.max_mod_revision),
@@ -173,13 +173,14 @@ impl Scan {
     /// Passes the range's next key-values to `sink`, and charges their bytes to `budget`. `None` if `budget` runs out first.
     pub(super) fn step(
         &mut self,
-        reader: &Reader,
+        reader: &EngineReader,
         budget: &mut usize,
-        sink: &mut impl Sink,
+        sink: &mut impl RangeSink,
     ) -> Option<ScanEnd> {
         let end = self.walk_to_end(reader, budget, sink)?;
         if let Order::Sorted(sorted) = &mut self.order
-            && sorted.visit(reader, budget, |live| sink.push(live, self.shape)) == Progress::More
+            && sorted.visit(reader, budget, |live| sink.push(live, self.shape))
+                == WalkProgress::More
         {
             return None;
         }
@@ -189,11 +190,11 @@ impl Scan {
     /// Visits and counts the range's keys, and sorts them if requested. `None` if `budget` runs out first: call it again.
     fn walk_to_end(
         &mut self,
-        reader: &Reader,
+        reader: &EngineReader,
         budget: &mut usize,
-        sink: &mut impl Sink,
+        sink: &mut impl RangeSink,
     ) -> Option<ScanEnd> {
-        self.walked = self.walked || self.walk_slice(reader, budget, sink) == Progress::Done;
+        self.walked = self.walked || self.walk_slice(reader, budget, sink) == WalkProgress::Done;
         if !self.walked {
             return None;
         }
@@ -202,7 +203,7 @@ impl Scan {
         let Order::Sorted(sorted) = &mut self.order else {
             return Some(ScanEnd { more: self.more, count });
         };
-        if sorted.settle(budget) != Progress::Done {
+        if sorted.settle(budget) != WalkProgress::Done {
             return None;
         }
         Some(ScanEnd { more: sorted.has_dropped(), count })
@@ -220,9 +221,9 @@ impl Scan {
     /// call it again, with no call of [`Scan::step`] in between.
     pub(super) fn measure(
         &mut self,
-        reader: &Reader,
+        reader: &EngineReader,
         budget: &mut usize,
-        measure: &mut Measure,
+        measure: &mut ScanMeasure,
     ) -> Option<ScanEnd> {
         if matches!(self.order, Order::ByKey) {
             let ahead = measure.ahead.get_or_insert_with(|| Box::new(self.clone()));
@@ -240,10 +241,10 @@ impl Scan {
 
     fn walk_slice(
         &mut self,
-        reader: &Reader,
+        reader: &EngineReader,
         budget: &mut usize,
-        sink: &mut impl Sink,
-    ) -> Progress {
+        sink: &mut impl RangeSink,
+    ) -> WalkProgress {
         let Self { walk, shape, filter, order, limit, take, taken, counter, more, .. } = self;
         walk.run(reader, budget, |live| {
             counter.add_walked();

@@ -6,13 +6,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-use urd_engine::Reader;
+use urd_engine::EngineReader;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::change_id::ChangeId;
-use super::encoding::{KeyValueFields, Shape};
+use super::encoding::{KeyValueFields, KeyValueShape};
 use super::record::Live;
-use super::walk::{Progress, find};
+use super::walk::{WalkProgress, find};
 use super::work::spend;
 
 /// Estimated memory overhead of each key in the map that sorts a range, in addition to the bytes of the key and its value.
@@ -68,7 +68,12 @@ impl Sorted {
     }
 
     /// Inserts a key in sort order, and keeps only the first `limit` keys. Returns the work, in units of about one copied byte.
-    pub(super) fn insert(&mut self, live: &Live<'_>, limit: Option<u64>, shape: Shape) -> usize {
+    pub(super) fn insert(
+        &mut self,
+        live: &Live<'_>,
+        limit: Option<u64>,
+        shape: KeyValueShape,
+    ) -> usize {
         let place = (self.sort_key(live), self.inserted);
         let value_bytes = place.0.value_bytes();
         self.inserted += 1;
@@ -112,36 +117,36 @@ impl Sorted {
 
     /// Prepares the sorted keys for `Sorted::visit`, and frees the values by which they were sorted. Call it after the last
     /// insertion, and again while it returns `More`, which means that the work `budget` is spent.
-    pub(super) fn settle(&mut self, budget: &mut usize) -> Progress {
+    pub(super) fn settle(&mut self, budget: &mut usize) -> WalkProgress {
         while let Some(((sort_key, _), key)) = self.sorting.pop_first() {
             self.held_bytes -= SORTING_BYTES - SORTED_BYTES + sort_key.value_bytes();
             self.sorted.push_back(key);
             spend(budget, KEY_WORK);
             if *budget == 0 && !self.sorting.is_empty() {
-                return Progress::More;
+                return WalkProgress::More;
             }
         }
-        Progress::Done
+        WalkProgress::Done
     }
 
     /// Passes the next key-values in sort order to `visit`, which returns its cost, until the work `budget` is spent. Call
     /// [`Sorted::settle`] first.
     pub(super) fn visit(
         &mut self,
-        reader: &Reader,
+        reader: &EngineReader,
         budget: &mut usize,
         mut visit: impl FnMut(&Live<'_>) -> usize,
-    ) -> Progress {
+    ) -> WalkProgress {
         while let Some(SortedKey { key, id, bytes }) = self.sorted.pop_front() {
             self.bytes -= bytes;
             self.held_bytes -= SORTED_BYTES + key.len();
             let live = find(reader, &key, id).expect("invariant: a snapshot keeps its versions");
             spend(budget, visit(&live).saturating_add(KEY_WORK));
             if *budget == 0 && !self.sorted.is_empty() {
-                return Progress::More;
+                return WalkProgress::More;
             }
         }
-        Progress::Done
+        WalkProgress::Done
     }
 
     /// Encoded size in the response of the key-values that [`Sorted::visit`] has still to visit.

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use urd_engine::{Engine, Reader};
+use urd_engine::{Engine, EngineReader};
 
-use super::alarm::Raised;
+use super::alarm::RaisedAlarms;
 use super::auth::{self, Auth};
 use super::count::RecentCounts;
-use super::fault::Fault;
+use super::fault::StoreFault;
 use super::keys::COMPRESSED_KEY;
 use super::members::{self, Members};
 use super::meta::Meta;
@@ -16,11 +16,11 @@ use super::v2::Numbers;
 
 /// The store's state that is kept decoded in memory: log position, revisions, members, users, alarms and migration.
 #[derive(Clone, Debug, Default)]
-pub(super) struct State {
+pub(super) struct StoreState {
     pub(super) meta: Meta,
     pub(super) members: Arc<Members>,
     pub(super) auth: Arc<Auth>,
-    pub(super) alarms: Raised,
+    pub(super) alarms: RaisedAlarms,
     pub(super) v2: Numbers,
     pub(super) mirror: Option<Arc<Mirror>>,
     pub(super) hold: Option<Hold>,
@@ -29,14 +29,14 @@ pub(super) struct State {
     pub(super) recent_counts: Arc<RecentCounts>,
 }
 
-impl State {
+impl StoreState {
     /// Decodes the tables. Fails if they are damaged, or were written by a newer version.
-    pub(super) fn open(reader: &Reader, meta: Meta) -> Result<Self, Fault> {
+    pub(super) fn open(reader: &EngineReader, meta: Meta) -> Result<Self, StoreFault> {
         Ok(Self {
             meta,
             members: Arc::new(members::open(reader)?),
             auth: Arc::new(auth::open(reader)?),
-            alarms: Raised::read(reader),
+            alarms: RaisedAlarms::read(reader),
             v2: Numbers::open(reader)?,
             mirror: mirror::open(reader)?.map(Arc::new),
             hold: Hold::open(reader)?,
@@ -46,7 +46,7 @@ impl State {
     }
 
     /// Decodes the members again, after their records have changed.
-    pub(super) fn read_members(&mut self, reader: &Reader) {
+    pub(super) fn read_members(&mut self, reader: &EngineReader) {
         let members = Members::read(reader).expect("invariant: they were written here");
         self.members = Arc::new(members);
     }

@@ -4,15 +4,18 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use urd_base::ids::{Index, MemberId, Revision, Term};
-use urd_engine::{Disk, Done, Engine, Failure, Finished, Job, Kind, Reader, Statistics, Wanted};
+use urd_engine::{
+    AllowedJobs, Disk, Engine, EngineError, EngineJob, EngineReader, EngineStatistics, JobKind,
+    JobResult, JobStatistics,
+};
 
-use super::application::Application;
-use super::apply::{Applier, Progress};
+use super::application::EntryProgress;
+use super::apply::{Applier, RequestProgress};
 use super::auth::{self, Auth};
 use super::check::check;
 use super::command::Batch;
 use super::compactions::Compactions;
-use super::fault::Fault;
+use super::fault::StoreFault;
 use super::keys::{META_KEY, V2_NUMBERS_KEY};
 use super::lease::LeaseChange;
 use super::look_ups::LookUps;
@@ -20,11 +23,11 @@ use super::members::{self, Members};
 use super::meta::Meta;
 use super::mirror::{Hold, Mirror};
 use super::mvcc::Scratch;
-use super::outcome::Outcome;
+use super::outcome::CommandOutcome;
 use super::prefetch::LookUp;
-use super::state::State;
+use super::state::StoreState;
 use super::v2::V2Importer;
-use super::view::{Parts, View};
+use super::view::{View, ViewParts};
 use super::work::at_once;
 
 /// The state machine that applies raft entries. Only its owner writes; other threads read its published views.
@@ -32,18 +35,18 @@ use super::work::at_once;
 pub struct Store {
     pub(super) engine: Engine,
     /// The state as of the last applied entry.
-    pub(super) state: State,
+    pub(super) state: StoreState,
     /// The state that readers see: a copy made by the last [`Store::publish`].
-    published: State,
+    published: StoreState,
     compactions: Compactions,
     scratch: Scratch,
     /// A long entry that is applied in part.
-    paused: Option<Box<Application>>,
+    paused: Option<Box<EntryProgress>>,
     look_ups: LookUps,
     /// The changes of leases that the last applied raft entry has made, in order.
     lease_changes: Vec<LeaseChange>,
     /// The logins and token invalidations of the last applied entry.
-    auth_changes: Vec<auth::Change>,
+    auth_changes: Vec<auth::TokenChange>,
 }
 
 impl Store {
@@ -53,19 +56,19 @@ impl Store {
     }
 
     /// Opens the store that `engine` holds. Fails if its tables are damaged, or were written by a newer version.
-    pub fn open(engine: Engine) -> Result<Self, Fault> {
+    pub fn open(engine: Engine) -> Result<Self, StoreFault> {
         engine.verify_small_tables()?;
         let mut meta = match engine.get(META_KEY) {
             Some(numbers) => Meta::decode(numbers)
-                .ok_or_else(|| Fault::new("the store's numbers are not readable"))?,
+                .ok_or_else(|| StoreFault::new("the store's numbers are not readable"))?,
             None if engine.statistics().records == 0 => return Ok(Self::of(engine)),
-            None => return Err(Fault::new("there are records, but not the store's numbers")),
+            None => return Err(StoreFault::new("there are records, but not the store's numbers")),
         };
         meta.finished_compaction = removed_until(&engine);
         if meta.finished_compaction > meta.compacted {
-            return Err(Fault::new("changes are removed that are not compacted"));
+            return Err(StoreFault::new("changes are removed that are not compacted"));
         }
-        let state = State::open(&engine, meta)?;
+        let state = StoreState::open(&engine, meta)?;
         // Assume that all compacted changes may be gone: the data may come from a member or an etcd that has removed them.
         let compactions = Compactions { started: meta.compacted, last: None };
         let mut store = Self { engine, state, compactions, ..Self::default() };
@@ -81,7 +84,7 @@ impl Store {
 
     /// Applies one entry: its requests in order, with one outcome for each. Every entry is applied once and in the log's order.
     /// Readers see the changes after [`Store::publish`].
-    pub fn apply(&mut self, index: Index, term: Term, batch: &Batch) -> Vec<Outcome> {
+    pub fn apply(&mut self, index: Index, term: Term, batch: &Batch) -> Vec<CommandOutcome> {
         at_once(|work| self.apply_slice(index, term, batch, work))
     }
 
@@ -92,13 +95,13 @@ impl Store {
         term: Term,
         batch: &Batch,
         work: &mut usize,
-    ) -> Poll<Vec<Outcome>> {
+    ) -> Poll<Vec<CommandOutcome>> {
         let mut application = if let Some(paused) = self.paused.take() {
             paused.assert_paused_in(index, batch);
             *paused
         } else {
             self.begin_entry(index, term, batch);
-            Application::new(index, batch)
+            EntryProgress::new(index, batch)
         };
         let outcomes = application.run(&mut self.applier(index, batch), batch, work);
         match outcomes {
@@ -125,7 +128,9 @@ impl Store {
                     break;
                 }
                 // The outcome is dropped: this is a replay, and the client got its response when the entry was first applied.
-                drop(at_once(|work| applier.apply(&part, caller, &mut Progress::default(), work)));
+                drop(at_once(|work| {
+                    applier.apply(&part, caller, &mut RequestProgress::default(), work)
+                }));
             }
         }
         self.end_entry(index, term);
@@ -186,7 +191,7 @@ impl Store {
     }
 
     /// The logins and token invalidations of the last applied entry, in order.
-    pub fn auth_changes(&self) -> &[auth::Change] {
+    pub fn auth_changes(&self) -> &[auth::TokenChange] {
         &self.auth_changes
     }
 
@@ -208,7 +213,7 @@ impl Store {
     }
 
     /// The next background job of the engine. All applied entries must be published.
-    pub fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
+    pub fn next_job(&mut self, wanted: AllowedJobs) -> Option<EngineJob> {
         self.assert_published();
         debug_assert!(
             wanted
@@ -220,7 +225,7 @@ impl Store {
     }
 
     /// Begins a checkpoint, even if other background jobs are due. All applied entries must be published.
-    pub fn begin_checkpoint(&mut self) -> Job {
+    pub fn begin_checkpoint(&mut self) -> EngineJob {
         self.assert_published();
         self.engine.begin_checkpoint()
     }
@@ -231,7 +236,7 @@ impl Store {
     }
 
     /// Installs the result of a background job. [`Engine::finish`] lists the errors.
-    pub fn finish_job(&mut self, done: Done) -> Result<Finished, Failure> {
+    pub fn finish_job(&mut self, done: JobResult) -> Result<JobStatistics, EngineError> {
         let finished = self.engine.finish(done);
         self.state.meta.finished_compaction = removed_until(&self.engine);
         self.compactions.record_removal(self.state.meta.finished_compaction);
@@ -242,22 +247,24 @@ impl Store {
     /// Does a part of a compaction on this thread, for a store that is only in memory. True when the compaction is complete.
     pub fn run_compaction(&mut self) -> bool {
         let compacted = self.pending_compaction().map(|revision| revision.0.cast_unsigned());
-        if let Some(job) = self.engine.next_job(Wanted { compacted, ..Wanted::default() }) {
+        if let Some(job) = self.engine.next_job(AllowedJobs { compacted, ..AllowedJobs::default() })
+        {
             self.finish_job(job.compact()).expect("invariant: the data were checked");
         }
         self.pending_compaction().is_none()
     }
 
     /// Publishes the store, writes a checkpoint, and does all other background work. For tools.
-    pub async fn settle<D: Disk>(&mut self, disk: &D) -> Result<(), Failure> {
+    pub async fn settle<D: Disk>(&mut self, disk: &D) -> Result<(), EngineError> {
         let mut checkpoint = true;
         loop {
             self.publish_engine();
             let compacted = self.pending_compaction().map(|revision| revision.0.cast_unsigned());
-            let Some(job) = self.next_job(Wanted { checkpoint, compacted, merges: true }) else {
+            let Some(job) = self.next_job(AllowedJobs { checkpoint, compacted, merges: true })
+            else {
                 return Ok(());
             };
-            if job.kind() == Kind::Checkpoint {
+            if job.kind() == JobKind::Checkpoint {
                 checkpoint = false;
             }
             self.finish_job(job.run(disk).await)?;
@@ -265,7 +272,7 @@ impl Store {
     }
 
     /// Publishes the store, and writes a checkpoint. No other checkpoint, and no compaction, may be under way.
-    pub async fn write_checkpoint<D: Disk>(&mut self, disk: &D) -> Result<(), Failure> {
+    pub async fn write_checkpoint<D: Disk>(&mut self, disk: &D) -> Result<(), EngineError> {
         self.publish_engine();
         let job = self.begin_checkpoint();
         self.finish_job(job.run(disk).await).map(drop)
@@ -303,7 +310,7 @@ impl Store {
 
     /// The state that was published last.
     pub fn view(&self) -> View {
-        View::new(Parts {
+        View::new(ViewParts {
             snapshot: self.engine.snapshot(),
             state: self.published.clone(),
             compactions: self.compactions,
@@ -350,7 +357,7 @@ impl Store {
     }
 
     /// Checks the consistency of the published data, and returns the faults found. Takes time proportional to the data's size.
-    pub fn check(&self) -> Vec<Fault> {
+    pub fn check(&self) -> Vec<StoreFault> {
         check(&self.view())
     }
 
@@ -359,12 +366,12 @@ impl Store {
         self.engine.insert(key, value);
     }
 
-    pub fn statistics(&self) -> Statistics {
+    pub fn statistics(&self) -> EngineStatistics {
         self.engine.statistics()
     }
 }
 
 /// The revision up to which the engine has removed superseded changes. -1 before its first compaction.
-fn removed_until(reader: &Reader) -> Revision {
+fn removed_until(reader: &EngineReader) -> Revision {
     Revision(reader.compacted().map_or(-1, u64::cast_signed))
 }

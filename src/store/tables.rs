@@ -7,7 +7,7 @@ use super::view::View;
 
 /// A table of the store that can be read with the keys and order of a bbolt bucket, for copies in etcd's format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Table {
+pub enum ExportedTable {
     /// etcd's bucket `lease`. Its keys are ids as unsigned big-endian numbers; [`lease`](super::lease) describes the records.
     Leases,
     /// etcd's bucket `authUsers`, which maps names to `authpb.User`.
@@ -18,7 +18,7 @@ pub enum Table {
     V2,
 }
 
-impl Table {
+impl ExportedTable {
     /// Converts a key in one of etcd's bbolt buckets to the key of the same record in Urd's storage engine.
     fn place(self, key: &[u8]) -> Vec<u8> {
         match self {
@@ -53,13 +53,13 @@ impl View {
     /// Calls `show` for the keys and records of a table, from `from` on (all if that is empty), until it returns false.
     pub fn for_each_entry(
         &self,
-        table: Table,
+        table: ExportedTable,
         from: &[u8],
         mut show: impl FnMut(&[u8], &[u8]) -> bool,
     ) {
         let mut key = Vec::new();
         let mut cursor = self.snapshot().cursor_at(&table.place(from));
-        let mut is_first_half = table == Table::Leases && lease_of(from).0 >= 0;
+        let mut is_first_half = table == ExportedTable::Leases && lease_of(from).0 >= 0;
         loop {
             let found = cursor.next().filter(|(stored, _)| table.key(stored, &mut key).is_some());
             let Some((_, value)) = found else {
@@ -70,7 +70,7 @@ impl View {
                 cursor.seek(&keys::lease(LeaseId(i64::MIN)));
                 continue;
             };
-            let is_end = table == Table::Leases && !is_first_half && lease_of(&key).0 >= 0;
+            let is_end = table == ExportedTable::Leases && !is_first_half && lease_of(&key).0 >= 0;
             if is_end || !show(&key, value) {
                 return;
             }

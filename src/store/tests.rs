@@ -31,7 +31,7 @@ use urd_proto::etcdserverpb::{
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::command::{Batch, BatchBuilder, ClusterVersion, Command};
-use super::{Outcome, Response, Store, View, check};
+use super::{CommandOutcome, CommandResponse, Store, View, check};
 use crate::{membership, storage};
 
 /// Small enough that converting the data of an earlier release takes several steps.
@@ -63,17 +63,17 @@ impl Feed {
     }
 
     /// Applies an entry with one command, after encoding and decoding it.
-    fn apply(&mut self, command: &Command) -> Outcome {
+    fn apply(&mut self, command: &Command) -> CommandOutcome {
         let [outcome] =
-            <[Outcome; 1]>::try_from(self.apply_all(&[command])).expect("one outcome each");
+            <[CommandOutcome; 1]>::try_from(self.apply_all(&[command])).expect("one outcome each");
         outcome
     }
 
     /// Applies an entry with several commands. If a response lacks key-values, publishes the entry and reads them.
-    fn apply_all(&mut self, commands: &[&Command]) -> Vec<Outcome> {
+    fn apply_all(&mut self, commands: &[&Command]) -> Vec<CommandOutcome> {
         let outcomes = self.apply_in_slices(commands, usize::MAX, |_| {});
         let mut complete = |response| match response {
-            Response::Draft(_) => self.store.publish().complete(response),
+            CommandResponse::Draft(_) => self.store.publish().complete(response),
             whole => whole,
         };
         outcomes.into_iter().map(|outcome| outcome.map(&mut complete)).collect()
@@ -85,7 +85,7 @@ impl Feed {
         commands: &[&Command],
         work: usize,
         mut after: impl FnMut(&Store),
-    ) -> Vec<Outcome> {
+    ) -> Vec<CommandOutcome> {
         let mut batch = BatchBuilder::default();
         for command in commands {
             batch.append_command(command);
@@ -124,8 +124,8 @@ fn open(disk: &MemoryDisk) -> Store {
 }
 
 /// Sends a snapshot to an empty directory.
-fn receive(mut stream: storage::Stream) -> Store {
-    let mut import = storage::Import::in_steps(MemoryDisk::new(512), STEP_BYTES);
+fn receive(mut stream: storage::SnapshotExport) -> Store {
+    let mut import = storage::SnapshotImport::in_steps(MemoryDisk::new(512), STEP_BYTES);
     while let Some(chunk) = stream.next_chunk().expect("sound files") {
         import = block_on(import.write(&chunk)).expect("a sound chunk");
     }
@@ -167,6 +167,6 @@ fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-fn ok(outcome: Outcome) -> Response {
+fn ok(outcome: CommandOutcome) -> CommandResponse {
     outcome.expect("the request is valid")
 }

@@ -18,7 +18,7 @@ use std::task::{Poll, ready};
 use bytes::Bytes;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
-use urd_engine::Reader;
+use urd_engine::EngineReader;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::response_op::Response;
 use urd_proto::etcdserverpb::{
@@ -27,10 +27,10 @@ use urd_proto::etcdserverpb::{
 
 use super::change_id::ChangeId;
 use super::compare::Compares;
-use super::draft::{Draft, Drafting, OPERATION_BYTES};
+use super::draft::{Drafting, OPERATION_BYTES, ResponseDraft};
 use super::encoding::header;
 use super::meta::Meta;
-use super::mvcc::{Writer, check_put};
+use super::mvcc::{KeyWriter, check_put};
 use super::validate;
 use super::view::View;
 use super::work::{self, spend};
@@ -74,7 +74,7 @@ fn chosen(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
 
 /// How far a transaction has run, so that it can pause and resume.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct TxnProgress {
     compares: Compares,
     /// Stack of the nested transactions whose chosen branch is being validated, the outermost first: whether the compares
     /// succeeded, and how many of the branch's operations are validated.
@@ -91,17 +91,17 @@ pub(super) struct Progress {
 
 /// The store's state before a transaction, against which its compares and checks run.
 struct Before<'a> {
-    reader: &'a Reader,
+    reader: &'a EngineReader,
     meta: &'a Meta,
     /// Whether compares fail once they have read `COMPARED_KEYS_MAX` keys.
     limits_compares: bool,
 }
 
-impl Progress {
+impl TxnProgress {
     /// Runs a transaction until it ends or `work` is spent. The next call continues it.
     pub(super) fn apply(
         &mut self,
-        writer: &mut Writer<'_>,
+        writer: &mut KeyWriter<'_>,
         drafting: &mut Drafting,
         meta: &Meta,
         limits_compares: bool,
@@ -236,18 +236,18 @@ fn check_range(meta: &Meta, request: &RangeRequest) -> Result<(), Rejected> {
 pub struct TxnRead {
     view: View,
     request: TxnRequest,
-    progress: Progress,
+    progress: TxnProgress,
     drafting: Drafting,
 }
 
 impl TxnRead {
     pub fn new(view: View, request: TxnRequest) -> Self {
         assert!(!has_writes(&request), "invariant: a transaction that writes is proposed");
-        Self { view, request, progress: Progress::default(), drafting: Drafting::default() }
+        Self { view, request, progress: TxnProgress::default(), drafting: Drafting::default() }
     }
 
     /// Continues the read-only transaction for about `work` units of `store::work`. Do not call it again after `Ready`.
-    pub fn step(&mut self, mut work: usize) -> Poll<Result<Draft, Rejected>> {
+    pub fn step(&mut self, mut work: usize) -> Poll<Result<ResponseDraft, Rejected>> {
         let Self { view, request, progress, drafting } = self;
         let reader = view.snapshot();
         let newest = view.revision();

@@ -7,7 +7,7 @@
 use std::cell::Cell;
 
 use bytes::{Bytes, BytesMut};
-use urd_engine::{ChangeId, Reader};
+use urd_engine::{ChangeId, EngineReader};
 
 use super::compression;
 
@@ -21,13 +21,13 @@ thread_local! {
 /// How a value is stored. The numbers are part of the format of records and entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Form {
+pub(super) enum ValueForm {
     Plain = 0,
     /// A zstd frame that needs the [dictionary](super::dictionary).
     Zstd = 1,
 }
 
-impl Form {
+impl ValueForm {
     pub(super) fn from_number(number: u8) -> Option<Self> {
         [Self::Plain, Self::Zstd].into_iter().find(|form| *form as u8 == number)
     }
@@ -35,8 +35,8 @@ impl Form {
 
 /// A value that is borrowed from memory, or that is read from the history when its bytes are needed.
 #[derive(Clone, Copy, Debug)]
-pub struct Value<'a> {
-    form: Form,
+pub struct StoredValue<'a> {
+    form: ValueForm,
     source: Source<'a>,
 }
 
@@ -46,37 +46,42 @@ enum Source<'a> {
     /// The value of change `id`, read from the history on demand. `len` is its uncompressed length.
     History {
         len: usize,
-        reader: &'a Reader,
+        reader: &'a EngineReader,
         id: ChangeId,
     },
 }
 
 /// Two values are equal if they have the same compression and the same stored bytes.
-impl PartialEq for Value<'_> {
+impl PartialEq for StoredValue<'_> {
     fn eq(&self, other: &Self) -> bool {
         (self.form, self.stored_bytes()) == (other.form, other.stored_bytes())
     }
 }
 
-impl Eq for Value<'_> {}
+impl Eq for StoredValue<'_> {}
 
 const SOUND: &str = "invariant: a compressed value was checked before it was stored";
 
-impl<'a> Value<'a> {
+impl<'a> StoredValue<'a> {
     pub(super) const EMPTY: Self = Self::plain(&[]);
 
     /// Wraps an uncompressed value.
     pub const fn plain(bytes: &'a [u8]) -> Self {
-        Self::stored(Form::Plain, bytes)
+        Self::stored(ValueForm::Plain, bytes)
     }
 
     /// Wraps the bytes of a value that is stored in `form`. They must be [sound](Value::is_sound).
-    pub(super) const fn stored(form: Form, bytes: &'a [u8]) -> Self {
+    pub(super) const fn stored(form: ValueForm, bytes: &'a [u8]) -> Self {
         Self { form, source: Source::Stored(bytes) }
     }
 
     /// The value of change `id`, which is read from `reader` on demand. `len` is its uncompressed length.
-    pub(super) fn in_history(form: Form, len: usize, reader: &'a Reader, id: ChangeId) -> Self {
+    pub(super) fn in_history(
+        form: ValueForm,
+        len: usize,
+        reader: &'a EngineReader,
+        id: ChangeId,
+    ) -> Self {
         Self { form, source: Source::History { len, reader, id } }
     }
 
@@ -84,8 +89,8 @@ impl<'a> Value<'a> {
     pub fn len(self) -> usize {
         match (self.source, self.form) {
             (Source::History { len, .. }, _) => len,
-            (Source::Stored(bytes), Form::Plain) => bytes.len(),
-            (Source::Stored(bytes), Form::Zstd) => compression::value_len(bytes).expect(SOUND),
+            (Source::Stored(bytes), ValueForm::Plain) => bytes.len(),
+            (Source::Stored(bytes), ValueForm::Zstd) => compression::value_len(bytes).expect(SOUND),
         }
     }
 
@@ -95,7 +100,7 @@ impl<'a> Value<'a> {
 
     /// Calls `show` with the uncompressed value.
     pub fn with<T>(self, show: impl FnOnce(&[u8]) -> T) -> T {
-        if self.form == Form::Plain {
+        if self.form == ValueForm::Plain {
             return show(self.stored_bytes());
         }
         let mut buffer = BUFFER.take();
@@ -110,7 +115,7 @@ impl<'a> Value<'a> {
 
     /// Appends the uncompressed value to `out`.
     pub(super) fn write(self, out: &mut BytesMut) {
-        if self.form == Form::Plain {
+        if self.form == ValueForm::Plain {
             return out.extend_from_slice(self.stored_bytes());
         }
         let begin = out.len();
@@ -122,12 +127,12 @@ impl<'a> Value<'a> {
     /// Whether the value is compressed, and short enough that a response sent in parts keeps a decompressed copy. Longer values
     /// are decompressed again for each part, so that slow clients hold little memory.
     pub(super) fn is_kept_decompressed(self) -> bool {
-        self.form != Form::Plain && self.len() <= BUFFER_BYTES_MAX
+        self.form != ValueForm::Plain && self.len() <= BUFFER_BYTES_MAX
     }
 
     /// An uncompressed copy of the value.
     pub fn to_bytes(self) -> Bytes {
-        if self.form == Form::Plain {
+        if self.form == ValueForm::Plain {
             return Bytes::copy_from_slice(self.stored_bytes());
         }
         let mut value = vec![0; self.len()];
@@ -135,7 +140,7 @@ impl<'a> Value<'a> {
         value.into()
     }
 
-    pub(super) fn form(self) -> Form {
+    pub(super) fn form(self) -> ValueForm {
         self.form
     }
 
@@ -151,12 +156,12 @@ impl<'a> Value<'a> {
 
     /// Whether the structure of a compressed value is valid.
     pub(super) fn is_sound(self) -> bool {
-        self.form == Form::Plain || compression::is_frame(self.stored_bytes())
+        self.form == ValueForm::Plain || compression::is_frame(self.stored_bytes())
     }
 
     /// Whether the value is uncompressed, or decompresses without an error. The check decompresses all of it.
     pub(super) fn is_readable(self) -> bool {
-        self.form == Form::Plain
+        self.form == ValueForm::Plain
             || compression::value_len(self.stored_bytes()).is_some_and(|bytes| {
                 compression::decompress(self.stored_bytes(), &mut vec![0; bytes]).is_ok()
             })

@@ -3,35 +3,35 @@
 use std::sync::Arc;
 
 use urd_base::ids::{Index, Revision, Term};
-use urd_engine::{Export, Snapshot};
+use urd_engine::{EngineExport, EngineSnapshot};
 
-use super::alarm::Raised;
+use super::alarm::RaisedAlarms;
 use super::auth::state::Auth;
 use super::compactions::Compactions;
 use super::count::RecentCounts;
 use super::members::Members;
 use super::meta::{Meta, Stamp};
 use super::mirror::{Hold, Mirror};
-use super::state::State;
+use super::state::StoreState;
 use super::v2::meta::Numbers;
 
 /// An immutable state of the store that any thread can read. Clones share it, and keep its memory and its files alive.
 #[derive(Clone, Debug)]
-pub struct View(Arc<Parts>);
+pub struct View(Arc<ViewParts>);
 
 #[derive(Debug)]
-pub(super) struct Parts {
-    pub(super) snapshot: Snapshot,
-    pub(super) state: State,
+pub(super) struct ViewParts {
+    pub(super) snapshot: EngineSnapshot,
+    pub(super) state: StoreState,
     pub(super) compactions: Compactions,
 }
 
 impl View {
-    pub(super) fn new(parts: Parts) -> Self {
+    pub(super) fn new(parts: ViewParts) -> Self {
         Self(Arc::new(parts))
     }
 
-    pub fn snapshot(&self) -> &Snapshot {
+    pub fn snapshot(&self) -> &EngineSnapshot {
         &self.0.snapshot
     }
 
@@ -43,7 +43,7 @@ impl View {
         &self.0.state.recent_counts
     }
 
-    pub(super) fn raised(&self) -> &Raised {
+    pub(super) fn raised(&self) -> &RaisedAlarms {
         &self.0.state.alarms
     }
 
@@ -70,8 +70,8 @@ impl View {
     }
 
     /// Exports the view as a snapshot for a lagging member.
-    pub fn export(&self) -> Export {
-        Export::new(&self.0.snapshot)
+    pub fn export(&self) -> EngineExport {
+        EngineExport::new(&self.0.snapshot)
     }
 
     /// Whether the data may contain [compressed values](super::compressed).
@@ -81,7 +81,7 @@ impl View {
 
     /// Whether Urd's first release knows all that this view has. It knows no auth data, migration or compressed values.
     pub fn fits_first_release(&self) -> bool {
-        let State { has_compressed, auth, mirror, hold, .. } = &self.0.state;
+        let StoreState { has_compressed, auth, mirror, hold, .. } = &self.0.state;
         !has_compressed && !auth.has_changed() && mirror.is_none() && hold.is_none()
     }
 

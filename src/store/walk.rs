@@ -8,7 +8,7 @@ use std::task::Poll;
 
 use urd_base::ids::Revision;
 pub(super) use urd_engine::Direction;
-use urd_engine::{Entry, Reader};
+use urd_engine::{EngineReader, IndexEntry};
 
 use super::change_id::ChangeId;
 use super::record::Live;
@@ -21,7 +21,7 @@ const BATCH_MAX: usize = 32;
 
 /// A range of user keys, from `from` up to and without `to`.
 #[derive(Clone, Debug)]
-pub(super) struct Bounds {
+pub(super) struct KeyBounds {
     pub(super) from: Vec<u8>,
     /// The exclusive end, never before `from`. `None`: all keys from `from` on, or only `from` if `is_one_key`.
     pub(super) to: Option<Vec<u8>>,
@@ -29,7 +29,7 @@ pub(super) struct Bounds {
     pub(super) is_one_key: bool,
 }
 
-impl Bounds {
+impl KeyBounds {
     /// A range as in requests: without `range_end` only the key, with `\0` all keys from it on.
     pub(super) fn new(key: &[u8], range_end: &[u8]) -> Self {
         let to = match range_end {
@@ -51,7 +51,7 @@ impl Bounds {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum WalkProgress {
     More,
     Done,
 }
@@ -62,7 +62,7 @@ pub(super) struct Walk {
     until: ChangeId,
     direction: Direction,
     /// The part of the range that the walk has yet to visit.
-    rest: Bounds,
+    rest: KeyBounds,
     /// Whether the walk's callback reads the keys' values. This flag only affects prefetching.
     pub(super) reads_values: bool,
     done: bool,
@@ -70,7 +70,7 @@ pub(super) struct Walk {
 
 impl Walk {
     /// A walk of the keys as they were after a change, which may be in the middle of a transaction.
-    pub(super) fn new(bounds: Bounds, until: ChangeId, direction: Direction) -> Self {
+    pub(super) fn new(bounds: KeyBounds, until: ChangeId, direction: Direction) -> Self {
         Self { until, direction, rest: bounds, reads_values: false, done: false }
     }
 
@@ -78,23 +78,23 @@ impl Walk {
     /// plus a fixed amount. Reads at least one key, if there is one.
     pub(super) fn run(
         &mut self,
-        reader: &Reader,
+        reader: &EngineReader,
         budget: &mut usize,
         mut visit: impl FnMut(Live<'_>) -> ControlFlow<(), usize>,
-    ) -> Progress {
+    ) -> WalkProgress {
         if !self.done && self.rest.is_one_key {
             let flow = find(reader, &self.rest.from, self.until).map(&mut visit);
             spend(budget, flow.and_then(ControlFlow::continue_value).unwrap_or(0));
             self.done = true;
         }
         self.done = self.done || self.run_range(reader, budget, visit);
-        if self.done { Progress::Done } else { Progress::More }
+        if self.done { WalkProgress::Done } else { WalkProgress::More }
     }
 
     /// Visits the keys of a range until `budget` is spent. Returns true if no key is left or `visit` has stopped the walk.
     fn run_range(
         &mut self,
-        reader: &Reader,
+        reader: &EngineReader,
         budget: &mut usize,
         mut visit: impl FnMut(Live<'_>) -> ControlFlow<(), usize>,
     ) -> bool {
@@ -109,7 +109,7 @@ impl Walk {
         let is_within =
             |key: &[u8]| if is_ascending { to.is_none_or(|to| key < to) } else { key >= from };
         let mut keys = keys.take_while(|(key, _)| is_within(key)).fuse();
-        let mut batch = Vec::<(&[u8], Option<Entry<'_>>)>::new();
+        let mut batch = Vec::<(&[u8], Option<IndexEntry<'_>>)>::new();
         let mut size = 2;
         let mut last = None;
         let (next, last) = 'walk: loop {
@@ -146,8 +146,8 @@ impl Walk {
 /// Visits the newest version of each live key in the range `rest`, until `visit` breaks. Only the costs that `visit` returns are
 /// taken from the budget `work`. If it runs out, returns `Pending` and leaves the unvisited range in `rest`.
 pub(super) fn walk_newest<'a>(
-    reader: &'a Reader,
-    rest: &mut Bounds,
+    reader: &'a EngineReader,
+    rest: &mut KeyBounds,
     work: &mut usize,
     mut visit: impl FnMut(Live<'a>) -> ControlFlow<usize, usize>,
 ) -> Poll<()> {
@@ -179,20 +179,20 @@ pub(super) fn walk_newest<'a>(
 
 /// The version of `key` that is visible right after the change `until`. `None` if the key did not exist then.
 #[inline]
-pub(super) fn find<'a>(reader: &'a Reader, key: &[u8], until: ChangeId) -> Option<Live<'a>> {
+pub(super) fn find<'a>(reader: &'a EngineReader, key: &[u8], until: ChangeId) -> Option<Live<'a>> {
     Live::of_entry(reader, reader.find(key, until.into())?)
 }
 
 /// The newest version of a key, unless it is deleted.
 #[inline]
-pub(super) fn newest<'a>(reader: &'a Reader, key: &[u8]) -> Option<Live<'a>> {
+pub(super) fn newest<'a>(reader: &'a EngineReader, key: &[u8]) -> Option<Live<'a>> {
     Live::of_entry(reader, reader.find(key, urd_engine::ChangeId::MAX)?)
 }
 
 /// Whether `change` is the newest of its key at `revision`, which must not be before the last finished compaction.
 pub(super) fn is_newest(
-    reader: &Reader,
-    change: &urd_engine::Change<'_>,
+    reader: &EngineReader,
+    change: &urd_engine::HistoryChange<'_>,
     revision: Revision,
 ) -> bool {
     reader.find(change.key, ChangeId::last_of(revision).into()).is_some_and(|it| it.id == change.id)

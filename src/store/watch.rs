@@ -12,7 +12,7 @@ use urd_proto::mvccpb::event::EventType;
 use urd_proto::mvccpb::{Event, KeyValue};
 
 use super::change_id::ChangeId;
-use super::encoding::{KeyValueFields, Shape, encode_key, field_bytes, key_value};
+use super::encoding::{KeyValueFields, KeyValueShape, encode_key, field_bytes, key_value};
 use super::record::Live;
 use super::view::View;
 use super::walk::find;
@@ -29,9 +29,9 @@ const MOD_REVISION_TAG: u8 = 3 << 3;
 
 /// The place of a change in the order of all changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Position(ChangeId);
+pub struct WatchPosition(ChangeId);
 
-impl Position {
+impl WatchPosition {
     pub fn first_of(revision: Revision) -> Self {
         // Clamp to 0, because a client may request a negative revision.
         Self(ChangeId::first_of(revision.max(Revision(0))))
@@ -43,13 +43,13 @@ impl Position {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Change<'a> {
+pub struct WatchedChange<'a> {
     pub key: &'a [u8],
     id: ChangeId,
-    stored: urd_engine::Change<'a>,
+    stored: urd_engine::HistoryChange<'a>,
 }
 
-impl Change<'_> {
+impl WatchedChange<'_> {
     pub fn is_delete(&self) -> bool {
         !self.stored.is_live
     }
@@ -58,8 +58,8 @@ impl Change<'_> {
         self.id.main
     }
 
-    pub fn position(&self) -> Position {
-        Position(self.id)
+    pub fn position(&self) -> WatchPosition {
+        WatchPosition(self.id)
     }
 }
 
@@ -69,33 +69,35 @@ pub fn for_each_change(
     view: &View,
     revisions: Range<Revision>,
     mut budget_bytes: usize,
-    mut show: impl FnMut(Change<'_>) -> usize,
+    mut show: impl FnMut(WatchedChange<'_>) -> usize,
 ) -> Revision {
     let mut last = revisions.start;
-    let stop = walk_changes(view, Position::first_of(revisions.start), revisions.end, |change| {
-        if budget_bytes == 0 && change.revision() != last {
-            return ControlFlow::Break(());
-        }
-        last = change.revision();
-        budget_bytes = budget_bytes.saturating_sub(show(change).saturating_add(CHANGE_COST_BYTES));
-        ControlFlow::Continue(())
-    });
-    stop.map_or(view.revision().next().min(revisions.end), Position::revision)
+    let stop =
+        walk_changes(view, WatchPosition::first_of(revisions.start), revisions.end, |change| {
+            if budget_bytes == 0 && change.revision() != last {
+                return ControlFlow::Break(());
+            }
+            last = change.revision();
+            budget_bytes =
+                budget_bytes.saturating_sub(show(change).saturating_add(CHANGE_COST_BYTES));
+            ControlFlow::Continue(())
+        });
+    stop.map_or(view.revision().next().min(revisions.end), WatchPosition::revision)
 }
 
 /// Calls `show` for each change from `from` on and before revision `end`. Returns where `show` breaks, `None` if it never does.
 pub fn walk_changes(
     view: &View,
-    from: Position,
+    from: WatchPosition,
     end: Revision,
-    mut show: impl FnMut(Change<'_>) -> ControlFlow<()>,
-) -> Option<Position> {
+    mut show: impl FnMut(WatchedChange<'_>) -> ControlFlow<()>,
+) -> Option<WatchPosition> {
     let mut changes = view.snapshot().changes(from.0.into());
     while changes.peek().is_some_and(|next| ChangeId::from(next).main < end) {
         let stored = changes.next()?;
         let id = stored.id.into();
-        if show(Change { key: stored.key, id, stored }).is_break() {
-            return Some(Position(id));
+        if show(WatchedChange { key: stored.key, id, stored }).is_break() {
+            return Some(WatchPosition(id));
         }
     }
     None
@@ -103,7 +105,7 @@ pub fn walk_changes(
 
 /// An event as a field of a `WatchResponse`. Its size is known before its values are copied or decompressed.
 pub struct EventField<'a> {
-    change: Change<'a>,
+    change: WatchedChange<'a>,
     /// The key-value that a put wrote. `None` for a deletion.
     kv: Option<KeyValueFields<'a>>,
     prev_kv: Option<KeyValueFields<'a>>,
@@ -113,13 +115,13 @@ impl EventField<'_> {
     /// Calls `show` with the watch event for `change`. The event borrows its values from the store instead of copying them.
     pub fn with<T>(
         view: &View,
-        change: Change<'_>,
+        change: WatchedChange<'_>,
         prev_kv: bool,
         show: impl FnOnce(&EventField<'_>) -> T,
     ) -> T {
         let put = Live::of_change(&change.stored);
         let previous = previous(view, change, prev_kv);
-        let fields = |live| KeyValueFields::of(live, Shape::Whole);
+        let fields = |live| KeyValueFields::of(live, KeyValueShape::Whole);
         show(&EventField {
             change,
             kv: put.as_ref().map(fields),
@@ -170,7 +172,7 @@ impl EventField<'_> {
 }
 
 /// The `prev_kv` of a change's event. `None` if it is not requested, the key did not exist, or the revision before is compacted.
-fn previous<'a>(view: &'a View, change: Change<'_>, prev_kv: bool) -> Option<Live<'a>> {
+fn previous<'a>(view: &'a View, change: WatchedChange<'_>, prev_kv: bool) -> Option<Live<'a>> {
     let revision = Revision(change.id.main.0 - 1);
     let is_readable = prev_kv && revision >= view.compacted() && change.stored.previous.is_some();
     if !is_readable {
@@ -180,8 +182,8 @@ fn previous<'a>(view: &'a View, change: Change<'_>, prev_kv: bool) -> Option<Liv
 }
 
 /// The event that watchers get for a change.
-pub fn event(view: &View, change: Change<'_>, prev_kv: bool) -> Event {
-    let copy = |live: Live<'_>| key_value(&live, Shape::Whole);
+pub fn event(view: &View, change: WatchedChange<'_>, prev_kv: bool) -> Event {
+    let copy = |live: Live<'_>| key_value(&live, KeyValueShape::Whole);
     let kind = if change.is_delete() { EventType::Delete } else { EventType::Put };
     let kv = Live::of_change(&change.stored).map_or_else(
         || KeyValue {

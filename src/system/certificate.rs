@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use urd_client::tls::authority::self_signed;
-use urd_client::tls::{self, Cause, Flaw, Identity, OutOfDate, Warning};
+use urd_client::tls::{self, Flaw, OutOfDate, TlsFileCause, TlsIdentity, Warning};
 use urd_wal::disk::make_directory;
 
 use super::error::{FileError, SystemError};
@@ -20,7 +20,7 @@ pub fn own_certificate(
     settings: &tls::Settings,
     hosts: &[&str],
     years: u32,
-) -> Result<Arc<Identity>, SystemError> {
+) -> Result<Arc<TlsIdentity>, SystemError> {
     let certificate = directory.join("cert.pem");
     let key = directory.join("key.pem");
     let settings = tls::Settings {
@@ -35,9 +35,9 @@ pub fn own_certificate(
             && matches!(warning.flaw, Flaw::OutOfDate(OutOfDate::Expired(_)))
     };
     if certificate.exists() && key.exists() {
-        match Identity::load(&settings) {
+        match TlsIdentity::load(&settings) {
             // Generate both files again if the key does not match the certificate, as after a kill between their writes.
-            Err(tls::Error::File { cause: Cause::OtherKey { .. }, .. }) => {}
+            Err(tls::Error::File { cause: TlsFileCause::OtherKey { .. }, .. }) => {}
             Ok(identity) if identity.warnings().iter().any(is_expired) => {}
             loaded => return Ok(loaded?),
         }
@@ -51,7 +51,7 @@ pub fn own_certificate(
     write(&key, &made.key)?;
     write(&certificate, &made.certificate)?;
     tracing::warn!(purpose, ?certificate, years, "automatically generate certificates");
-    Ok(Identity::load(&settings)?)
+    Ok(TlsIdentity::load(&settings)?)
 }
 
 /// Replaces a file by one that only its owner can read.

@@ -7,7 +7,7 @@ use thiserror::Error;
 use urd_base::ownership;
 
 use super::cpus::CpuError;
-use super::resources::Missing;
+use super::resources::MissingResource;
 
 #[derive(Debug, Error)]
 pub enum SystemError {
@@ -17,7 +17,7 @@ pub enum SystemError {
     #[error("handle signals: {0}")]
     Signals(io::Error),
     #[error(transparent)]
-    Missing(#[from] Missing),
+    Missing(#[from] MissingResource),
     #[error(transparent)]
     Cpus(#[from] CpuError),
     #[error("--io=uring: {0}; or use --io=auto, which then runs on epoll")]

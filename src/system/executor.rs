@@ -25,7 +25,7 @@ where
         |error: io::Error| SystemError::Executor { what: format!("start {name}: {error}") };
     let (failure, reported) = mpsc::channel();
     let run = move || {
-        if let Err(error) = runtime::place(&[cpu]) {
+        if let Err(error) = runtime::set_affinity(&[cpu]) {
             tracing::warn!(%error, cpu, "cannot bind a shard to its CPU");
         }
         let executor = match Executor::new() {

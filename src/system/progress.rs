@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// When each shard last ran, and since when a log write is pending. systemd's watchdog is pinged only while neither hangs.
-pub struct Progress {
+pub struct ShardProgress {
     start: Instant,
     /// When each shard last ran, in milliseconds since `start`.
     shards: Vec<AtomicU64>,
@@ -12,7 +12,7 @@ pub struct Progress {
     write: AtomicU64,
 }
 
-impl Progress {
+impl ShardProgress {
     /// Starts as if each shard had just run, with no log write pending.
     pub fn new(shards: usize) -> Self {
         let shards = (0..shards).map(|_| AtomicU64::new(0)).collect();
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn one_shard_that_hangs_is_enough() {
-        let progress = Progress::new(2);
+        let progress = ShardProgress::new(2);
         let after = |seconds| progress.start + Duration::from_secs(seconds);
         let period = Duration::from_secs(5);
         assert!(progress.is_steady(after(5), period));
@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn a_write_that_does_not_end_is_enough() {
-        let progress = Progress::new(1);
+        let progress = ShardProgress::new(1);
         let after = |seconds| progress.start + Duration::from_secs(seconds);
         progress.record_shard(0, after(60));
         progress.record_write(Some(after(50)));

@@ -29,7 +29,7 @@ const ADDRESSES_MIN: u64 = 4 << 30;
 
 /// A system resource of which there is too little to start a member. The message says how to provide more.
 #[derive(Debug, Error)]
-pub enum Missing {
+pub enum MissingResource {
     #[error(
         "this process may open {allowed} files, and {shards} shards need {needed}: raise the limit with LimitNOFILE= in a \
          systemd unit, `--ulimit nofile=` for a container, or `ulimit -n` in a shell"
@@ -70,29 +70,29 @@ pub fn raise_limits() {
 }
 
 /// Checks that the limits on descriptors, address space, memory and threads allow `shards` shards.
-pub fn check(shards: usize) -> Result<(), Missing> {
+pub fn check(shards: usize) -> Result<(), MissingResource> {
     let needed = OTHER_DESCRIPTORS + DESCRIPTORS_PER_SHARD * shards as u64;
     if let Some(allowed) = getrlimit(Resource::Nofile).current
         && allowed < needed
     {
-        return Err(Missing::Descriptors { allowed, needed, shards });
+        return Err(MissingResource::Descriptors { allowed, needed, shards });
     }
     if let Some(allowed) = getrlimit(Resource::As).current
         && allowed < ADDRESSES_MIN
     {
-        return Err(Missing::Addresses { allowed });
+        return Err(MissingResource::Addresses { allowed });
     }
     let needed = OTHER_BYTES + BYTES_PER_SHARD * shards as u64;
     if let Some(allowed) = memory_limit::of_this_process()
         && allowed < needed
     {
-        return Err(Missing::MemoryLimit { allowed, needed, shards });
+        return Err(MissingResource::MemoryLimit { allowed, needed, shards });
     }
     check_threads(shards)
 }
 
 /// Checks that enough threads can be started by starting them: the limits alone do not tell, since other processes count too.
-fn check_threads(shards: usize) -> Result<(), Missing> {
+fn check_threads(shards: usize) -> Result<(), MissingResource> {
     let needed = OTHER_THREADS + THREADS_PER_SHARD * shards;
     let (hold, held) = mpsc::channel::<()>();
     let held = Arc::new(Mutex::new(held));
@@ -113,7 +113,8 @@ fn check_threads(shards: usize) -> Result<(), Missing> {
         // Joining cannot fail: the threads that probe the thread limit only wait, and never panic.
         thread.join().ok();
     }
-    refused.map_or(Ok(()), |source| Err(Missing::Threads { started, needed, shards, source }))
+    refused
+        .map_or(Ok(()), |source| Err(MissingResource::Threads { started, needed, shards, source }))
 }
 
 #[cfg(test)]
@@ -126,7 +127,7 @@ mod tests {
         let many = 1 << 40;
         if getrlimit(Resource::Nofile).current.is_some() {
             assert!(
-                matches!(check(many), Err(Missing::Descriptors { shards, .. }) if shards == many)
+                matches!(check(many), Err(MissingResource::Descriptors { shards, .. }) if shards == many)
             );
         }
     }

@@ -18,11 +18,11 @@ pub const WIDE_STRUCTS: &[(&str, &str)] = &[
     ("src/formats/etcd/import/request.rs", "Internal"), // a message of etcd
     ("src/api/member_report.rs", "MemberReport"), // a message between members
     ("src/base/tls.rs", "Settings"), // a field for each flag
-    ("tools/common/src/report.rs", "Report"), // a document of results
-    ("tools/verify/src/simulator/cluster.rs", "Cluster"), // everything in a simulated cluster
-    ("tools/verify/src/simulator/member.rs", "Member"), // a field for each fault of a member
-    ("tools/verify/src/simulator/settings.rs", "Faults"), // a flag for each fault
-    ("tools/verify/src/simulator/settings.rs", "Settings"), // everything that a seed draws
+    ("tools/common/src/report.rs", "BenchmarkReport"), // a document of results
+    ("tools/verify/src/simulator/cluster.rs", "SimulatedCluster"), // everything in a simulated cluster
+    ("tools/verify/src/simulator/member.rs", "SimulatedMember"), // a field for each fault of a member
+    ("tools/verify/src/simulator/settings.rs", "Faults"),        // a flag for each fault
+    ("tools/verify/src/simulator/settings.rs", "Settings"),      // everything that a seed draws
 ];
 
 /// The functions and structs of a file's product code.

@@ -5,7 +5,7 @@ use std::io;
 use urd_base::version::NEWER;
 
 use crate::disk::ReadDisk;
-use crate::format::Position;
+use crate::format::LogPosition;
 
 /// Bytes on the disk that differ from what the log wrote there.
 ///
@@ -29,8 +29,8 @@ pub struct Damage {
 pub struct LostEnd {
     /// The path of the segment that was known to have durable writes. The file may be missing.
     pub file: String,
-    pub known: Position,
-    pub found: Position,
+    pub known: LogPosition,
+    pub found: LogPosition,
     /// The index of the last entry that remains in the log, which has lost its end.
     pub last: u64,
 }

@@ -108,19 +108,19 @@ impl fmt::Display for SegmentId {
 
 /// A place in the log. Ordered as the log is; `SegmentId(0)` is before every segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
+pub struct LogPosition {
     pub segment: SegmentId,
     pub offset: u32,
 }
 
-impl fmt::Display for Position {
+impl fmt::Display for LogPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}+{}", self.segment, self.offset)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum FrameKind {
     /// Begins every write: how long the write is, and how far the log was durable when it
     /// was encoded.
     Write = 1,
@@ -134,16 +134,22 @@ pub(crate) enum Kind {
     Entry = 5,
 }
 
-impl Kind {
-    fn from_byte(byte: u8) -> Option<Kind> {
-        let all = [Kind::Write, Kind::Start, Kind::HardState, Kind::Restart, Kind::Entry];
+impl FrameKind {
+    fn from_byte(byte: u8) -> Option<FrameKind> {
+        let all = [
+            FrameKind::Write,
+            FrameKind::Start,
+            FrameKind::HardState,
+            FrameKind::Restart,
+            FrameKind::Entry,
+        ];
         all.into_iter().find(|kind| *kind as u8 == byte)
     }
 }
 
 /// Why bytes are not a valid frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Fault {
+pub(crate) enum FrameFault {
     #[error("{have} bytes where {need} are needed")]
     Short { need: usize, have: usize },
     #[error("checksum {found:08x}, computed {computed:08x}")]
@@ -288,7 +294,7 @@ pub(crate) fn frame_bytes(payload_bytes: usize) -> usize {
 
 /// Fields that all frames of one write share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stamp {
+pub(crate) struct WriteStamp {
     pub(crate) segment: SegmentId,
     pub(crate) salt: u32,
 }
@@ -298,7 +304,7 @@ pub(crate) struct Stamp {
 pub(crate) struct Frame<'a> {
     pub(crate) crc: u32,
     pub(crate) previous: u32,
-    pub(crate) kind: Kind,
+    pub(crate) kind: FrameKind,
     pub(crate) segment: SegmentId,
     pub(crate) index: u64,
     pub(crate) payload: &'a [u8],
@@ -306,9 +312,9 @@ pub(crate) struct Frame<'a> {
 
 impl<'a> Frame<'a> {
     /// Verifies the frame at the start of `bytes`, which may be longer.
-    pub(crate) fn decode(bytes: &'a [u8], salt: u32) -> Result<Frame<'a>, Fault> {
+    pub(crate) fn decode(bytes: &'a [u8], salt: u32) -> Result<Frame<'a>, FrameFault> {
         let have = bytes.len();
-        let short = |need| Fault::Short { need, have };
+        let short = |need| FrameFault::Short { need, have };
         let head = bytes.get(..FRAME_HEADER_BYTES).ok_or(short(FRAME_HEADER_BYTES))?;
         let word = |at| u32_at(head, at).ok_or(short(FRAME_HEADER_BYTES));
         let long = |at| u64_at(head, at).ok_or(short(FRAME_HEADER_BYTES));
@@ -319,16 +325,16 @@ impl<'a> Frame<'a> {
         let found = word(frame_header::CRC)?;
         let computed = checksum(salt, covered);
         if found != computed {
-            return Err(Fault::Checksum { found, computed });
+            return Err(FrameFault::Checksum { found, computed });
         }
         let kind = *head.get(frame_header::KIND).ok_or(short(FRAME_HEADER_BYTES))?;
         if head.get(frame_header::ZERO..frame_header::SEGMENT) != Some(&[0; 3]) {
-            return Err(Fault::Structure("a frame whose spare bytes are not zero"));
+            return Err(FrameFault::Structure("a frame whose spare bytes are not zero"));
         }
         Ok(Frame {
             crc: found,
             previous: word(frame_header::PREVIOUS)?,
-            kind: Kind::from_byte(kind).ok_or(Fault::Kind(kind))?,
+            kind: FrameKind::from_byte(kind).ok_or(FrameFault::Kind(kind))?,
             segment: SegmentId(long(frame_header::SEGMENT)?),
             index: long(frame_header::INDEX)?,
             payload: bytes.get(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + length).unwrap_or_default(),
@@ -355,13 +361,14 @@ pub(crate) fn names_segment(bytes: &[u8], segment: SegmentId) -> bool {
 
 /// Whether `bytes` look like the first frame of a write in `segment`, by segment id and frame kind. Skips the costly checksum.
 pub(crate) fn may_be_write_head(bytes: &[u8], segment: SegmentId) -> bool {
-    names_segment(bytes, segment) && bytes.get(frame_header::KIND) == Some(&(Kind::Write as u8))
+    names_segment(bytes, segment)
+        && bytes.get(frame_header::KIND) == Some(&(FrameKind::Write as u8))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WriteHead {
     /// The log was durable up to this position when the write was encoded. Recovery uses it to tell damage from a torn tail.
-    pub(crate) durable: Position,
+    pub(crate) durable: LogPosition,
     /// Length of the whole write in bytes, with its first frame and without its padding.
     pub(crate) bytes: u32,
 }
@@ -375,33 +382,33 @@ impl WriteHead {
         record
     }
 
-    pub(crate) fn decode(frame: &Frame<'_>) -> Result<WriteHead, Fault> {
-        if frame.kind != Kind::Write {
-            return Err(Fault::Structure("a frame in the middle of a write"));
+    pub(crate) fn decode(frame: &Frame<'_>) -> Result<WriteHead, FrameFault> {
+        if frame.kind != FrameKind::Write {
+            return Err(FrameFault::Structure("a frame in the middle of a write"));
         }
         if frame.payload.len() != WRITE_HEAD_BYTES {
-            return Err(Fault::Structure("a write head of the wrong size"));
+            return Err(FrameFault::Structure("a write head of the wrong size"));
         }
-        let need = Fault::Short { need: WRITE_HEAD_BYTES, have: frame.payload.len() };
+        let need = FrameFault::Short { need: WRITE_HEAD_BYTES, have: frame.payload.len() };
         let segment = u64_at(frame.payload, write_head::DURABLE_SEGMENT).ok_or(need.clone())?;
         let offset = u32_at(frame.payload, write_head::DURABLE_OFFSET).ok_or(need.clone())?;
         let bytes = u32_at(frame.payload, write_head::BYTES).ok_or(need)?;
         if (bytes as usize) < frame.bytes() {
-            return Err(Fault::Structure("a write shorter than its head"));
+            return Err(FrameFault::Structure("a write shorter than its head"));
         }
-        Ok(WriteHead { durable: Position { segment: SegmentId(segment), offset }, bytes })
+        Ok(WriteHead { durable: LogPosition { segment: SegmentId(segment), offset }, bytes })
     }
 }
 
 /// The frame that links a log segment to the previous one. Its header has the index of the last raft entry before this segment.
 /// The chain of checksums continues too: a segment's first frame stores the checksum of the previous segment's last frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Start {
+pub(crate) struct StartFrame {
     /// Where the log before this segment ended; segment 0 when there was none.
-    pub(crate) after: Position,
+    pub(crate) after: LogPosition,
 }
 
-impl Start {
+impl StartFrame {
     pub(crate) fn encode(&self) -> [u8; START_BYTES] {
         let mut record = [0; START_BYTES];
         put(&mut record, start::AFTER_SEGMENT, &self.after.segment.0.to_le_bytes());
@@ -409,14 +416,14 @@ impl Start {
         record
     }
 
-    pub(crate) fn decode(frame: &Frame<'_>) -> Result<Start, Fault> {
+    pub(crate) fn decode(frame: &Frame<'_>) -> Result<StartFrame, FrameFault> {
         if frame.payload.len() != START_BYTES || u32_at(frame.payload, start::ZERO) != Some(0) {
-            return Err(Fault::Structure("a start frame of the wrong size"));
+            return Err(FrameFault::Structure("a start frame of the wrong size"));
         }
-        let need = Fault::Short { need: START_BYTES, have: frame.payload.len() };
+        let need = FrameFault::Short { need: START_BYTES, have: frame.payload.len() };
         let segment = u64_at(frame.payload, start::AFTER_SEGMENT).ok_or(need.clone())?;
         let offset = u32_at(frame.payload, start::AFTER_OFFSET).ok_or(need)?;
-        Ok(Start { after: Position { segment: SegmentId(segment), offset } })
+        Ok(StartFrame { after: LogPosition { segment: SegmentId(segment), offset } })
     }
 }
 
@@ -424,19 +431,19 @@ impl Start {
 pub(crate) struct Encoder<'a> {
     buffer: &'a mut [u8],
     at: usize,
-    stamp: Stamp,
+    stamp: WriteStamp,
     /// The checksum of the last encoded frame, which the next frame stores to form a chain.
     previous: u32,
 }
 
 impl<'a> Encoder<'a> {
     /// An encoder at the start of `buffer`. `previous` is the checksum of the previous write's last frame.
-    pub(crate) fn new(buffer: &'a mut [u8], stamp: Stamp, previous: u32) -> Encoder<'a> {
+    pub(crate) fn new(buffer: &'a mut [u8], stamp: WriteStamp, previous: u32) -> Encoder<'a> {
         Encoder { buffer, at: 0, stamp, previous }
     }
 
     /// Appends a frame and returns its offset in the buffer. The payload comes in parts, so that callers need not join them.
-    pub(crate) fn frame(&mut self, kind: Kind, index: u64, payload: [&[u8]; 2]) -> usize {
+    pub(crate) fn frame(&mut self, kind: FrameKind, index: u64, payload: [&[u8]; 2]) -> usize {
         let [head, body] = payload;
         let length = head.len() + body.len();
         let start = self.at;

@@ -5,31 +5,31 @@
 
 use std::collections::VecDeque;
 
-use crate::format::{Position, SegmentId};
+use crate::format::{LogPosition, SegmentId};
 
 /// Where a log entry is on disk: its segment file, the offset of its frame, and the length of its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Location {
+pub(crate) struct EntryLocation {
     pub(crate) segment: SegmentId,
     pub(crate) offset: u32,
     pub(crate) bytes: u32,
 }
 
-impl Location {
-    pub(crate) fn position(&self) -> Position {
-        Position { segment: self.segment, offset: self.offset }
+impl EntryLocation {
+    pub(crate) fn position(&self) -> LogPosition {
+        LogPosition { segment: self.segment, offset: self.offset }
     }
 }
 
 /// Maps each log entry's index to its location in the segment files. The indexes are consecutive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Index {
+pub(crate) struct EntryLocations {
     /// The index before the first entry. The entries are `base + 1 ..= base + entries.len()`.
     base: u64,
-    entries: VecDeque<Location>,
+    entries: VecDeque<EntryLocation>,
 }
 
-impl Index {
+impl EntryLocations {
     pub(crate) fn first(&self) -> u64 {
         self.base + 1
     }
@@ -39,7 +39,7 @@ impl Index {
         self.base + self.entries.len() as u64
     }
 
-    pub(crate) fn get(&self, index: u64) -> Option<Location> {
+    pub(crate) fn get(&self, index: u64) -> Option<EntryLocation> {
         let nth = index.checked_sub(self.first())?;
         self.entries.get(usize::try_from(nth).ok()?).copied()
     }
@@ -47,7 +47,7 @@ impl Index {
     /// Records where the log entry `index` is, and forgets all entries from `index` on that were known before. `index` may lie
     /// before the first known entry, since older ones were trimmed and are not needed. Returns false, and changes nothing, if
     /// `index` is 0 or would leave a gap after the last entry.
-    pub(crate) fn put(&mut self, index: u64, location: Location) -> bool {
+    pub(crate) fn put(&mut self, index: u64, location: EntryLocation) -> bool {
         if index == 0 || index > self.last() + 1 {
             return false;
         }

@@ -79,15 +79,15 @@ pub use error::{
     AppendError, CheckError, CloseError, Damage, FileError, LostEnd, OpenError, ReadError,
     WriteError, is_full,
 };
-pub use format::{HARD_STATE_BYTES_MAX, Position, SegmentId};
+pub use format::{HARD_STATE_BYTES_MAX, LogPosition, SegmentId};
 pub use known_end::KnownEnd;
-pub use log::check::Checked;
+pub use log::check::LogSummary;
 pub use log::offline::Offline;
-pub use log::read::Entries;
-pub use log::{Log, Recovered, Write};
-pub use options::Options;
-pub use segment::{OWNER_PREFIX, OWNER_SUFFIX, Prepare, Prepared, is_owner_file};
-pub use writer::{Completed, ENTRY_BYTES, Entry, WriteNumber};
+pub use log::read::LogEntries;
+pub use log::{AcceptedWrite, Log, Recovered};
+pub use options::LogOptions;
+pub use segment::{OWNER_PREFIX, OWNER_SUFFIX, PrepareSegment, PreparedSegment, is_owner_file};
+pub use writer::{CompletedWrite, ENTRY_BYTES, NewEntry, WriteNumber};
 
 #[cfg(test)]
 mod tests;

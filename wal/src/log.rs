@@ -20,17 +20,21 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::rc::Rc;
 
-use self::space::Space;
+use self::space::SpaceWaiters;
 use crate::disk::{Disk, File};
 use crate::error::{AppendError, CloseError, FileError, OpenError, WriteError};
-use crate::format::{self, HARD_STATE_BYTES_MAX, Position, SegmentHeader, SegmentId, Start};
-use crate::index::Index;
+use crate::format::{
+    self, HARD_STATE_BYTES_MAX, LogPosition, SegmentHeader, SegmentId, StartFrame,
+};
+use crate::index::EntryLocations;
 use crate::known_end::KnownEnd;
-use crate::options::{self, Options};
-use crate::recover::{self, Scan};
+use crate::options::{self, LogOptions};
+use crate::recover::{self, DirectoryScan};
 use crate::scan::SegmentScan;
-use crate::segment::{self, Filling, Next, Origin, Prepare, Prepared, Ready, Retired};
-use crate::writer::{Batch, Completed, Entry, Seat, Window, WriteNumber};
+use crate::segment::{
+    self, Filling, NextSegment, PrepareSegment, PreparedSegment, Ready, Retired, SegmentOrigin,
+};
+use crate::writer::{CompletedWrite, NewEntry, Seat, WriteBatch, WriteNumber, WriteWindow};
 
 /// An append of one entry with at most this many bytes of payload may use the log space that is reserved for hard states. So a
 /// new leader can append its first entry on a full disk. For larger appends, the caller must check [`Log::has_space`] first.
@@ -55,7 +59,7 @@ pub struct Recovered {
 
 struct Segment<F> {
     header: SegmentHeader,
-    origin: Origin,
+    origin: SegmentOrigin,
     /// The byte offset in the segment's file at which the next write begins.
     end: u32,
     /// The highest index of any entry in the segment, even of one that was replaced later: until the replacement is durable, a
@@ -68,8 +72,8 @@ struct Segment<F> {
 }
 
 impl<F> Segment<F> {
-    fn end_position(&self) -> Position {
-        Position { segment: self.header.id, offset: self.end }
+    fn end_position(&self) -> LogPosition {
+        LogPosition { segment: self.header.id, offset: self.end }
     }
 
     fn free_bytes(&self) -> usize {
@@ -79,7 +83,7 @@ impl<F> Segment<F> {
     fn from_scan(scan: &SegmentScan) -> Segment<F> {
         Segment {
             header: scan.header,
-            origin: Origin::Earlier,
+            origin: SegmentOrigin::Earlier,
             end: scan.end(),
             highest: scan.highest,
             first_write: WriteNumber(0),
@@ -101,7 +105,7 @@ struct Files<F> {
     /// Trimmed segments that are yet to be recycled or removed.
     retired: Vec<Retired>,
     close: Vec<Rc<F>>,
-    /// Whether a [`Prepare`], the job that creates and recycles log segments, is running.
+    /// Whether a [`PrepareSegment`], the job that creates and recycles log segments, is running.
     preparing: bool,
     /// Whether the last job that creates and recycles segments has failed. Any error of it counts as a full disk.
     full: bool,
@@ -124,7 +128,7 @@ impl<F> Default for Files<F> {
 
 /// An accepted append. Until `done` has completed, its bytes may or may not be on the disk.
 #[must_use = "nothing is written until `done` is run"]
-pub struct Write<F> {
+pub struct AcceptedWrite<F> {
     pub number: WriteNumber,
     /// The future that writes the appended bytes to disk. Dropping it early leaves a hole, which the log treats as a write error.
     pub done: F,
@@ -140,8 +144,8 @@ pub struct Write<F> {
 /// - No segment in `files.ready` has an id below that of a segment in `segments`.
 pub struct Log<D: Disk> {
     disk: D,
-    options: Options,
-    index: Index,
+    options: LogOptions,
+    index: EntryLocations,
     /// The last hard state that was appended.
     hard_state: Option<Vec<u8>>,
     segments: VecDeque<Segment<D::File>>,
@@ -154,27 +158,27 @@ pub struct Log<D: Disk> {
     restart_pending: bool,
     /// The write that recorded the last [`Log::restart`]. Until it is durable, a crash brings the dropped entries back.
     restarted_by: WriteNumber,
-    window: Window,
+    window: WriteWindow,
     files: Files<D::File>,
     id_next: SegmentId,
     /// Whether a write has failed or was abandoned. Shared with the futures of the writes in flight.
     failed: Rc<Cell<bool>>,
-    space: Rc<Space>,
+    space: Rc<SpaceWaiters>,
 }
 
 impl<D: Disk> Log<D> {
     /// Opens the log in the disk's directory, or begins one there. On return everything in
     /// [`Recovered`] is durable, and so is a sync marker for it. No other process may use the
     /// directory.
-    pub async fn open(disk: D, options: Options) -> Result<(Log<D>, Recovered), OpenError> {
-        Log::open_reaching(disk, options, Position::default()).await
+    pub async fn open(disk: D, options: LogOptions) -> Result<(Log<D>, Recovered), OpenError> {
+        Log::open_reaching(disk, options, LogPosition::default()).await
     }
 
     /// [`Log::open`] for a log that must reach `known_end`, an earlier [`Log::durable_end`]. If it
     /// ends before that, no file is changed, and the error is [`OpenError::LostEnd`].
     pub async fn open_reaching(
         disk: D,
-        options: Options,
+        options: LogOptions,
         known_end: impl Into<KnownEnd>,
     ) -> Result<(Log<D>, Recovered), OpenError> {
         options.check(disk.block_bytes())?;
@@ -193,7 +197,12 @@ impl<D: Disk> Log<D> {
         Ok((log, recovered))
     }
 
-    fn from_repaired(disk: D, options: Options, scan: Scan, id_next: SegmentId) -> Log<D> {
+    fn from_repaired(
+        disk: D,
+        options: LogOptions,
+        scan: DirectoryScan,
+        id_next: SegmentId,
+    ) -> Log<D> {
         let tail = scan.chain.last();
         Log {
             disk,
@@ -204,7 +213,7 @@ impl<D: Disk> Log<D> {
             last_written: tail.map_or(0, SegmentScan::last),
             restart_pending: false,
             restarted_by: WriteNumber(0),
-            window: Window::new(scan.end()),
+            window: WriteWindow::new(scan.end()),
             index: scan.index,
             hard_state: scan.hard_state,
             files: Files::default(),
@@ -228,7 +237,7 @@ impl<D: Disk> Log<D> {
         })?;
         self.window.complete(completed.number);
         // Reset the numbering of writes, so that the log's own initial write counts as number 0.
-        self.window = Window::new(self.window.durable_end());
+        self.window = WriteWindow::new(self.window.durable_end());
         self.tail_mut().first_write = WriteNumber(0);
         Ok(())
     }
@@ -274,7 +283,7 @@ impl<D: Disk> Log<D> {
 
     /// The segment and offset before which all writes are durable. It never decreases, even if entries are replaced or dropped. A
     /// reopened log extends at least this far.
-    pub fn durable_end(&self) -> Position {
+    pub fn durable_end(&self) -> LogPosition {
         self.window.durable_end()
     }
 
@@ -291,10 +300,10 @@ impl<D: Disk> Log<D> {
         let free = (self.options.segment_bytes - format::data_offset(block)) as usize;
         let kept = options::reserve_bytes(self.options.segment_bytes, block);
         // Leave space for the frames that the first write of a segment has besides its entries.
-        let extra = Batch {
-            start: Some(Start { after: Position::default() }),
+        let extra = WriteBatch {
+            start: Some(StartFrame { after: LogPosition::default() }),
             restart: Some(0),
-            ..Batch::default()
+            ..WriteBatch::default()
         };
         free - kept - extra.bytes() - format::frame_bytes(HARD_STATE_BYTES_MAX)
     }
@@ -317,7 +326,7 @@ impl<D: Disk> Log<D> {
     /// Whether there is space now for an append whose entries take `bytes` (see [`append_bytes_max`](Log::append_bytes_max)).
     /// Call it before raft gets the entries: their append cannot be refused afterwards.
     pub fn has_space(&self, bytes: usize) -> bool {
-        let extra = Batch { restart: Some(0), ..Batch::default() };
+        let extra = WriteBatch { restart: Some(0), ..WriteBatch::default() };
         let bytes = bytes + extra.bytes() + format::frame_bytes(HARD_STATE_BYTES_MAX);
         !self.failed.get()
             && !self.space.has_waiting_writes()
@@ -330,16 +339,18 @@ impl<D: Disk> Log<D> {
     /// The first entry may replace an existing one; that and all after it are then gone. It must not
     /// leave a gap or lie before the first entry.
     ///
-    /// Writes nothing yet: run [`Write::done`]. The batch becomes durable as a whole or not at all.
+    /// Writes nothing yet: run [`AcceptedWrite::done`]. The batch becomes durable as a whole or not at all.
     ///
     /// # Panics
     /// If the entries leave a gap, lie before the first entry, or are not consecutive.
     pub fn append(
         &mut self,
         hard_state: Option<&[u8]>,
-        entries: &[Entry<'_>],
-    ) -> Result<Write<impl Future<Output = Result<Completed, WriteError>> + use<D>>, AppendError>
-    {
+        entries: &[NewEntry<'_>],
+    ) -> Result<
+        AcceptedWrite<impl Future<Output = Result<CompletedWrite, WriteError>> + use<D>>,
+        AppendError,
+    > {
         self.check_entries(entries);
         if self.failed.get() {
             return Err(AppendError::Failed);
@@ -349,13 +360,13 @@ impl<D: Disk> Log<D> {
         {
             return Err(AppendError::TooLarge { bytes, bytes_max: HARD_STATE_BYTES_MAX });
         }
-        let bytes = entries.iter().map(Entry::frame_bytes).sum();
+        let bytes = entries.iter().map(NewEntry::frame_bytes).sum();
         let bytes_max = self.append_bytes_max();
         if bytes > bytes_max {
             return Err(AppendError::TooLarge { bytes, bytes_max });
         }
         let restart = self.pending_restart();
-        let batch = Batch { start: None, hard_state, restart, entries };
+        let batch = WriteBatch { start: None, hard_state, restart, entries };
         let is_kept_for = bytes <= format::frame_bytes(KEPT_ENTRY_BYTES);
         let purpose = if is_kept_for { Use::Kept } else { Use::Entries };
         if self.space_for(batch.bytes(), purpose)? == Target::Next {
@@ -369,19 +380,20 @@ impl<D: Disk> Log<D> {
     /// `Log::restart` is not written yet, the log has failed, or only the space reserved for hard states is left.
     pub fn sync_marker(
         &mut self,
-    ) -> Option<Write<impl Future<Output = Result<Completed, WriteError>> + use<D>>> {
+    ) -> Option<AcceptedWrite<impl Future<Output = Result<CompletedWrite, WriteError>> + use<D>>>
+    {
         let is_wanted = !self.ends_empty && !self.restart_pending && self.in_flight() == 0;
         if !is_wanted || self.failed.get() {
             return None;
         }
-        if self.space_for(Batch::default().bytes(), Use::Entries).ok()? == Target::Next {
+        if self.space_for(WriteBatch::default().bytes(), Use::Entries).ok()? == Target::Next {
             self.roll();
         }
         Some(self.encode(None, &[]))
     }
 
     /// Records that a write is durable. Returns the number up to which all writes are durable, and so may be acknowledged.
-    pub fn completed(&mut self, completed: Completed) -> WriteNumber {
+    pub fn completed(&mut self, completed: CompletedWrite) -> WriteNumber {
         let durable = self.window.complete(completed.number);
         let segment = self.window.durable_end().segment;
         // Queue the files of older segments for closing once all their writes are durable. Go from newest to oldest, and stop at
@@ -432,7 +444,7 @@ impl<D: Disk> Log<D> {
 
     /// A background job that recycles trimmed segments and creates the next one; `None` if one runs already or none is needed.
     /// Run it, and pass its result to [`prepared`](Log::prepared). Cheap: call this after every append, trim and `prepared`.
-    pub fn prepare(&mut self) -> Option<Prepare<D>> {
+    pub fn prepare(&mut self) -> Option<PrepareSegment<D>> {
         let fill_target = self.fill_target();
         let wanted = match &self.files.filling {
             Some(filling) => filling.filled < fill_target,
@@ -448,11 +460,11 @@ impl<D: Disk> Log<D> {
             "invariant: the oldest segment is recycled first, so that a crash leaves no gap"
         );
         let next = match self.files.filling.take() {
-            Some(filling) => Some(Next::Filling(filling)),
-            None if wanted => Some(Next::Planned(self.next_header())),
+            Some(filling) => Some(NextSegment::Filling(filling)),
+            None if wanted => Some(NextSegment::Planned(self.next_header())),
             None => None,
         };
-        Some(Prepare {
+        Some(PrepareSegment {
             disk: self.disk.clone(),
             close: std::mem::take(&mut self.files.close),
             retire: std::mem::take(&mut self.files.retired),
@@ -473,16 +485,16 @@ impl<D: Disk> Log<D> {
         tail.end.saturating_mul(FILL_PACE).min(all)
     }
 
-    /// Takes the result of a [`Prepare`], the job that creates and recycles segments. After an error, appends continue while the
-    /// current segment has space. Retry with [`prepare`](Log::prepare) after a pause, or after entries were trimmed.
-    pub fn prepared(&mut self, prepared: Prepared<D>) -> Result<(), FileError> {
-        let Prepared { next, spares, retire, error } = prepared;
+    /// Takes the result of a [`PrepareSegment`], the job that creates and recycles segments. After an error, appends continue
+    /// while the current segment has space. Retry with [`prepare`](Log::prepare) after a pause, or after entries were trimmed.
+    pub fn prepared(&mut self, prepared: PreparedSegment<D>) -> Result<(), FileError> {
+        let PreparedSegment { next, spares, retire, error } = prepared;
         debug_assert!(self.files.preparing, "invariant: this log has begun the work");
         self.files.preparing = false;
         match next {
-            Some(Next::Ready(ready)) => self.files.ready.push_back(ready),
-            Some(Next::Filling(filling)) => self.files.filling = Some(filling),
-            Some(Next::Planned(_)) | None => {}
+            Some(NextSegment::Ready(ready)) => self.files.ready.push_back(ready),
+            Some(NextSegment::Filling(filling)) => self.files.filling = Some(filling),
+            Some(NextSegment::Planned(_)) | None => {}
         }
         self.files.spares.extend(spares);
         // Requeue the segments that could not be recycled at the front, since the oldest segment must be recycled first.
@@ -505,7 +517,7 @@ impl<D: Disk> Log<D> {
             return Err(CloseError::InFlight(self.in_flight()));
         }
         // Write a final sync marker if it fits. Without it, recovery takes damage to the last write for a torn tail.
-        let last = Batch { restart: self.pending_restart(), ..Batch::default() };
+        let last = WriteBatch { restart: self.pending_restart(), ..WriteBatch::default() };
         if self.space_for(last.bytes(), Use::Kept) == Ok(Target::Tail) {
             let is_awaited = self.space.is_awaited.replace(false);
             match self.encode(None, &[]).done.await {
@@ -550,7 +562,7 @@ impl<D: Disk> Log<D> {
         self.segments.back_mut().expect("invariant: there is a segment once the log is open")
     }
 
-    fn check_entries(&self, entries: &[Entry<'_>]) {
+    fn check_entries(&self, entries: &[NewEntry<'_>]) {
         let Some(first) = entries.first() else {
             return;
         };
@@ -600,7 +612,7 @@ impl<D: Disk> Log<D> {
         );
         self.segments.push_back(Segment {
             header,
-            origin: Origin::This,
+            origin: SegmentOrigin::This,
             end: format::data_offset(header.block),
             highest: 0,
             first_write,
@@ -609,21 +621,21 @@ impl<D: Disk> Log<D> {
     }
 
     /// The frame that links the current segment to the end of the previous one. `None` after the segment's first write.
-    fn start(&self) -> Option<Start> {
+    fn start(&self) -> Option<StartFrame> {
         let tail = self.tail();
         if tail.end > format::data_offset(tail.header.block) {
             return None;
         }
         let before = self.segments.len().checked_sub(2).and_then(|nth| self.segments.get(nth));
-        Some(Start { after: before.map_or(Position::default(), Segment::end_position) })
+        Some(StartFrame { after: before.map_or(LogPosition::default(), Segment::end_position) })
     }
 
     /// Encodes a write for the current segment, and records where its entries are. The caller has checked that it fits.
     fn encode(
         &mut self,
         hard_state: Option<&[u8]>,
-        entries: &[Entry<'_>],
-    ) -> Write<impl Future<Output = Result<Completed, WriteError>> + use<D>> {
+        entries: &[NewEntry<'_>],
+    ) -> AcceptedWrite<impl Future<Output = Result<CompletedWrite, WriteError>> + use<D>> {
         assert!(!self.failed.get(), "invariant: nothing is written after a failed write");
         let start = self.start();
         let restart = self.pending_restart();
@@ -633,7 +645,7 @@ impl<D: Disk> Log<D> {
         }
         // The first write of a segment carries the hard state, so that earlier segments can be recycled.
         let hard_state = if start.is_some() { self.hard_state.as_deref() } else { hard_state };
-        let batch = Batch { start, hard_state, restart, entries };
+        let batch = WriteBatch { start, hard_state, restart, entries };
         let tail = self.tail();
         let seat = Seat {
             at: tail.end_position(),
@@ -642,7 +654,10 @@ impl<D: Disk> Log<D> {
             last: self.last_written,
             durable: self.window.durable_end(),
         };
-        assert!(tail.origin == Origin::This, "invariant: a process writes only to its own files");
+        assert!(
+            tail.origin == SegmentOrigin::This,
+            "invariant: a process writes only to its own files"
+        );
         assert!(seat.durable <= seat.at, "invariant: a sync marker covers only earlier writes");
         debug_assert!(
             tail.end.is_multiple_of(tail.header.block),
@@ -666,7 +681,7 @@ impl<D: Disk> Log<D> {
             self.restart_pending = false;
             self.restarted_by = number;
         }
-        Write { number, done: self.write(number, seat.at.offset, buffer) }
+        AcceptedWrite { number, done: self.write(number, seat.at.offset, buffer) }
     }
 
     fn advance(&mut self, bytes: usize, last: Option<u64>) {
@@ -682,7 +697,7 @@ impl<D: Disk> Log<D> {
         number: WriteNumber,
         offset: u32,
         buffer: D::Buffer,
-    ) -> impl Future<Output = Result<Completed, WriteError>> + use<D> {
+    ) -> impl Future<Output = Result<CompletedWrite, WriteError>> + use<D> {
         let tail = self.tail();
         let file = tail.file.clone().expect("invariant: the last segment is open");
         let disk = self.disk.clone();
@@ -708,7 +723,7 @@ impl<D: Disk> Log<D> {
                 (written, _) => written?,
             }
             latch.release();
-            Ok(Completed { number })
+            Ok(CompletedWrite { number })
         }
     }
 

@@ -11,7 +11,7 @@ const SEGMENT_BLOCKS_MIN: u32 = 16;
 pub(crate) const OPENING_BYTES: u32 = 4 << 20;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Options {
+pub struct LogOptions {
     /// Size of new segments. Existing ones keep their size.
     pub segment_bytes: u32,
     /// A secret random seed for the log's checksums, so that a client cannot craft a value that recovery takes for a log record.
@@ -19,10 +19,10 @@ pub struct Options {
     pub salt: u64,
 }
 
-impl Options {
+impl LogOptions {
     /// Options with segments of the default size, 64 MiB: at 40 MB/s a new segment every second and a half.
-    pub fn new(salt: u64) -> Options {
-        Options { segment_bytes: urd_base::limits::SEGMENT_BYTES, salt }
+    pub fn new(salt: u64) -> LogOptions {
+        LogOptions { segment_bytes: urd_base::limits::SEGMENT_BYTES, salt }
     }
 
     pub(crate) fn check(&self, block: u32) -> Result<(), OpenError> {

@@ -22,23 +22,23 @@
 
 use urd_base::limits::NUMBER_MAX;
 
-use crate::disk::{Disk, File, Listed, ReadDisk};
+use crate::disk::{DirectoryEntry, Disk, File, ReadDisk};
 use crate::error::{Damage, FileError, LostEnd, OpenError, failed};
-use crate::format::{self, HeaderFault, Position, SegmentHeader, SegmentId};
-use crate::index::{Index, Location};
+use crate::format::{self, HeaderFault, LogPosition, SegmentHeader, SegmentId};
+use crate::index::{EntryLocation, EntryLocations};
 use crate::known_end::KnownEnd;
-use crate::scan::{self, Event, RunEnd, SegmentScan, SyncMarker};
-use crate::segment::{self, Keep, Name};
+use crate::scan::{self, ReplayEvent, RunEnd, SegmentScan, SyncMarker};
+use crate::segment::{self, Keep, LogFileName};
 
 /// The result of reading all files in the log's directory.
 #[derive(Default)]
-pub(crate) struct Scan {
+pub(crate) struct DirectoryScan {
     /// The segments that form the valid log, oldest first. Each continues the one before it.
     pub(crate) chain: Vec<SegmentScan>,
     /// Segments with writes that come after a gap or damage in the log, sorted by id.
     pub(crate) later: Vec<SegmentScan>,
-    pub(crate) next: Next,
-    pub(crate) index: Index,
+    pub(crate) next: NextSegmentLink,
+    pub(crate) index: EntryLocations,
     pub(crate) hard_state: Option<Vec<u8>>,
     /// Spare, incomplete and empty segment files, which recovery removes.
     unused: Vec<String>,
@@ -47,10 +47,10 @@ pub(crate) struct Scan {
     id_max: SegmentId,
 }
 
-impl Scan {
+impl DirectoryScan {
     /// The end of the log's unbroken sequence of valid writes. Position 0 if there are no segments.
-    pub(crate) fn end(&self) -> Position {
-        self.chain.last().map_or(Position::default(), SegmentScan::end_position)
+    pub(crate) fn end(&self) -> LogPosition {
+        self.chain.last().map_or(LogPosition::default(), SegmentScan::end_position)
     }
 
     fn place(&self) -> RunEnd {
@@ -78,9 +78,9 @@ impl Scan {
     fn add(&mut self, mut segment: SegmentScan) {
         let next = self.next(&segment);
         let case = Case { place: self.place(), next, later: Later::Nothing };
-        if next == Next::Absent {
+        if next == NextSegmentLink::Absent {
             self.unused.push(segment::segment_name(segment.id()));
-        } else if self.later.is_empty() && case.row().verdict == Verdict::Continue {
+        } else if self.later.is_empty() && case.row().verdict == RecoveryVerdict::Continue {
             self.apply();
             self.chain.push(segment);
         } else {
@@ -94,12 +94,16 @@ impl Scan {
 
     /// Whether `segment` continues the log read so far. The oldest segment is not compared with a predecessor, which was trimmed.
     /// A segment without any write was never used, and counts as absent. Segment ids need not be consecutive.
-    fn next(&mut self, segment: &SegmentScan) -> Next {
+    fn next(&mut self, segment: &SegmentScan) -> NextSegmentLink {
         let Some(link) = segment.link else {
-            return if segment.marker_after.is_some() { Next::Headless } else { Next::Absent };
+            return if segment.marker_after.is_some() {
+                NextSegmentLink::Headless
+            } else {
+                NextSegmentLink::Absent
+            };
         };
         let follows = self.chain.last_mut().is_none_or(|last| last.end_at(link));
-        if follows { Next::Follows } else { Next::Astray }
+        if follows { NextSegmentLink::Follows } else { NextSegmentLink::Astray }
     }
 
     /// Records the entry locations and the hard state of the last segment in `chain`. Call it once that segment's end is certain:
@@ -114,14 +118,14 @@ impl Scan {
         }
         for event in std::mem::take(&mut segment.events) {
             match event {
-                Event::Entry { index, offset, bytes } => {
+                ReplayEvent::Entry { index, offset, bytes } => {
                     segment.highest = segment.highest.max(index);
-                    let location = Location { segment: segment.header.id, offset, bytes };
+                    let location = EntryLocation { segment: segment.header.id, offset, bytes };
                     // `put` fails only for a gap in the entry indexes, which recovery's scan has already ruled out.
                     assert!(self.index.put(index, location), "invariant: a run has no gap");
                 }
-                Event::Restart { base } => self.index.restart(base),
-                Event::HardState(state) => self.hard_state = Some(state),
+                ReplayEvent::Restart { base } => self.index.restart(base),
+                ReplayEvent::HardState(state) => self.hard_state = Some(state),
             }
         }
     }
@@ -129,7 +133,7 @@ impl Scan {
 
 /// How the next segment relates to the last valid write of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum NextSegmentLink {
     #[default]
     Absent,
     /// The segment has writes, but its first write is missing or damaged.
@@ -153,7 +157,7 @@ pub(crate) enum Later {
 
 /// Recovery's decision about the place where a segment's valid writes end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum RecoveryVerdict {
     /// The log continues in the next segment.
     Continue,
     /// The log ends cleanly after its last valid write.
@@ -173,9 +177,9 @@ type Set<T> = &'static [T];
 /// A rule for whether the log continues, ends or is damaged after a segment's last valid write, with the reason for the rule.
 pub(crate) struct Row {
     pub(crate) place: Set<RunEnd>,
-    pub(crate) next: Set<Next>,
+    pub(crate) next: Set<NextSegmentLink>,
     pub(crate) later: Set<Later>,
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: RecoveryVerdict,
     pub(crate) why: &'static str,
 }
 
@@ -186,58 +190,63 @@ const EXPLICABLE: Set<RunEnd> = &[RunEnd::Blank, RunEnd::Leftover, RunEnd::Torn]
 pub(crate) const TABLE: &[Row] = &[
     Row {
         place: &[RunEnd::Contradiction],
-        next: &[Next::Absent, Next::Headless, Next::Follows, Next::Astray],
+        next: &[
+            NextSegmentLink::Absent,
+            NextSegmentLink::Headless,
+            NextSegmentLink::Follows,
+            NextSegmentLink::Astray,
+        ],
         later: &[Later::Nothing, Later::Within, Later::Beyond],
-        verdict: Verdict::Contradiction,
+        verdict: RecoveryVerdict::Contradiction,
         why: "no crash leaves a sound write in the wrong place or one with impossible contents",
     },
     Row {
         place: EXPLICABLE,
-        next: &[Next::Follows],
+        next: &[NextSegmentLink::Follows],
         later: &[Later::Nothing, Later::Within, Later::Beyond],
-        verdict: Verdict::Continue,
+        verdict: RecoveryVerdict::Continue,
         why: "the next segment names this place and checksum as its predecessor",
     },
     Row {
         place: EXPLICABLE,
-        next: &[Next::Absent, Next::Headless, Next::Astray],
+        next: &[NextSegmentLink::Absent, NextSegmentLink::Headless, NextSegmentLink::Astray],
         later: &[Later::Beyond],
-        verdict: Verdict::Damaged,
+        verdict: RecoveryVerdict::Damaged,
         why: "the log was durable here when a later write was made",
     },
     Row {
         place: &[RunEnd::Blank, RunEnd::Leftover],
-        next: &[Next::Absent],
+        next: &[NextSegmentLink::Absent],
         later: &[Later::Nothing],
-        verdict: Verdict::End,
+        verdict: RecoveryVerdict::End,
         why: "there is no write of this segment here, and no later write",
     },
     Row {
         place: &[RunEnd::Blank, RunEnd::Leftover],
-        next: &[Next::Absent],
+        next: &[NextSegmentLink::Absent],
         later: &[Later::Within],
-        verdict: Verdict::Cut,
+        verdict: RecoveryVerdict::Cut,
         why: "a write in flight was lost and a later one was not; neither was acknowledged",
     },
     Row {
         place: &[RunEnd::Torn],
-        next: &[Next::Absent],
+        next: &[NextSegmentLink::Absent],
         later: &[Later::Nothing, Later::Within],
-        verdict: Verdict::Cut,
+        verdict: RecoveryVerdict::Cut,
         why: "a write in flight was torn; neither it nor any later one was acknowledged",
     },
     Row {
         place: EXPLICABLE,
-        next: &[Next::Headless, Next::Astray],
+        next: &[NextSegmentLink::Headless, NextSegmentLink::Astray],
         later: &[Later::Within],
-        verdict: Verdict::Cut,
+        verdict: RecoveryVerdict::Cut,
         why: "the next segment was begun while a write before it was in flight, which was lost",
     },
     Row {
         place: EXPLICABLE,
-        next: &[Next::Headless, Next::Astray],
+        next: &[NextSegmentLink::Headless, NextSegmentLink::Astray],
         later: &[Later::Nothing],
-        verdict: Verdict::Impossible,
+        verdict: RecoveryVerdict::Impossible,
         why: "the next segment's own writes are later writes",
     },
 ];
@@ -246,7 +255,7 @@ pub(crate) const TABLE: &[Row] = &[
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Case {
     pub(crate) place: RunEnd,
-    pub(crate) next: Next,
+    pub(crate) next: NextSegmentLink,
     pub(crate) later: Later,
 }
 
@@ -265,7 +274,7 @@ impl Case {
     }
 }
 
-pub(crate) fn case(scan: &Scan) -> (Case, Option<SyncMarker>) {
+pub(crate) fn case(scan: &DirectoryScan) -> (Case, Option<SyncMarker>) {
     let end = scan.end();
     let tail = scan.chain.last();
     let rest = tail.and_then(|tail| tail.marker_after);
@@ -285,23 +294,23 @@ pub(crate) fn case(scan: &Scan) -> (Case, Option<SyncMarker>) {
 
 /// Reads all files in the log's directory. Fails at once on damage that no crash explains: an unreadable file, or a segment
 /// without a valid header, which is made durable before the segment's first frame.
-pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<Scan, OpenError> {
+pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<DirectoryScan, OpenError> {
     let mut listed = disk.list().await.map_err(failed(disk, "list", ""))?;
     listed.sort_by(|a, b| a.name.cmp(&b.name));
-    let mut scan = Scan::default();
+    let mut scan = DirectoryScan::default();
     // The files are sorted by name, so the segments are read in the order of their ids.
     for file in listed {
-        match Name::parse(&file.name) {
-            Name::Segment(id) => {
+        match LogFileName::parse(&file.name) {
+            LogFileName::Segment(id) => {
                 scan.id_max = scan.id_max.max(id);
                 scan.add(scan_segment(disk, &file, id)?);
             }
-            Name::Spare(id) => {
+            LogFileName::Spare(id) => {
                 scan.id_max = scan.id_max.max(id);
                 scan.unused.push(file.name);
             }
-            Name::Fill => scan.unused.push(file.name),
-            Name::Unknown => scan.unknown.push(file.name),
+            LogFileName::Fill => scan.unused.push(file.name),
+            LogFileName::Unknown => scan.unknown.push(file.name),
         }
     }
     // Replay the last segment: no segment follows it, so its end is final.
@@ -311,7 +320,7 @@ pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<Scan, OpenError> {
 
 fn scan_segment<D: ReadDisk>(
     disk: &D,
-    file: &Listed,
+    file: &DirectoryEntry,
     id: SegmentId,
 ) -> Result<SegmentScan, OpenError> {
     let map = disk.map(&file.name, 0..file.bytes);
@@ -346,22 +355,24 @@ fn scan_segment<D: ReadDisk>(
 pub(crate) async fn examine<D: ReadDisk>(
     disk: &D,
     known_end: KnownEnd,
-) -> Result<(Scan, Vec<String>), OpenError> {
+) -> Result<(DirectoryScan, Vec<String>), OpenError> {
     let scan = scan(disk).await?;
     let (case, marker) = case(&scan);
     let mut warnings = Vec::new();
     match case.row().verdict {
-        Verdict::Continue | Verdict::End => {}
-        Verdict::Cut => {
+        RecoveryVerdict::Continue | RecoveryVerdict::End => {}
+        RecoveryVerdict::Cut => {
             let Damage { file, offset, found, .. } = damage(disk, &scan, None);
             let why = case.row().why;
             warnings.push(format!("{file}: cut at offset {offset}: found {found}: {why}"));
         }
-        Verdict::Damaged if known_end.is_of_live_copy && scan.was_copied_before_a_roll() => {
+        RecoveryVerdict::Damaged
+            if known_end.is_of_live_copy && scan.was_copied_before_a_roll() =>
+        {
             warnings.push(copy_warning(disk, &scan));
         }
-        Verdict::Damaged => return Err(damage(disk, &scan, marker).into()),
-        Verdict::Contradiction | Verdict::Impossible => {
+        RecoveryVerdict::Damaged => return Err(damage(disk, &scan, marker).into()),
+        RecoveryVerdict::Contradiction | RecoveryVerdict::Impossible => {
             return Err(damage(disk, &scan, None).into());
         }
     }
@@ -384,7 +395,7 @@ pub(crate) async fn examine<D: ReadDisk>(
 
 /// Whether a log that ends before `known_end` is a complete copy, which read the record later than the segments. It must have
 /// the file that the record names, end there or in the segment before, and end with a whole write.
-fn is_end_of_live_copy(scan: &Scan, known_end: KnownEnd) -> bool {
+fn is_end_of_live_copy(scan: &DirectoryScan, known_end: KnownEnd) -> bool {
     let known = known_end.position.segment;
     known_end.is_of_live_copy
         && !scan.chain.is_empty()
@@ -393,7 +404,7 @@ fn is_end_of_live_copy(scan: &Scan, known_end: KnownEnd) -> bool {
         && scan.end().segment.0.saturating_add(1) >= known.0
 }
 
-fn copy_warning<D: ReadDisk>(disk: &D, scan: &Scan) -> String {
+fn copy_warning<D: ReadDisk>(disk: &D, scan: &DirectoryScan) -> String {
     let file = disk.path(&segment::segment_name(scan.end().segment));
     let last = scan.index.last();
     format!("{file}: copied while it was written: the copy has the entries up to {last}")
@@ -402,8 +413,8 @@ fn copy_warning<D: ReadDisk>(disk: &D, scan: &Scan) -> String {
 /// Fails if the valid log ends before `known`, a position that was durable once.
 pub(crate) fn check_end<D: ReadDisk>(
     disk: &D,
-    scan: &Scan,
-    known: Position,
+    scan: &DirectoryScan,
+    known: LogPosition,
 ) -> Result<(), LostEnd> {
     if scan.end() >= known {
         return Ok(());
@@ -413,15 +424,15 @@ pub(crate) fn check_end<D: ReadDisk>(
 }
 
 /// The segment to name in a report: the one in which the valid log ends, or the next one if that has lost its first write.
-fn place_of(scan: &Scan) -> Option<&SegmentScan> {
+fn place_of(scan: &DirectoryScan) -> Option<&SegmentScan> {
     let next = scan.later.first();
-    if scan.next == Next::Headless && next.is_some() {
+    if scan.next == NextSegmentLink::Headless && next.is_some() {
         return next;
     }
     scan.chain.last().or(next)
 }
 
-fn found(scan: &Scan) -> String {
+fn found(scan: &DirectoryScan) -> String {
     let Some(tail) = place_of(scan) else {
         return "nothing".to_owned();
     };
@@ -442,7 +453,7 @@ fn found(scan: &Scan) -> String {
 }
 
 /// Builds the damage report for the place where the valid log ends. `marker` proves that the log was durable beyond it.
-fn damage<D: ReadDisk>(disk: &D, scan: &Scan, marker: Option<SyncMarker>) -> Damage {
+fn damage<D: ReadDisk>(disk: &D, scan: &DirectoryScan, marker: Option<SyncMarker>) -> Damage {
     let expected = match marker {
         Some(marker) => format!(
             "a write: the one at {} was made when the log was durable up to {}",
@@ -464,7 +475,10 @@ fn damage<D: ReadDisk>(disk: &D, scan: &Scan, marker: Option<SyncMarker>) -> Dam
 ///    segments could have the same predecessor. Creating it syncs the directory, which makes the recovered files' names durable.
 ///
 /// Returns the id of the next segment.
-pub(crate) async fn repair<D: Disk>(disk: &D, scan: &Scan) -> Result<SegmentId, OpenError> {
+pub(crate) async fn repair<D: Disk>(
+    disk: &D,
+    scan: &DirectoryScan,
+) -> Result<SegmentId, OpenError> {
     // Segment ids come from file names, which can be anything: reject an id so high that later ids could overflow.
     if scan.id_max.0 > NUMBER_MAX {
         return Err(OpenError::Unusable(format!("segment {}: id out of range", scan.id_max)));

@@ -9,9 +9,9 @@ use urd_base::limits::NUMBER_MAX;
 
 use crate::disk::{Disk, ReadDisk};
 use crate::error::{Damage, FileError, failed};
-use crate::format::{self, Frame, Kind, Position, SegmentHeader, WriteHead};
+use crate::format::{self, Frame, FrameKind, LogPosition, SegmentHeader, WriteHead};
 use crate::scan::{head_at, inner_frames};
-use crate::segment::Name;
+use crate::segment::LogFileName;
 pub use crate::segment::segment_name as file_name;
 
 /// The entries from an unbroken sequence of valid writes in a damaged log. The log once had these entries, in this order.
@@ -35,21 +35,21 @@ impl Fragment {
 
     fn apply(&mut self, frame: &Frame<'_>) {
         let base = match frame.kind {
-            Kind::Write | Kind::Start => return,
-            Kind::HardState => {
+            FrameKind::Write | FrameKind::Start => return,
+            FrameKind::HardState => {
                 self.hard_state = Some(frame.payload.to_vec());
                 return;
             }
-            Kind::Restart => frame.index,
-            Kind::Entry => frame.index.saturating_sub(1),
+            FrameKind::Restart => frame.index,
+            FrameKind::Entry => frame.index.saturating_sub(1),
         };
-        if frame.kind == Kind::Entry && (self.base..=self.last()).contains(&base) {
+        if frame.kind == FrameKind::Entry && (self.base..=self.last()).contains(&base) {
             self.entries.truncate((base - self.base) as usize);
         } else {
             self.base = base;
             self.entries = Vec::new();
         }
-        if frame.kind == Kind::Entry {
+        if frame.kind == FrameKind::Entry {
             self.entries.push(frame.payload.to_vec());
         }
     }
@@ -65,19 +65,19 @@ pub struct Salvage {
 }
 
 /// Reads all valid writes of a damaged log, and changes no file. The log is known to have been durable up to `known_end`.
-pub async fn salvage<D: ReadDisk>(disk: &D, known_end: Position) -> Result<Salvage, FileError> {
+pub async fn salvage<D: ReadDisk>(disk: &D, known_end: LogPosition) -> Result<Salvage, FileError> {
     let mut listed = disk.list().await.map_err(failed(disk, "list", ""))?;
     listed.sort_by(|a, b| a.name.cmp(&b.name));
     let mut walk = Walk { durable: known_end, ..Walk::default() };
     for file in listed {
-        let Name::Segment(id) = Name::parse(&file.name) else { continue };
+        let LogFileName::Segment(id) = LogFileName::parse(&file.name) else { continue };
         let map = disk.map(&file.name, 0..file.bytes).ok();
         let bytes = map.as_ref().map_or(&[][..], AsRef::as_ref);
         if let Some(header) = SegmentHeader::decode(bytes).ok().filter(|header| header.id == id) {
             walk.read(bytes, &header);
         } else if map.is_none() || bytes.chunks(512).any(|it| format::may_be_write_head(it, id)) {
             // Count the segment's writes as lost: without the salt in its header, none of them can be verified.
-            walk.durable = walk.durable.max(Position { segment: id, offset: 1 });
+            walk.durable = walk.durable.max(LogPosition { segment: id, offset: 1 });
         }
     }
     Ok(Salvage { has_end: walk.end >= walk.durable, fragments: walk.fragments })
@@ -87,10 +87,10 @@ pub async fn salvage<D: ReadDisk>(disk: &D, known_end: Position) -> Result<Salva
 struct Walk {
     fragments: Vec<Fragment>,
     /// The position after the last valid write that was read so far. The field `crc` is the checksum of that write's last frame.
-    end: Position,
+    end: LogPosition,
     crc: u32,
     /// The furthest position up to which the log may have been durable. If the valid writes end before it, data count as lost.
-    durable: Position,
+    durable: LogPosition,
 }
 
 impl Walk {
@@ -105,11 +105,11 @@ impl Walk {
                 continue;
             };
             offset += format::padded(head.bytes as usize, header.block);
-            self.end = Position { segment: header.id, offset: offset as u32 };
+            self.end = LogPosition { segment: header.id, offset: offset as u32 };
             for frame in frames {
                 let last = self.fragments.last().map(Fragment::last);
                 let follows = frame.previous == self.crc && last == Some(frame.index);
-                if frame.kind == Kind::Write && !follows {
+                if frame.kind == FrameKind::Write && !follows {
                     self.fragments.push(Fragment { base: frame.index, ..Fragment::default() });
                 }
                 if let Some(fragment) = self.fragments.last_mut() {
@@ -136,7 +136,8 @@ fn frames<'a>(bytes: &'a [u8], header: &SegmentHeader, head: WriteHead) -> Optio
 /// Removes all files of a log, durably.
 pub async fn remove<D: Disk>(disk: &D) -> Result<(), FileError> {
     let listed = disk.list().await.map_err(failed(disk, "list", ""))?;
-    for file in listed.iter().filter(|file| Name::parse(&file.name) != Name::Unknown) {
+    for file in listed.iter().filter(|file| LogFileName::parse(&file.name) != LogFileName::Unknown)
+    {
         disk.remove(&file.name).await.map_err(failed(disk, "remove", &file.name))?;
     }
     disk.sync_directory().await.map_err(failed(disk, "sync", ""))
@@ -146,7 +147,7 @@ pub async fn remove<D: Disk>(disk: &D) -> Result<(), FileError> {
 /// next bytes to its argument and return their number, 0 at the end. `file` names the segment in errors.
 pub fn verify(
     file: &str,
-    end: Position,
+    end: LogPosition,
     mut read: impl FnMut(&mut Vec<u8>) -> io::Result<usize>,
 ) -> Result<(), Damage> {
     let damage = |offset: usize, found: String| Damage {

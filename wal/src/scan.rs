@@ -15,8 +15,8 @@ use std::fmt;
 use urd_base::limits::NUMBER_MAX;
 
 use crate::format::{
-    self, Fault, Frame, HARD_STATE_BYTES_MAX, Kind, Position, SegmentHeader, SegmentId, Start,
-    WriteHead,
+    self, Frame, FrameFault, FrameKind, HARD_STATE_BYTES_MAX, LogPosition, SegmentHeader,
+    SegmentId, StartFrame, WriteHead,
 };
 
 /// The kind of bytes that follow a segment's last valid write.
@@ -45,7 +45,7 @@ impl fmt::Display for RunEnd {
 
 /// A WAL record that recovery replays in order: an entry, a reset of the log after a snapshot, or a hard state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Event {
+pub(crate) enum ReplayEvent {
     Entry { index: u64, offset: u32, bytes: u32 },
     Restart { base: u64 },
     HardState(Vec<u8>),
@@ -54,7 +54,7 @@ pub(crate) enum Event {
 /// The end of the previous segment, as a segment's first write records it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Link {
-    pub(crate) after: Position,
+    pub(crate) after: LogPosition,
     /// The checksum of the previous segment's last frame, which chains the two segments.
     pub(crate) previous: u32,
     /// The index of the last entry before the segment.
@@ -64,9 +64,9 @@ pub(crate) struct Link {
 /// Each write's record of how far the WAL was durable when the write was encoded. Markers sort by that durable position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SyncMarker {
-    pub(crate) durable: Position,
+    pub(crate) durable: LogPosition,
     /// The position of the write that contains the sync marker.
-    pub(crate) at: Position,
+    pub(crate) at: LogPosition,
 }
 
 /// The state of a segment's scan after one valid write.
@@ -87,7 +87,7 @@ pub(crate) struct SegmentScan {
     pub(crate) header: SegmentHeader,
     /// The end of the previous segment, according to this segment's first write. `None` unless that write is valid.
     pub(crate) link: Option<Link>,
-    pub(crate) events: Vec<Event>,
+    pub(crate) events: Vec<ReplayEvent>,
     /// The valid writes from the segment's start, each chained to the one before it.
     run: Vec<Followed>,
     /// The kind of bytes after the segment's last valid write, such as zeros or a torn write. `fault` has the details as text.
@@ -114,8 +114,8 @@ impl SegmentScan {
         self.run.last().map_or(format::data_offset(self.header.block), |write| write.end)
     }
 
-    pub(crate) fn end_position(&self) -> Position {
-        Position { segment: self.id(), offset: self.end() }
+    pub(crate) fn end_position(&self) -> LogPosition {
+        LogPosition { segment: self.id(), offset: self.end() }
     }
 
     /// The checksum of the last frame in the segment's valid writes, to which the next write is chained. 0 without writes.
@@ -133,7 +133,7 @@ impl SegmentScan {
     /// process had recovered the log.
     pub(crate) fn end_at(&mut self, link: Link) -> bool {
         let linked = |write: &Followed| {
-            let end = Position { segment: self.id(), offset: write.end };
+            let end = LogPosition { segment: self.id(), offset: write.end };
             end == link.after && write.crc == link.previous && write.last == link.last
         };
         let Some(nth) = self.run.iter().rposition(linked) else {
@@ -178,7 +178,7 @@ pub(crate) fn scan(bytes: &[u8], header: SegmentHeader) -> SegmentScan {
 /// A decoded write that is valid and continues the segment.
 struct Write {
     link: Option<Link>,
-    events: Vec<Event>,
+    events: Vec<ReplayEvent>,
     head: WriteHead,
     crc: u32,
     last: u64,
@@ -205,7 +205,7 @@ impl SegmentScan {
         for offset in (self.end()..self.header.bytes).step_by(self.header.block as usize) {
             let block = bytes.get(offset as usize..).unwrap_or_default();
             if let Some(head) = head_at(block, &self.header) {
-                let at = Position { segment: self.id(), offset };
+                let at = LogPosition { segment: self.id(), offset };
                 let marker = SyncMarker { durable: head.durable, at };
                 self.marker_after = self.marker_after.max(Some(marker));
             }
@@ -224,11 +224,11 @@ pub(crate) fn head_at(bytes: &[u8], header: &SegmentHeader) -> Option<WriteHead>
 
 type Verdict<T> = Result<T, (RunEnd, String)>;
 
-fn torn(fault: Fault) -> (RunEnd, String) {
+fn torn(fault: FrameFault) -> (RunEnd, String) {
     (RunEnd::Torn, fault.to_string())
 }
 
-fn contradiction(fault: Fault) -> (RunEnd, String) {
+fn contradiction(fault: FrameFault) -> (RunEnd, String) {
     (RunEnd::Contradiction, fault.to_string())
 }
 
@@ -237,19 +237,19 @@ fn next_write(rest: &[u8], run: &SegmentScan) -> Verdict<Write> {
     let header = &run.header;
     let frame = first_frame(rest, header)?;
     if frame.segment != header.id {
-        return Err((RunEnd::Leftover, Fault::Segment { found: frame.segment }.to_string()));
+        return Err((RunEnd::Leftover, FrameFault::Segment { found: frame.segment }.to_string()));
     }
     let head = WriteHead::decode(&frame).map_err(torn)?;
     if !run.run.is_empty() && frame.previous != run.crc() {
-        let fault = Fault::Previous { found: frame.previous, expected: run.crc() };
+        let fault = FrameFault::Previous { found: frame.previous, expected: run.crc() };
         return Err(contradiction(fault));
     }
     let whole = rest
         .get(..head.bytes as usize)
-        .ok_or_else(|| torn(Fault::Short { need: head.bytes as usize, have: rest.len() }))?;
+        .ok_or_else(|| torn(FrameFault::Short { need: head.bytes as usize, have: rest.len() }))?;
     let frames = inner_frames(whole, &frame, header)?;
     if head.durable > run.end_position() {
-        return Err(contradiction(Fault::Structure("a write whose sync marker is after it")));
+        return Err(contradiction(FrameFault::Structure("a write whose sync marker is after it")));
     }
     interpret(run, &frame, head, &frames)
 }
@@ -282,10 +282,10 @@ pub(crate) fn inner_frames<'a>(
         let rest = whole.get(at..).unwrap_or_default();
         let frame = Frame::decode(rest, header.salt).map_err(torn)?;
         if frame.segment != header.id {
-            return Err(torn(Fault::Segment { found: frame.segment }));
+            return Err(torn(FrameFault::Segment { found: frame.segment }));
         }
         if frame.previous != previous {
-            return Err(torn(Fault::Previous { found: frame.previous, expected: previous }));
+            return Err(torn(FrameFault::Previous { found: frame.previous, expected: previous }));
         }
         previous = frame.crc;
         frames.push((at, frame));
@@ -304,43 +304,47 @@ fn interpret(
     let first = run.run.is_empty();
     // Reject huge indexes even if their checksum is valid, so that adding to an index cannot overflow.
     if frames.iter().map(|(_, frame)| frame.index).chain([head.index]).any(|it| it > NUMBER_MAX) {
-        return Err(contradiction(Fault::Structure("an index out of range")));
+        return Err(contradiction(FrameFault::Structure("an index out of range")));
     }
     if !first && head.index != run.last() {
-        return Err(contradiction(Fault::Index { found: head.index, last: run.last() }));
+        return Err(contradiction(FrameFault::Index { found: head.index, last: run.last() }));
     }
     let mut last = head.index;
     let mut link = None;
     let mut events = Vec::new();
     for (nth, (at, frame)) in frames.iter().enumerate() {
         match frame.kind {
-            Kind::Write => return Err(contradiction(Fault::Structure("a head inside a write"))),
-            Kind::Start if first && nth == 0 => {
-                let start = Start::decode(frame).map_err(contradiction)?;
+            FrameKind::Write => {
+                return Err(contradiction(FrameFault::Structure("a head inside a write")));
+            }
+            FrameKind::Start if first && nth == 0 => {
+                let start = StartFrame::decode(frame).map_err(contradiction)?;
                 link = Some(Link { after: start.after, previous: head.previous, last: head.index });
             }
-            Kind::Start => return Err(contradiction(Fault::Structure("a second start frame"))),
-            Kind::HardState if frame.payload.len() > HARD_STATE_BYTES_MAX => {
-                return Err(contradiction(Fault::Structure("a hard state that is too long")));
+            FrameKind::Start => {
+                return Err(contradiction(FrameFault::Structure("a second start frame")));
             }
-            Kind::HardState => events.push(Event::HardState(frame.payload.to_vec())),
-            Kind::Restart => {
+            FrameKind::HardState if frame.payload.len() > HARD_STATE_BYTES_MAX => {
+                return Err(contradiction(FrameFault::Structure("a hard state that is too long")));
+            }
+            FrameKind::HardState => events.push(ReplayEvent::HardState(frame.payload.to_vec())),
+            FrameKind::Restart => {
                 last = frame.index;
-                events.push(Event::Restart { base: last });
+                events.push(ReplayEvent::Restart { base: last });
             }
-            Kind::Entry => {
+            FrameKind::Entry => {
                 if frame.index == 0 || frame.index > last.saturating_add(1) {
-                    return Err(contradiction(Fault::Index { found: frame.index, last }));
+                    return Err(contradiction(FrameFault::Index { found: frame.index, last }));
                 }
                 last = frame.index;
                 let offset = format::narrow(run.end() as usize + at);
                 let bytes = format::narrow(frame.payload.len());
-                events.push(Event::Entry { index: last, offset, bytes });
+                events.push(ReplayEvent::Entry { index: last, offset, bytes });
             }
         }
     }
     if first && link.is_none() {
-        return Err(contradiction(Fault::Structure("a segment without a start frame")));
+        return Err(contradiction(FrameFault::Structure("a segment without a start frame")));
     }
     let crc = frames.last().map_or(head.crc, |(_, frame)| frame.crc);
     Ok(Write { link, events, head: write, crc, last })

@@ -55,25 +55,25 @@ const FILL_CHUNK_BYTES: u32 = 256 << 10;
 const SPARES: RangeInclusive<usize> = 2..=10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Name {
+pub(crate) enum LogFileName {
     Segment(SegmentId),
     Spare(SegmentId),
     Fill,
     Unknown,
 }
 
-impl Name {
-    pub(crate) fn parse(name: &str) -> Name {
+impl LogFileName {
+    pub(crate) fn parse(name: &str) -> LogFileName {
         if name.ends_with(FILL_SUFFIX) {
-            return Name::Fill;
+            return LogFileName::Fill;
         }
         if let Some(id) = name.strip_suffix(SEGMENT_SUFFIX).and_then(parse_id) {
-            return Name::Segment(id);
+            return LogFileName::Segment(id);
         }
         if let Some(id) = name.strip_suffix(SPARE_SUFFIX).and_then(parse_id) {
-            return Name::Spare(id);
+            return LogFileName::Spare(id);
         }
-        Name::Unknown
+        LogFileName::Unknown
     }
 }
 
@@ -109,8 +109,8 @@ pub(crate) struct Filling<F> {
     pub(crate) filled: u32,
 }
 
-/// The next segment, at the beginning of a [`Prepare`] and at its end.
-pub(crate) enum Next<F> {
+/// The next segment, at the beginning of a [`PrepareSegment`] and at its end.
+pub(crate) enum NextSegment<F> {
     /// Only its header is chosen.
     Planned(SegmentHeader),
     Filling(Filling<F>),
@@ -181,12 +181,12 @@ impl<F: File> Filling<F> {
     }
 
     /// Fills the file up to `target`, and makes it a segment if it is full then.
-    async fn advance(mut self, disk: &impl Disk<File = F>, target: u32) -> Step<Next<F>> {
+    async fn advance(mut self, disk: &impl Disk<File = F>, target: u32) -> Step<NextSegment<F>> {
         self.fill(disk, target).await?;
         if self.filled < self.header.bytes {
-            return Ok(Next::Filling(self));
+            return Ok(NextSegment::Filling(self));
         }
-        self.finish(disk).await.map(Next::Ready)
+        self.finish(disk).await.map(NextSegment::Ready)
     }
 
     /// Removes the file of a log that closes.
@@ -256,12 +256,12 @@ pub(crate) enum Keep {
 pub(crate) struct Retired {
     pub(crate) id: SegmentId,
     pub(crate) bytes: u32,
-    pub(crate) origin: Origin,
+    pub(crate) origin: SegmentOrigin,
 }
 
 /// Whether this process or an earlier one wrote a log segment. Only the files of this process may be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum SegmentOrigin {
     /// This process created the segment, so no delayed write of another process can reach its file.
     This,
     /// An earlier process wrote the segment. Its delayed writes may still reach the file, so this process never writes to it.
@@ -270,7 +270,7 @@ pub(crate) enum Origin {
 
 /// A background job that recycles trimmed log segments and creates the next one. See [`Log::prepare`](crate::Log::prepare).
 #[must_use = "does nothing until it is run"]
-pub struct Prepare<D: Disk> {
+pub struct PrepareSegment<D: Disk> {
     pub(crate) disk: D,
     /// Segment files to close, because their last write has completed.
     pub(crate) close: Vec<Rc<D::File>>,
@@ -278,7 +278,7 @@ pub struct Prepare<D: Disk> {
     pub(crate) retire: Vec<Retired>,
     /// Files outside the log that are kept for reuse as segments. This process created them all, with `segment_bytes` each.
     pub(crate) spares: Vec<SegmentId>,
-    pub(crate) next: Option<Next<D::File>>,
+    pub(crate) next: Option<NextSegment<D::File>>,
     /// The offset up to which this job fills a new file with zeros.
     pub(crate) fill_target: u32,
     pub(crate) segment_bytes: u32,
@@ -286,20 +286,20 @@ pub struct Prepare<D: Disk> {
 
 /// The result of the job that recycles trimmed segments and creates the next one, for [`Log::prepared`](crate::Log::prepared).
 #[must_use = "the log waits for it"]
-pub struct Prepared<D: Disk> {
-    pub(crate) next: Option<Next<D::File>>,
+pub struct PreparedSegment<D: Disk> {
+    pub(crate) next: Option<NextSegment<D::File>>,
     pub(crate) spares: Vec<SegmentId>,
     /// Trimmed log segments that could not be recycled or removed because of an error.
     pub(crate) retire: Vec<Retired>,
     pub(crate) error: Option<FileError>,
 }
 
-impl<D: Disk> Prepare<D> {
+impl<D: Disk> PrepareSegment<D> {
     /// Recycles trimmed log segments and creates the next one. Run it on a background task queue. It fills a new file with zeros
     /// one small write at a time, so that appends to the log are not held up.
-    pub async fn run(mut self) -> Prepared<D> {
+    pub async fn run(mut self) -> PreparedSegment<D> {
         let error = self.steps().await.err();
-        Prepared { next: self.next, spares: self.spares, retire: self.retire, error }
+        PreparedSegment { next: self.next, spares: self.spares, retire: self.retire, error }
     }
 
     async fn steps(&mut self) -> Step<()> {
@@ -315,25 +315,27 @@ impl<D: Disk> Prepare<D> {
         Ok(())
     }
 
-    async fn advance(&mut self, next: Next<D::File>) -> Step<Next<D::File>> {
+    async fn advance(&mut self, next: NextSegment<D::File>) -> Step<NextSegment<D::File>> {
         let disk = &self.disk;
         let target = self.fill_target;
         match next {
-            Next::Planned(header) => {
+            NextSegment::Planned(header) => {
                 if let Some(spare) = self.spares.pop() {
                     let name = spare_name(spare);
                     let begun = begin(disk, &name, header);
-                    return removing_on_error(disk, header.id, &name, begun).await.map(Next::Ready);
+                    return removing_on_error(disk, header.id, &name, begun)
+                        .await
+                        .map(NextSegment::Ready);
                 }
                 let step =
                     async { Filling::create(disk, header).await?.advance(disk, target).await };
                 removing_on_error(disk, header.id, &fill_name(header.id), step).await
             }
-            Next::Filling(filling) => {
+            NextSegment::Filling(filling) => {
                 let id = filling.header.id;
                 removing_on_error(disk, id, &fill_name(id), filling.advance(disk, target)).await
             }
-            Next::Ready(_) => Ok(next),
+            NextSegment::Ready(_) => Ok(next),
         }
     }
 
@@ -345,7 +347,8 @@ impl<D: Disk> Prepare<D> {
             self.disk.remove(&spare_name(spare)).await.ok();
         }
         while let Some(retired) = self.retire.first().copied() {
-            let is_reusable = retired.bytes == self.segment_bytes && retired.origin == Origin::This;
+            let is_reusable =
+                retired.bytes == self.segment_bytes && retired.origin == SegmentOrigin::This;
             let is_needed = self.spares.len() < spares_max;
             let keep = if is_reusable && is_needed { Keep::AsSpare } else { Keep::No };
             let kept = retire(&self.disk, retired.id, keep).await?;

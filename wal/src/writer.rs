@@ -7,8 +7,10 @@
 
 use std::collections::VecDeque;
 
-use crate::format::{self, Encoder, Kind, Position, Stamp, Start, WriteHead, narrow};
-use crate::index::Location;
+use crate::format::{
+    self, Encoder, FrameKind, LogPosition, StartFrame, WriteHead, WriteStamp, narrow,
+};
+use crate::index::EntryLocation;
 
 /// Numbers the writes since the log was opened. 0 is the write that opening makes, durable before any other starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -20,12 +22,12 @@ pub const ENTRY_BYTES: usize = format::FRAME_HEADER_BYTES;
 /// An entry to append. The payload has two parts, either of which may be empty, so that callers need
 /// not join a header and a body.
 #[derive(Clone, Copy, Debug)]
-pub struct Entry<'a> {
+pub struct NewEntry<'a> {
     pub index: u64,
     pub payload: [&'a [u8]; 2],
 }
 
-impl Entry<'_> {
+impl NewEntry<'_> {
     fn payload_bytes(&self) -> usize {
         let [head, body] = self.payload;
         head.len() + body.len()
@@ -38,36 +40,36 @@ impl Entry<'_> {
 
 /// The contents of one write, in the order of their layout.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Batch<'a> {
+pub(crate) struct WriteBatch<'a> {
     /// Where the log ended before this segment. Only the first write of a segment has it.
-    pub(crate) start: Option<Start>,
+    pub(crate) start: Option<StartFrame>,
     pub(crate) hard_state: Option<&'a [u8]>,
     /// If set, the write records that all entries are dropped, and that the log continues after this index.
     pub(crate) restart: Option<u64>,
-    pub(crate) entries: &'a [Entry<'a>],
+    pub(crate) entries: &'a [NewEntry<'a>],
 }
 
 /// The position of a new write, and the state of the log before it, which the write's frames record.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seat {
-    pub(crate) at: Position,
+    pub(crate) at: LogPosition,
     pub(crate) salt: u32,
     /// Checksum of the log's last frame before the new write.
     pub(crate) previous: u32,
     /// Index of the last entry before the write.
     pub(crate) last: u64,
     /// Everything before this position is known to be durable.
-    pub(crate) durable: Position,
+    pub(crate) durable: LogPosition,
 }
 
-impl Batch<'_> {
+impl WriteBatch<'_> {
     /// Total size of this log write's frames, without the padding.
     pub(crate) fn bytes(&self) -> usize {
         let head = format::frame_bytes(format::WRITE_HEAD_BYTES);
         let start = self.start.map_or(0, |_| format::frame_bytes(format::START_BYTES));
         let hard_state = self.hard_state.map_or(0, |state| format::frame_bytes(state.len()));
         let restart = self.restart.map_or(0, |_| format::frame_bytes(0));
-        let entries = self.entries.iter().map(Entry::frame_bytes);
+        let entries = self.entries.iter().map(NewEntry::frame_bytes);
         head + start + hard_state + restart + entries.sum::<usize>()
     }
 
@@ -77,27 +79,27 @@ impl Batch<'_> {
         &self,
         buffer: &mut [u8],
         seat: Seat,
-        mut place: impl FnMut(u64, Location),
+        mut place: impl FnMut(u64, EntryLocation),
     ) -> u32 {
-        let stamp = Stamp { segment: seat.at.segment, salt: seat.salt };
+        let stamp = WriteStamp { segment: seat.at.segment, salt: seat.salt };
         let bytes = narrow(self.bytes());
         let head = WriteHead { durable: seat.durable, bytes };
         let mut encoder = Encoder::new(buffer, stamp, seat.previous);
-        encoder.frame(Kind::Write, seat.last, [&head.encode(), &[]]);
+        encoder.frame(FrameKind::Write, seat.last, [&head.encode(), &[]]);
         if let Some(start) = self.start {
-            encoder.frame(Kind::Start, seat.last, [&start.encode(), &[]]);
+            encoder.frame(FrameKind::Start, seat.last, [&start.encode(), &[]]);
         }
         if let Some(state) = self.hard_state {
-            encoder.frame(Kind::HardState, seat.last, [state, &[]]);
+            encoder.frame(FrameKind::HardState, seat.last, [state, &[]]);
         }
         if let Some(base) = self.restart {
-            encoder.frame(Kind::Restart, base, [&[], &[]]);
+            encoder.frame(FrameKind::Restart, base, [&[], &[]]);
         }
         for entry in self.entries {
-            let offset = encoder.frame(Kind::Entry, entry.index, entry.payload);
+            let offset = encoder.frame(FrameKind::Entry, entry.index, entry.payload);
             let offset = seat.at.offset + narrow(offset);
             let bytes = narrow(entry.payload_bytes());
-            place(entry.index, Location { segment: seat.at.segment, offset, bytes });
+            place(entry.index, EntryLocation { segment: seat.at.segment, offset, bytes });
         }
         assert_eq!(
             encoder.bytes(),
@@ -112,34 +114,34 @@ impl Batch<'_> {
 /// [`Log::completed`](crate::Log::completed).
 #[derive(Debug)]
 #[must_use = "the log must be notified that the write is durable"]
-pub struct Completed {
+pub struct CompletedWrite {
     pub(crate) number: WriteNumber,
 }
 
 /// Tracks the log writes in flight, which may complete out of order, and the position up to which the log is durable.
 #[derive(Debug)]
-pub(crate) struct Window {
+pub(crate) struct WriteWindow {
     /// The last write that is durable together with all writes before it.
     durable: WriteNumber,
-    durable_end: Position,
+    durable_end: LogPosition,
     /// The submitted writes after the log's durable prefix, oldest first. Some may have completed out of order.
     in_flight: VecDeque<InFlight>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
-    end: Position,
+    end: LogPosition,
     done: bool,
 }
 
-impl Window {
+impl WriteWindow {
     /// Starts with no write in flight, for a log that is durable up to `durable_end`.
-    pub(crate) fn new(durable_end: Position) -> Window {
-        Window { durable: WriteNumber(0), durable_end, in_flight: VecDeque::new() }
+    pub(crate) fn new(durable_end: LogPosition) -> WriteWindow {
+        WriteWindow { durable: WriteNumber(0), durable_end, in_flight: VecDeque::new() }
     }
 
     /// Registers a write in flight that ends at the log position `end`, and returns its sequence number.
-    pub(crate) fn submit(&mut self, end: Position) -> WriteNumber {
+    pub(crate) fn submit(&mut self, end: LogPosition) -> WriteNumber {
         assert!(end > self.end(), "invariant: writes are laid out in order");
         self.in_flight.push_back(InFlight { end, done: false });
         self.last()
@@ -149,7 +151,7 @@ impl Window {
         WriteNumber(self.durable.0 + self.in_flight.len() as u64)
     }
 
-    fn end(&self) -> Position {
+    fn end(&self) -> LogPosition {
         self.in_flight.back().map_or(self.durable_end, |write| write.end)
     }
 
@@ -173,7 +175,7 @@ impl Window {
     }
 
     /// Everything before this position is durable.
-    pub(crate) fn durable_end(&self) -> Position {
+    pub(crate) fn durable_end(&self) -> LogPosition {
         self.durable_end
     }
 

@@ -11,7 +11,7 @@ use std::process::Command;
 use futures_lite::future::block_on;
 use rustix::fs::OFlags;
 use urd_wal::disk::real::{RealDisk, Threads};
-use urd_wal::{AppendError, Checked, Entry, Log, Offline, Options, Recovered};
+use urd_wal::{AppendError, Log, LogOptions, LogSummary, NewEntry, Offline, Recovered};
 
 use ignore::{has_loop_devices, ignore};
 
@@ -39,8 +39,8 @@ impl Threads for Calls {
 
 const SEGMENT_BYTES: u32 = 1 << 20;
 
-fn options() -> Options {
-    Options { segment_bytes: SEGMENT_BYTES, ..Options::new(11) }
+fn options() -> LogOptions {
+    LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(11) }
 }
 
 async fn open(path: &Path) -> (RealLog, Recovered) {
@@ -66,7 +66,7 @@ async fn append(log: &mut RealLog, indexes: std::ops::Range<u64>, bytes: usize) 
         prepare(log).await;
         let payload = payload(index, bytes);
         let (head, body) = payload.split_at(bytes / 2);
-        let entry = Entry { index, payload: [head, body] };
+        let entry = NewEntry { index, payload: [head, body] };
         let state = index.to_le_bytes();
         let write = log.append(Some(&state), &[entry]).expect("appends");
         tasks.push(write.done);
@@ -109,7 +109,7 @@ async fn exercise(path: &Path) -> Recovered {
     log.check().await.expect("sound");
     log.close().await.expect("closes");
     let disk = RealDisk::open(path, Calls).await.expect("opens the directory");
-    let Checked { last, .. } = Offline::open(disk).await.expect("sound").checked();
+    let LogSummary { last, .. } = Offline::open(disk).await.expect("sound").checked();
     assert_eq!(last, 599);
 
     let (mut log, again) = open(path).await;
@@ -259,7 +259,7 @@ fn a_disk_becomes_full() {
                 assert!(error.is_full(), "{error}");
             }
             assert!(index < 10_000, "the disk never runs full");
-            match log.append(None, &[Entry { index: index + 1, payload: [&payload, &[]] }]) {
+            match log.append(None, &[NewEntry { index: index + 1, payload: [&payload, &[]] }]) {
                 Ok(write) => {
                     let _durable = log.completed(write.done.await.expect("writes"));
                     index += 1;

@@ -27,7 +27,7 @@ use urd_benches::comparison::{Comparison, Trials, sample};
 use urd_benches::loads;
 use urd_benches::statistics::Sample;
 use urd_benches::table::{Table, figure};
-use urd_benches::trial::{Flags, Trial};
+use urd_benches::trial::{Trial, TrialArgs};
 use urd_benches::workload::{Extent, Workload};
 
 /// Runs the same load on etcd and on Urd, and prints the ratios.
@@ -68,7 +68,7 @@ struct Cli {
     #[arg(long, conflicts_with = "etcd")]
     epoll: bool,
     #[command(flatten)]
-    flags: Flags,
+    flags: TrialArgs,
     #[arg(long, default_value = "markdown")]
     output: Output,
 }

@@ -15,8 +15,8 @@ use std::process::ExitCode;
 use urd_benches::cargo;
 use urd_benches::cluster::{Cluster, Program, Security};
 use urd_benches::judge::Verdict;
-use urd_benches::rounds::{self, Round, Rounds, Row};
-use urd_benches::trial::{Flags, Generator};
+use urd_benches::rounds::{self, MetricRow, Round, Rounds};
+use urd_benches::trial::{LoadGenerator, TrialArgs};
 use urd_benches::workload::{Extent, Operation, Workload};
 
 const RULE: &str = "\
@@ -53,7 +53,7 @@ struct Cli {
     #[arg(long, value_parser = clap::value_parser!(u32).range(8..=1000))]
     rounds: Option<u32>,
     #[command(flatten)]
-    flags: Flags,
+    flags: TrialArgs,
 }
 
 /// Each slice takes some 60 ms: the speed of a shared machine changes within a second.
@@ -79,7 +79,7 @@ const HISTOGRAMS: &str = "head.json";
 struct Bench {
     /// Base, unless it is stored, and head.
     programs: Vec<Program>,
-    generator: Generator,
+    generator: LoadGenerator,
     data_root: PathBuf,
 }
 
@@ -108,7 +108,7 @@ fn regress(cli: &Cli) -> io::Result<Verdict> {
     for workload in workloads.into_iter().map(|it| Workload { keys: KEYS, ..it }) {
         let base = stored.as_ref().map(|stored| &stored[workload.name][..]);
         let mut sides = vec![Vec::new(); bench.programs.len()];
-        let mut judged = || -> io::Result<Vec<Row>> {
+        let mut judged = || -> io::Result<Vec<MetricRow>> {
             for _ in 0..count {
                 bench.round(&workload, &mut sides)?;
             }

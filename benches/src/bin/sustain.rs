@@ -22,7 +22,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_tools::grpc::unary;
 use urd_tools::process;
-use urd_tools::report::Report;
+use urd_tools::report::BenchmarkReport;
 use urd_tools::runtime::Executor;
 
 const RELEASE: &str = "09a1923";
@@ -168,7 +168,7 @@ impl Run<'_> {
         let written_before = written()?;
         let benchmark = self.benchmark;
         let mut anonymous = 0;
-        let report: Report = thread::scope(|scope| {
+        let report: BenchmarkReport = thread::scope(|scope| {
             let load = scope.spawn(|| generate(benchmark, &arguments, LOAD_TIMEOUT));
             while !load.is_finished() {
                 anonymous = anonymous.max(self.cluster.each(process::anonymous_bytes)?);

@@ -49,7 +49,7 @@ pub mod setting {
 
 /// An HTTP/2 frame header: the nine bytes before every payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
+pub struct FrameHeader {
     pub length: usize,
     pub kind: u8,
     pub flags: u8,
@@ -57,11 +57,11 @@ pub struct Head {
     pub stream: u32,
 }
 
-impl Head {
+impl FrameHeader {
     /// Parses a frame header. `None` if it is incomplete.
-    pub fn parse(bytes: &[u8]) -> Option<Head> {
+    pub fn parse(bytes: &[u8]) -> Option<FrameHeader> {
         let &[l0, l1, l2, kind, flags, s0, s1, s2, s3] = bytes.first_chunk::<HEAD_BYTES>()?;
-        Some(Head {
+        Some(FrameHeader {
             length: u32::from_be_bytes([0, l0, l1, l2]) as usize,
             kind,
             flags,

@@ -1,4 +1,4 @@
-//! Header blocks (HPACK, RFC 7541): a [`Decoder`] with its dynamic table, and functions that encode single fields.
+//! Header blocks (HPACK, RFC 7541): a [`HeaderDecoder`] with its dynamic table, and functions that encode single fields.
 //!
 //! There is no general encoder with a dynamic table: the server and the load generator send nearly the same headers all the
 //! time, and manage these few table entries themselves.
@@ -100,7 +100,7 @@ pub enum HeaderError {
 
 /// The header fields of one decoded header block, in order. Its buffers can be reused for the next block.
 #[derive(Clone, Debug)]
-pub struct Fields {
+pub struct HeaderFields {
     /// The names and values of all header fields, concatenated.
     bytes: Vec<u8>,
     /// For each header field, the offsets in `bytes` at which its name and its value end.
@@ -109,7 +109,7 @@ pub struct Fields {
     list_bytes_max: usize,
 }
 
-impl Fields {
+impl HeaderFields {
     /// Creates an empty header list, limited to `list_bytes_max` bytes of names and values plus [`ENTRY_OVERHEAD_BYTES`] a field.
     #[must_use]
     pub fn new(list_bytes_max: usize) -> Self {
@@ -189,7 +189,7 @@ impl Entry {
 
 /// Reads the header blocks of one peer.
 #[derive(Clone, Debug)]
-pub struct Decoder {
+pub struct HeaderDecoder {
     /// The dynamic table, the newest entry first.
     entries: VecDeque<Entry>,
     table_bytes: usize,
@@ -199,7 +199,7 @@ pub struct Decoder {
     table_bytes_allowed: usize,
 }
 
-impl Decoder {
+impl HeaderDecoder {
     /// Creates a decoder. `table_bytes` is the size limit of the dynamic table that this side has advertised.
     #[must_use]
     pub fn new(table_bytes: usize) -> Self {
@@ -212,7 +212,11 @@ impl Decoder {
     }
 
     /// Decodes a complete block. Replaces the contents of `fields`.
-    pub fn decode(&mut self, mut block: &[u8], fields: &mut Fields) -> Result<(), HeaderError> {
+    pub fn decode(
+        &mut self,
+        mut block: &[u8],
+        fields: &mut HeaderFields,
+    ) -> Result<(), HeaderError> {
         fields.clear();
         while let Some(&first) = block.first() {
             // The first byte's leading zeros select an indexed field, a literal or a table size update (RFC 7541, section 6).
@@ -246,7 +250,7 @@ impl Decoder {
         block: &mut &[u8],
         prefix_bits: u32,
         enters: bool,
-        fields: &mut Fields,
+        fields: &mut HeaderFields,
     ) -> Result<(), HeaderError> {
         let begin = fields.begin();
         match take_integer(block, prefix_bits)? {

@@ -1,6 +1,6 @@
 //! Passwords and their bcrypt hashes.
 //!
-//! bcrypt is slow on purpose, so callers use another thread, with a [`Permit`] for its bounded queue. A correct
+//! bcrypt is slow on purpose, so callers use another thread, with a [`BcryptPermit`] for its bounded queue. A correct
 //! password is remembered for a while by a keyed hash, until its user's bcrypt hash changes. If many clients log in as
 //! the same user at once, the password is compared once, and all wait for the result.
 
@@ -108,21 +108,21 @@ impl Passwords {
     }
 
     /// A permit to use the bcrypt thread. `None` if too many passwords wait.
-    pub fn enter(&self) -> Option<Permit> {
+    pub fn enter(&self) -> Option<BcryptPermit> {
         let waiting = self.waiting.get();
         if waiting >= WAITING_MAX {
             return None;
         }
         self.waiting.set(waiting + 1);
-        Some(Permit(Rc::clone(&self.waiting)))
+        Some(BcryptPermit(Rc::clone(&self.waiting)))
     }
 }
 
 /// A slot in the bounded queue for the bcrypt thread. Dropping the permit frees the slot.
 #[derive(Debug)]
-pub struct Permit(Rc<Cell<usize>>);
+pub struct BcryptPermit(Rc<Cell<usize>>);
 
-impl Drop for Permit {
+impl Drop for BcryptPermit {
     fn drop(&mut self) {
         self.0.set(self.0.get() - 1);
     }

@@ -21,8 +21,8 @@ use urd_rpc::status::Code;
 use urd_store::View;
 
 use super::requests::number;
-use crate::http::user::{Rank, rank_of};
-use crate::node::Log;
+use crate::http::user::{CallerRank, rank_of};
+use crate::node::LogAccess;
 use crate::v3::migration;
 
 const PAGE_LEASES: usize = 50;
@@ -33,7 +33,7 @@ const LISTED_BYTES_MAX: usize = 32 * 1024;
 /// Most bytes of a key that the console shows. Longer keys are truncated.
 const KEY_BYTES_MAX: usize = 1024;
 
-pub(super) async fn serve<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Response<Bytes> {
+pub(super) async fn serve<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> Response<Bytes> {
     // The lease pages list keys, which plain HTTP must not expose while the JSON gateway is disabled. So respond with 404.
     if !node.state().limits.gateway {
         return responses::not_found();
@@ -42,11 +42,11 @@ pub(super) async fn serve<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Res
         return refuse(StatusCode::SERVICE_UNAVAILABLE, Code::FailedPrecondition, reason);
     }
     match rank_of(node, request).await {
-        Rank::Root => {}
-        Rank::User => {
+        CallerRank::Root => {}
+        CallerRank::User => {
             return refuse(StatusCode::FORBIDDEN, Code::PermissionDenied, "permission denied");
         }
-        Rank::Nobody => {
+        CallerRank::Nobody => {
             return refuse(StatusCode::UNAUTHORIZED, Code::Unauthenticated, "invalid auth token");
         }
     }

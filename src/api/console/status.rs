@@ -18,14 +18,14 @@ use urd_rpc::responses;
 
 use super::requests::number;
 use crate::busiest::Sampler;
-use crate::http::user::{Rank, rank_of};
+use crate::http::user::{CallerRank, rank_of};
 use crate::member_report::{MemberReport, UpkeepReport};
-use crate::node::{Log, State, Upkeep};
-use crate::samples::Sample;
+use crate::node::{LogAccess, StateAccess, Upkeep};
+use crate::samples::LoadSample;
 use crate::v2;
 use crate::v3::migration;
 
-pub(super) async fn serve<N: Log + Upkeep>(
+pub(super) async fn serve<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
@@ -45,11 +45,11 @@ pub(super) async fn serve<N: Log + Upkeep>(
         "authentication": node.is_auth_enabled(),
         "v2_open": v2::is_open_to_guests(&node.state().limits, &node.published().view),
         "refusal": refusal,
-        "user": rank >= Rank::User,
-        "root": rank == Rank::Root,
-        "members": if rank >= Rank::User { members(&**node) } else { Value::Null },
-        "alarms": if rank >= Rank::User { alarms(&**node) } else { Value::Null },
-        "busiest": if rank == Rank::Root { busiest(&**node) } else { Value::Null },
+        "user": rank >= CallerRank::User,
+        "root": rank == CallerRank::Root,
+        "members": if rank >= CallerRank::User { members(&**node) } else { Value::Null },
+        "alarms": if rank >= CallerRank::User { alarms(&**node) } else { Value::Null },
+        "busiest": if rank == CallerRank::Root { busiest(&**node) } else { Value::Null },
         "majority": majority(&**node),
         "conflicts": conflicts(&**node),
         "samples": samples.iter().map(|it| sample(it, rank)).collect::<Value>(),
@@ -84,8 +84,8 @@ fn conflicts<N: Upkeep>(node: &N) -> Value {
 
 /// One measurement of the cluster's load as a JSON array: time, rates of calls and writes, and put latencies in microseconds. An
 /// anonymous caller gets only this member's rate of calls.
-fn sample(sample: &Sample, rank: Rank) -> Value {
-    let calls = if rank >= Rank::User { sample.calls } else { sample.own_calls };
+fn sample(sample: &LoadSample, rank: CallerRank) -> Value {
+    let calls = if rank >= CallerRank::User { sample.calls } else { sample.own_calls };
     let rounded = |value: f32| (f64::from(value) * 10.0).round() / 10.0;
     let microseconds = |both: [f32; 2]| both.map(|seconds| rounded(seconds * 1e6));
     let stages = sample.stages.map(|stage| stage.map(microseconds));
@@ -149,7 +149,7 @@ fn upkeep(report: &UpkeepReport) -> Value {
     })
 }
 
-fn alarms<N: State>(node: &N) -> Value {
+fn alarms<N: StateAccess>(node: &N) -> Value {
     let alarms = node.published().view.alarms(AlarmType::None);
     let entry = |alarm: &AlarmMember| {
         let member = MemberId(alarm.member_id).to_string();
@@ -159,7 +159,7 @@ fn alarms<N: State>(node: &N) -> Value {
 }
 
 /// The key prefixes and clients with the highest request rates, as JSON. Prefixes are in base64, since they may have any bytes.
-fn busiest<N: State>(node: &N) -> Value {
+fn busiest<N: StateAccess>(node: &N) -> Value {
     let (prefixes, clients) = node.state().sampler.as_ref().map(Sampler::rates).unwrap_or_default();
     let prefix =
         |(name, rate): &(Vec<u8>, f64)| json!({"prefix": BASE64.encode(name), "rate": rate});

@@ -14,7 +14,7 @@ use http::{Response, StatusCode};
 use urd_proto::etcdserverpb::AlarmType;
 use urd_rpc::responses::{TEXT, text, with_type};
 
-use crate::node::{Log, Upkeep, linearizable};
+use crate::node::{LogAccess, Upkeep, linearizable};
 use crate::required_auth;
 use crate::v3::migration;
 
@@ -55,7 +55,7 @@ impl Check {
         }
     }
 
-    async fn run<N: Log>(self, node: &Rc<N>) -> Result<(), String> {
+    async fn run<N: LogAccess>(self, node: &Rc<N>) -> Result<(), String> {
         let roles = node.state().limits.roles;
         match self {
             Self::DataCorruption => match node.published().view.alarms(AlarmType::Corrupt)[..] {
@@ -98,7 +98,7 @@ impl Check {
 }
 
 /// The error text if a scrub has found damage. It names no file, since the endpoint needs no credentials.
-fn damage(node: &impl Log) -> Option<&'static str> {
+fn damage(node: &impl LogAccess) -> Option<&'static str> {
     node.state().scrubs.get().damage.map(|_| "this member's files are damaged")
 }
 
@@ -107,14 +107,14 @@ fn unless(obstacle: Option<&str>) -> Result<(), String> {
 }
 
 /// The checks of `/livez` or `/readyz`.
-pub(super) struct Checks {
+pub(super) struct HealthChecks {
     endpoint: &'static str,
     chosen: Vec<Check>,
     /// The request's path names a single check, as in `/readyz/disk_space`.
     is_one: bool,
 }
 
-impl Checks {
+impl HealthChecks {
     pub(super) fn parse(path: &str) -> Option<Self> {
         let (endpoint, checks, rest) =
             match (path.strip_prefix("/livez"), path.strip_prefix("/readyz")) {
@@ -131,10 +131,10 @@ impl Checks {
     }
 
     /// Runs the checks of `/livez` or `/readyz`. The query parameter `exclude` skips checks, unless the path names a single one.
-    pub(super) async fn run<N: Log + Upkeep>(
+    pub(super) async fn run<N: LogAccess + Upkeep>(
         self,
         node: &Rc<N>,
-        parameters: &Parameters<'_>,
+        parameters: &HealthQuery<'_>,
     ) -> Response<Bytes> {
         let Self { endpoint, chosen, is_one } = self;
         let mut report = String::new();
@@ -164,9 +164,9 @@ impl Checks {
 }
 
 /// A query string. The values are names of checks and alarms, which are never escaped.
-pub(super) struct Parameters<'a>(pub(super) &'a str);
+pub(super) struct HealthQuery<'a>(pub(super) &'a str);
 
-impl Parameters<'_> {
+impl HealthQuery<'_> {
     fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.split('&').filter_map(move |pair| {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -181,9 +181,9 @@ impl Parameters<'_> {
 
 /// `/health`: whether a leader is known and a linearizable read works. With `serializable=true`, no leader is needed. The
 /// parameter `exclude` names alarms to ignore.
-pub(super) async fn health<N: Log + Upkeep>(
+pub(super) async fn health<N: LogAccess + Upkeep>(
     node: &Rc<N>,
-    parameters: &Parameters<'_>,
+    parameters: &HealthQuery<'_>,
 ) -> Response<Bytes> {
     let reason = find_fault(node, parameters).await;
     node.count_check("health", "", reason.is_empty());
@@ -197,7 +197,7 @@ pub(super) async fn health<N: Log + Upkeep>(
 }
 
 /// The reason why a member is not healthy, as etcd words it. Empty if it is healthy.
-async fn find_fault<N: Log>(node: &Rc<N>, parameters: &Parameters<'_>) -> String {
+async fn find_fault<N: LogAccess>(node: &Rc<N>, parameters: &HealthQuery<'_>) -> String {
     let published = node.published();
     let alarms = published.view.alarms(AlarmType::None);
     let mut raised = alarms.iter().map(|alarm| alarm.alarm().as_str_name());

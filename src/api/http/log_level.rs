@@ -10,13 +10,13 @@ use http::{Method, Request, Response, StatusCode};
 use serde_json::Value;
 use urd_rpc::responses::{method_not_allowed, text, with_status};
 
-use super::user::{Rank, known_rank};
-use crate::node::{Log, Upkeep, linearizable};
+use super::user::{CallerRank, known_rank};
+use crate::node::{LogAccess, Upkeep, linearizable};
 use crate::{required_auth, v2, v3};
 
 pub(super) const PATH: &str = "/config/local/log";
 
-pub(super) async fn serve<N: Log + Upkeep>(
+pub(super) async fn serve<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
@@ -38,14 +38,14 @@ pub(super) async fn serve<N: Log + Upkeep>(
     }
 }
 
-async fn is_root<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
+async fn is_root<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
     if v3::migration::is_closed(&**node) || required_auth::is_unmet(&**node) {
         return false;
     }
     if !node.is_auth_enabled() {
         return v2::is_root(node, request).await;
     }
-    let is_root = || known_rank(&**node, request) == Rank::Root;
+    let is_root = || known_rank(&**node, request) == CallerRank::Root;
     // A new auth token may not have reached this shard yet, so check again after a linearizable read, which waits for it.
     is_root() || (linearizable(node).await.is_ok() && is_root())
 }

@@ -18,19 +18,19 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use urd_base::error::Unavailable;
 use urd_rpc::body::Body;
-use urd_rpc::call::Client;
+use urd_rpc::call::ClientInfo;
 use urd_rpc::responses::{self, not_found, text};
 use urd_rpc::scope::{APART, Scope};
 use urd_rpc::status::{Code, Status};
 
-use super::node::Node;
+use super::node::ApiNode;
 use super::{console, required_auth, v2, v3};
 
 /// Answers a plain HTTP request. `scope` is the kind of listener that has received it, and decides which paths are served.
-pub async fn serve<N: Node>(
+pub async fn serve<N: ApiNode>(
     node: &Rc<N>,
     scope: Scope,
-    client: &Rc<Client>,
+    client: &Rc<ClientInfo>,
     request: Request<Bytes>,
 ) -> Response<Body> {
     match scope {
@@ -50,7 +50,7 @@ pub async fn serve<N: Node>(
 }
 
 /// Shows an operator why the member is not ready, and serves none of its data.
-async fn serve_apart<N: Node>(node: &Rc<N>, request: &Request<Bytes>) -> Response<Bytes> {
+async fn serve_apart<N: ApiNode>(node: &Rc<N>, request: &Request<Bytes>) -> Response<Bytes> {
     let path = request.uri().path();
     let mut response = if node.state().limits.console && console::is_ours(path) {
         console::serve_without_data(node, request).await
@@ -66,9 +66,9 @@ async fn serve_apart<N: Node>(node: &Rc<N>, request: &Request<Bytes>) -> Respons
     response
 }
 
-async fn serve_clients<N: Node>(
+async fn serve_clients<N: ApiNode>(
     node: &Rc<N>,
-    client: &Rc<Client>,
+    client: &Rc<ClientInfo>,
     request: Request<Bytes>,
 ) -> Response<Body> {
     let path = request.uri().path();

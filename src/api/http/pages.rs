@@ -10,15 +10,15 @@ use urd_base::version::ETCD_VERSION;
 use urd_rpc::responses::{JSON, method_not_allowed, not_found, with_type};
 
 use super::command_line;
-use super::health::{self, Checks, Parameters};
+use super::health::{self, HealthChecks, HealthQuery};
 use super::paths::redirect;
-use crate::node::{Log, State, Upkeep};
+use crate::node::{LogAccess, StateAccess, Upkeep};
 
 enum Page {
     Health,
     Version,
     Variables,
-    Checks(Checks),
+    Checks(HealthChecks),
 }
 
 impl Page {
@@ -27,7 +27,7 @@ impl Page {
             "/health" => Some(Self::Health),
             "/version" => Some(Self::Version),
             "/debug/vars" => Some(Self::Variables),
-            _ => Checks::parse(path).map(Self::Checks),
+            _ => HealthChecks::parse(path).map(Self::Checks),
         }
     }
 }
@@ -37,7 +37,7 @@ pub(super) fn is_monitoring(path: &str) -> bool {
     path == "/metrics" || matches!(Page::parse(path), Some(Page::Health | Page::Checks(_)))
 }
 
-pub(super) async fn serve<N: Log + Upkeep>(
+pub(super) async fn serve<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
@@ -56,7 +56,7 @@ pub(super) async fn serve<N: Log + Upkeep>(
     if request.method() != Method::GET {
         return method_not_allowed("GET");
     }
-    let parameters = Parameters(request.uri().query().unwrap_or_default());
+    let parameters = HealthQuery(request.uri().query().unwrap_or_default());
     match page {
         Page::Health => health::health(node, &parameters).await,
         Page::Version => version(&**node),
@@ -65,7 +65,7 @@ pub(super) async fn serve<N: Log + Upkeep>(
     }
 }
 
-fn version<N: State>(node: &N) -> Response<Bytes> {
+fn version<N: StateAccess>(node: &N) -> Response<Bytes> {
     // The JSON of `/version` is formatted by hand, to keep etcd's order of fields. No field needs escaping.
     let published = node.published();
     let members = published.view.members();
@@ -79,7 +79,7 @@ fn version<N: State>(node: &N) -> Response<Bytes> {
 }
 
 /// `/debug/vars`: the variables of etcd, without Go's memory statistics.
-fn variables<N: State>(node: &N) -> Response<Bytes> {
+fn variables<N: StateAccess>(node: &N) -> Response<Bytes> {
     let published = node.published();
     let own = node.state().identity.member;
     let descriptors = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;

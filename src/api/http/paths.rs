@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use urd_rpc::responses::{with_status, with_type};
-use urd_store::v2::Path;
+use urd_store::v2::V2Path;
 
 /// Removes empty segments from a URL's path, and resolves `.` and `..`. A trailing slash stays.
 pub fn clean(path: &str) -> String {
-    let mut clean = Path::new(path).to_string();
+    let mut clean = V2Path::new(path).to_string();
     if path.ends_with('/') && !clean.ends_with('/') {
         clean.push('/');
     }

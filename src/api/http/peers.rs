@@ -9,7 +9,7 @@ use urd_rpc::responses::{add_cluster, json, method_not_allowed, not_found};
 
 use super::pages;
 use super::paths::redirect;
-use crate::node::{Log, State, Upkeep};
+use crate::node::{LogAccess, StateAccess, Upkeep};
 
 /// A member in the JSON of `/members`. Names and order of the fields are etcd's.
 #[derive(Serialize)]
@@ -25,7 +25,7 @@ struct Entry<'a> {
     client_urls: &'a [String],
 }
 
-pub(super) async fn serve<N: Log + Upkeep>(
+pub(super) async fn serve<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
@@ -38,7 +38,7 @@ pub(super) async fn serve<N: Log + Upkeep>(
     }
 }
 
-fn members(node: &impl State) -> Response<Bytes> {
+fn members(node: &impl StateAccess) -> Response<Bytes> {
     let published = node.published();
     let entries = published.view.members().iter().map(|member| Entry {
         id: member.id,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use urd_base::error::Unavailable;
 use urd_rpc::body::Body;
-use urd_rpc::call::{Call, Client};
+use urd_rpc::call::{Call, ClientInfo};
 use urd_rpc::responses::{TEXT, not_found, text, with_type};
 use urd_rpc::scope::Scope;
 use urd_rpc::service::Service;
@@ -42,7 +42,7 @@ impl Service for Starting {
     async fn http(
         self: &Rc<Self>,
         _: Scope,
-        _: &Rc<Client>,
+        _: &Rc<ClientInfo>,
         request: Request<Bytes>,
     ) -> Response<Body> {
         respond(&request, self.reason).map(Body::Whole)

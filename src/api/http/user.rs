@@ -8,18 +8,18 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Request, header};
 use urd_rpc::Secret;
-use urd_rpc::call::{Client, Credentials};
+use urd_rpc::call::{ClientInfo, Credentials};
 use urd_rpc::status::Status;
 use urd_store::auth::User;
 
-use crate::node::{Log, Tasks, linearizable};
+use crate::node::{LogAccess, Tasks, linearizable};
 use crate::{required_auth, v3};
 
 /// Authenticates an HTTP request by password, token, or else client certificate. Returns the user's name and password hash, or
 /// `None` if the credentials are missing or wrong.
-pub(crate) async fn identify<N: Log>(
+pub(crate) async fn identify<N: LogAccess>(
     node: &Rc<N>,
-    client: &Rc<Client>,
+    client: &Rc<ClientInfo>,
     request: &Request<Bytes>,
 ) -> Result<Option<(Arc<str>, Bytes)>, Status> {
     let proven = |user: &User| (Arc::clone(user.name()), user.password_hash().clone());
@@ -55,7 +55,7 @@ pub(crate) async fn identify<N: Log>(
 
 /// How much information about the cluster an HTTP caller may see, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Rank {
+pub(crate) enum CallerRank {
     /// The caller has no valid token, and sees only public information such as the metrics.
     Nobody,
     /// An authenticated user without the role `root`, who may see the members and alarms.
@@ -65,19 +65,19 @@ pub(crate) enum Rank {
 }
 
 /// The access level of the user whose token is in the request's `Authorization` header.
-pub(crate) async fn rank_of<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> Rank {
+pub(crate) async fn rank_of<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> CallerRank {
     if v3::migration::is_closed(&**node) || required_auth::is_unmet(&**node) {
-        return Rank::Nobody;
+        return CallerRank::Nobody;
     }
     if !node.is_auth_enabled() {
-        return Rank::Root;
+        return CallerRank::Root;
     }
     if !request.headers().contains_key(header::AUTHORIZATION) {
-        return Rank::Nobody;
+        return CallerRank::Nobody;
     }
     let known = known_rank(&**node, request);
     // An unknown auth token may be too new for this shard, so catch up by a linearizable read and retry. That needs a leader.
-    let may_be_new = known == Rank::Nobody && !node.is_leaderless();
+    let may_be_new = known == CallerRank::Nobody && !node.is_leaderless();
     if may_be_new && linearizable(node).await.is_ok() {
         known_rank(&**node, request)
     } else {
@@ -86,15 +86,15 @@ pub(crate) async fn rank_of<N: Log>(node: &Rc<N>, request: &Request<Bytes>) -> R
 }
 
 /// The access level that a request's token proves, by the tokens and users that this shard knows now.
-pub(super) fn known_rank<N: Tasks>(node: &N, request: &Request<Bytes>) -> Rank {
+pub(super) fn known_rank<N: Tasks>(node: &N, request: &Request<Bytes>) -> CallerRank {
     let token = request.headers().get(header::AUTHORIZATION);
     let token = token.map(|token| Secret(Bytes::copy_from_slice(token.as_bytes())));
     let published = node.published();
     let auth = published.view.auth();
     match v3::identify(node, auth, &Credentials { token, client: Rc::default() }) {
-        Ok(Some(caller)) if auth.check_root(Some(&caller)).is_ok() => Rank::Root,
-        Ok(Some(_)) => Rank::User,
-        Ok(None) | Err(_) => Rank::Nobody,
+        Ok(Some(caller)) if auth.check_root(Some(&caller)).is_ok() => CallerRank::Root,
+        Ok(Some(_)) => CallerRank::User,
+        Ok(None) | Err(_) => CallerRank::Nobody,
     }
 }
 

@@ -4,4 +4,4 @@ pub mod follow;
 mod state;
 pub mod watchers;
 
-pub use self::state::{Migration, Progress, is_empty};
+pub use self::state::{Migration, MigrationProgress, is_empty};

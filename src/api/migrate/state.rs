@@ -32,18 +32,18 @@ pub struct Migration {
     failure: watch::Sender<Option<(Instant, String)>>,
     /// Bytes of the requests that were forwarded to etcd and wait for its response.
     waiting: AtomicUsize,
-    progress: watch::Sender<Progress>,
+    progress: watch::Sender<MigrationProgress>,
     is_aborted: watch::Sender<bool>,
 }
 
 /// A guard that counts a request against the limit on bytes forwarded to etcd, until the guard is dropped.
 #[derive(Debug)]
-pub struct Waiting<'a> {
+pub struct ForwardedRequest<'a> {
     all: &'a AtomicUsize,
     bytes: usize,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for ForwardedRequest<'_> {
     fn drop(&mut self) {
         let before = self.all.fetch_sub(self.bytes, Relaxed);
         assert!(before >= self.bytes, "invariant: waiting bytes are subtracted once");
@@ -52,7 +52,7 @@ impl Drop for Waiting<'_> {
 
 /// Progress of the migration from etcd, as of the newest published view.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct MigrationProgress {
     /// The migration's phase. `None`: there is no migration, and the cluster accepts writes.
     pub phase: Option<Phase>,
     /// The revision of this member's newest published view. It is updated only during a migration.
@@ -61,7 +61,7 @@ pub struct Progress {
     pub is_settled: bool,
 }
 
-impl Progress {
+impl MigrationProgress {
     /// Whether etcd's snapshot is not completely copied yet, or the migration was aborted.
     pub fn is_incomplete(&self) -> bool {
         matches!(self.phase, Some(Phase::Copying | Phase::Aborted))
@@ -74,7 +74,8 @@ impl Migration {
     #[must_use]
     pub fn new(client: Option<Client>) -> Migration {
         let phase = if client.is_some() { Some(Phase::Copying) } else { None };
-        let progress = watch::Sender::new(Progress { phase, ..Progress::default() });
+        let progress =
+            watch::Sender::new(MigrationProgress { phase, ..MigrationProgress::default() });
         Migration { is_on: phase.is_some().into(), progress, client, ..Migration::default() }
     }
 
@@ -90,10 +91,10 @@ impl Migration {
     }
 
     /// Counts a request of `bytes` that is forwarded to etcd. `None` if too many bytes wait for etcd already.
-    pub fn begin_waiting(&self, bytes: usize) -> Option<Waiting<'_>> {
+    pub fn begin_waiting(&self, bytes: usize) -> Option<ForwardedRequest<'_>> {
         let bytes = bytes + FORWARDED_REQUEST_OVERHEAD_BYTES;
         let before = self.waiting.fetch_add(bytes, Relaxed);
-        let waiting = Waiting { all: &self.waiting, bytes };
+        let waiting = ForwardedRequest { all: &self.waiting, bytes };
         // If the request is refused, dropping `waiting` takes its bytes back.
         if before < FORWARDED_BYTES_MAX { Some(waiting) } else { None }
     }
@@ -124,12 +125,15 @@ impl Migration {
         if time.elapsed() < FAILURE_AGE_MAX { Some(text) } else { None }
     }
 
-    pub fn progress(&self) -> Progress {
+    pub fn progress(&self) -> MigrationProgress {
         *self.progress.borrow()
     }
 
     /// Waits until the migration's progress meets `condition`.
-    pub async fn wait_for(&self, condition: impl Fn(&Progress) -> bool) -> Progress {
+    pub async fn wait_for(
+        &self,
+        condition: impl Fn(&MigrationProgress) -> bool,
+    ) -> MigrationProgress {
         let mut progress = self.progress.subscribe();
         let found = progress.wait_for(condition).await.map(|progress| *progress);
         found.expect("invariant: the sender is borrowed while callers wait")
@@ -158,7 +162,7 @@ impl Migration {
             None => None,
         };
         let is_settled = view.mirror().is_some_and(|mirror| mirror.is_settled);
-        let next = Progress { phase, revision: view.revision(), is_settled };
+        let next = MigrationProgress { phase, revision: view.revision(), is_settled };
         if matches!(phase, Some(Phase::Following | Phase::Switching)) {
             self.has_copied.store(true, Relaxed);
         }

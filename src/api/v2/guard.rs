@@ -12,16 +12,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use urd_base::version::Feature;
-use urd_rpc::call::Client;
+use urd_rpc::call::ClientInfo;
 use urd_rpc::status::Status;
 use urd_store::View;
 use urd_store::auth::ROOT;
 
 use super::auth::access;
-use super::refusal::{Refusal, refusal};
+use super::refusal::{V2Refusal, refusal};
 use crate::http::user::identify;
-use crate::limits::Limits;
-use crate::node::{Log, Tasks, linearizable};
+use crate::limits::ServiceLimits;
+use crate::node::{LogAccess, Tasks, linearizable};
 
 /// Error text of a denied request.
 pub(super) const NEEDS_ROOT: &str = "Insufficient credentials: authentication is enabled, so the v2 API needs a v3 user \
@@ -46,7 +46,7 @@ pub(super) struct Admission {
 
 impl Admission {
     /// Whether the request may still read `view`. False if it now needs root and lacks that role, or the password has changed.
-    pub(super) fn holds(&self, limits: &Limits, view: &View) -> bool {
+    pub(super) fn holds(&self, limits: &ServiceLimits, view: &View) -> bool {
         !is_guarded(limits, view) || self.is_root(view)
     }
 
@@ -64,18 +64,18 @@ fn has_only_v3_users(view: &View) -> bool {
 }
 
 /// Whether v2 requests must authenticate as a v3 user with the role `root`.
-pub(super) fn is_guarded(limits: &Limits, view: &View) -> bool {
+pub(super) fn is_guarded(limits: &ServiceLimits, view: &View) -> bool {
     !limits.is_v2_open && has_only_v3_users(view)
 }
 
 /// Whether `--enable-v2=true` lets guests use the v2 API although v3's authentication is enabled.
-pub fn is_open_to_guests(limits: &Limits, view: &View) -> bool {
+pub fn is_open_to_guests(limits: &ServiceLimits, view: &View) -> bool {
     limits.is_v2_open && has_only_v3_users(view)
 }
 
 /// The group of v2 endpoints that a request is for: keys, users and roles, or the rest.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum EndpointGroup {
     Keys,
     /// `/v2/auth`, which has v2's users and roles. Even its reads are linearizable.
     Auth,
@@ -83,11 +83,11 @@ pub(super) enum Part {
 }
 
 /// Checks that a v2 request has a v3 user with the role `root`, if authentication is enabled for v3 but not for v2.
-pub(super) async fn admit<N: Log>(
+pub(super) async fn admit<N: LogAccess>(
     node: &Rc<N>,
-    client: &Rc<Client>,
+    client: &Rc<ClientInfo>,
     request: &Request<Bytes>,
-    part: Part,
+    part: EndpointGroup,
 ) -> Result<Admission, Denied> {
     if node.state().limits.is_v2_open {
         return Ok(Admission::default());
@@ -95,11 +95,11 @@ pub(super) async fn admit<N: Log>(
     // Check the user against this member's local state first, so that a denied request costs no linearizable read.
     let admission = check(node, client, request).await?;
     let is_write = [Method::PUT, Method::POST, Method::DELETE].contains(request.method());
-    if !is_write && part != Part::Auth {
+    if !is_write && part != EndpointGroup::Auth {
         return Ok(admission);
     }
     let has_marks = node.published().view.members().version().has(Feature::GuestsOfV2);
-    if part == Part::Keys && admission.user.is_none() && has_marks {
+    if part == EndpointGroup::Keys && admission.user.is_none() && has_marks {
         return Ok(Admission { user: None, is_guest: true });
     }
     linearizable(node).await.map_err(|unavailable| Denied::Unavailable(unavailable.into()))?;
@@ -107,9 +107,9 @@ pub(super) async fn admit<N: Log>(
 }
 
 /// Checks a request's user against this member's local state, which may lag.
-async fn check<N: Log>(
+async fn check<N: LogAccess>(
     node: &Rc<N>,
-    client: &Rc<Client>,
+    client: &Rc<ClientInfo>,
     request: &Request<Bytes>,
 ) -> Result<Admission, Denied> {
     let limits = &node.state().limits;
@@ -130,14 +130,14 @@ async fn check<N: Log>(
 }
 
 /// Logs a denied v2 request, at a limited rate.
-fn log_denial<N: Tasks>(node: &N, client: &Client, user: &str) {
+fn log_denial<N: Tasks>(node: &N, client: &ClientInfo, user: &str) {
     if let Some(left_out) = node.state().authenticator.may_log_refusal(node.unix_seconds()) {
         let address = client.address.map(|address| address.to_string()).unwrap_or_default();
         tracing::warn!(user, address, reason = NEEDS_ROOT, left_out, "refused a request of v2");
     }
 }
 
-impl From<Denied> for Refusal {
+impl From<Denied> for V2Refusal {
     fn from(denied: Denied) -> Self {
         match denied {
             Denied::NotRoot => refusal(StatusCode::UNAUTHORIZED, NEEDS_ROOT),

@@ -1,6 +1,6 @@
 //! The v2 watches of one shard.
 //!
-//! After each change of the published state, the hub reads the new events once ([`Hub::deliver`]), finds the watches of
+//! After each change of the published state, the hub reads the new events once ([`V2WatchHub::deliver`]), finds the watches of
 //! each event by its path, and gives all of them the same bytes.
 //!
 //! A watch whose client does not read keeps at most [`EVENTS_PER_WATCH_MAX`] events here. It reads the others from the
@@ -24,7 +24,7 @@ const EVENTS_PER_SLICE: usize = 256;
 
 /// The v2 watches of one shard, which wait for events.
 #[derive(Default)]
-pub struct Hub {
+pub struct V2WatchHub {
     watches: Slab<Watch>,
     /// For each watched path: the ids of the watches on it.
     by_path: BTreeMap<String, BTreeSet<usize>>,
@@ -54,7 +54,7 @@ struct Watch {
 
 /// A member's counters of v2 reads and watches, for `/v2/stats/store` and the metrics.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct V2Tally {
     pub gets: AtomicU64,
     pub gets_failed: AtomicU64,
     /// Number of v2 watches that are waiting for events now.
@@ -72,7 +72,7 @@ pub(super) enum Missed {
     All,
 }
 
-impl Hub {
+impl V2WatchHub {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.watches.is_empty()
@@ -245,24 +245,24 @@ impl Watch {
 mod tests {
     use urd_store::Store;
     use urd_store::command::{Batch, BatchBuilder};
-    use urd_store::v2::{Action, Path, V2Request};
+    use urd_store::v2::{Action, V2Path, V2Request};
 
     use super::*;
 
     /// A hub, and the store whose events it sends.
     struct Scene {
         store: Store,
-        hub: Hub,
+        hub: V2WatchHub,
     }
 
     impl Scene {
         fn new() -> Self {
-            Self { store: Store::new(), hub: Hub::default() }
+            Self { store: Store::new(), hub: V2WatchHub::default() }
         }
 
         fn enter(&mut self, path: &str, recursive: bool, is_stream: bool) -> usize {
             let seen = self.store.view().v2_index();
-            let interest = Interest { path: Path::new(path), recursive, hidden: false };
+            let interest = Interest { path: V2Path::new(path), recursive, hidden: false };
             self.hub.enter(interest, 0, seen, is_stream)
         }
 
@@ -369,7 +369,7 @@ mod tests {
         // The watch has read that event, the hub has not.
         let second = scene.enter("/k", false, true);
         let seen = scene.store.view().v2_index();
-        let interest = Interest { path: Path::new("/k"), recursive: false, hidden: false };
+        let interest = Interest { path: V2Path::new("/k"), recursive: false, hidden: false };
         let future = scene.hub.enter(interest, seen + 2, seen, true);
         scene.happens(Action::Set, "/k");
         scene.happens(Action::Set, "/k");

@@ -3,11 +3,11 @@
 use std::fmt::Write as _;
 
 use urd_base::go::push_json;
-use urd_base::rfc3339::Time;
-use urd_store::v2::{Error, Event, Node};
+use urd_base::rfc3339::Rfc3339Time;
+use urd_store::v2::{Error, Node, V2Event};
 
 /// An event as JSON. With `bare`, only its action: `node` and `prevNode` are left out.
-pub(super) fn event(event: &Event, bare: bool) -> String {
+pub(super) fn event(event: &V2Event, bare: bool) -> String {
     let mut text = format!(r#"{{"action":"{}""#, event.action.name());
     if !bare {
         text.push_str(r#","node":"#);
@@ -62,7 +62,7 @@ fn node(text: &mut String, node: &Node) {
         text.push_str(r#""dir":true,"#);
     }
     if let Some(expiration) = node.expiration {
-        write(text, format_args!(r#""expiration":"{}","#, Time(expiration)));
+        write(text, format_args!(r#""expiration":"{}","#, Rfc3339Time(expiration)));
     }
     if node.ttl != 0 {
         write(text, format_args!(r#""ttl":{},"#, node.ttl));
@@ -152,7 +152,7 @@ mod tests {
     fn writes_events_as_etcd_does() {
         let expiration = Some(1_795_967_288_535_170_430);
         let before = Node { expiration, ttl: 100, ..file("/a", "1", 4) };
-        let set = Event {
+        let set = V2Event {
             action: EventAction::Set,
             node: file("/a", "", 5),
             prev_node: Some(before),
@@ -166,7 +166,7 @@ mod tests {
         );
         assert_eq!(event(&set, true), "{\"action\":\"set\"}\n");
 
-        let root = |nodes| Event {
+        let root = |nodes| V2Event {
             action: EventAction::Get,
             node: Node { key: "/".to_owned(), dir: true, nodes, ..Node::default() },
             prev_node: None,

@@ -11,19 +11,19 @@ use urd_base::limits;
 use urd_member::published::Published;
 use urd_rpc::Status;
 use urd_rpc::body::Body;
-use urd_rpc::fair::{Held, Share};
+use urd_rpc::fair::{HeldMemory, Share};
 use urd_rpc::reply::response_to;
 use urd_rpc::responses::{self, JSON};
 use urd_rpc::status::REQUEST_TOO_LARGE;
-use urd_store::v2::{Action, Error, ErrorCode, Event, Listing, Path, V2Request};
+use urd_store::v2::{Action, Error, ErrorCode, V2Event, V2Listing, V2Path, V2Request};
 
 use super::auth::access;
 use super::guard::{Admission, Denied, NEEDS_ROOT};
 use super::json;
-use super::parameters::{Parameters, error_of};
+use super::parameters::{KeyParameters, error_of};
 use super::refusal::INSUFFICIENT;
-use super::watch::Watch;
-use crate::node::{Log, Tasks, Watching, lend, linearizable, next_turn};
+use super::watch::V2WatchBody;
+use crate::node::{LogAccess, Tasks, WatchAccess, lend, linearizable, next_turn};
 use crate::quota;
 
 /// Size above which the JSON of a v2 directory listing is encoded on another thread, so that it does not block the shard.
@@ -33,7 +33,7 @@ const V2_NODES_PER_SLICE: usize = 256;
 const NANOSECONDS: i64 = 1_000_000_000;
 
 /// Answers a request to `/v2/keys`. Permissions are checked against `named`: the key as in the URL, with any trailing slash.
-pub(super) async fn serve<N: Log + Watching>(
+pub(super) async fn serve<N: LogAccess + WatchAccess>(
     node: &Rc<N>,
     connection: u64,
     request: &Request<Bytes>,
@@ -46,7 +46,7 @@ pub(super) async fn serve<N: Log + Watching>(
     }
     let asked = admitted
         .map_err(denial)
-        .and_then(|admission| Ok((Path::new(named), Parameters::read(request)?, admission)));
+        .and_then(|admission| Ok((V2Path::new(named), KeyParameters::read(request)?, admission)));
     let outcome = match asked {
         Err(error) => Err(error),
         Ok((path, ..)) if path.is_too_long() => {
@@ -74,10 +74,10 @@ pub(super) async fn serve<N: Log + Watching>(
     response
 }
 
-async fn read<N: Log>(
+async fn read<N: LogAccess>(
     node: &Rc<N>,
-    path: Path,
-    parameters: &Parameters,
+    path: V2Path,
+    parameters: &KeyParameters,
     quorum: bool,
     share: &Share,
     admission: &Admission,
@@ -89,7 +89,7 @@ async fn read<N: Log>(
     if !admission.holds(&node.state().limits, &published.view) {
         return Err(denial(Denied::NotRoot));
     }
-    let mut held = Held::until_the_end(Arc::clone(node.state().turns.memory()));
+    let mut held = HeldMemory::until_the_end(Arc::clone(node.state().turns.memory()));
     let read = list(node, &published, path, parameters.recursive, share, &mut held).await;
     let tally = &node.state().v2_tally;
     let count = if read.is_ok() { &tally.gets } else { &tally.gets_failed };
@@ -109,14 +109,14 @@ async fn read<N: Log>(
 async fn list<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
-    path: Path,
+    path: V2Path,
     recursive: bool,
     share: &Share,
-    held: &mut Held,
-) -> Result<(Event, usize), Error> {
+    held: &mut HeldMemory,
+) -> Result<(V2Event, usize), Error> {
     let view = published.view.clone();
     let now = node.unix_nanoseconds();
-    let mut listing = node.aside(move || Listing::new(view, &path, recursive, now)).await?;
+    let mut listing = node.aside(move || V2Listing::new(view, &path, recursive, now)).await?;
     loop {
         let found;
         (listing, found) = node.aside(lend(listing, |it| it.step(V2_NODES_PER_SLICE))).await;
@@ -135,25 +135,25 @@ async fn list<N: Tasks>(
     }
 }
 
-fn wait<N: Tasks + Watching>(
+fn wait<N: Tasks + WatchAccess>(
     node: &Rc<N>,
-    path: Path,
-    parameters: &Parameters,
+    path: V2Path,
+    parameters: &KeyParameters,
     admission: Admission,
 ) -> Result<Response<Body>, Error> {
     let published = node.published();
-    let Parameters { recursive, stream, wait_index, .. } = *parameters;
-    let watch = Watch::new(node, path, recursive, stream, wait_index, admission)?;
+    let KeyParameters { recursive, stream, wait_index, .. } = *parameters;
+    let watch = V2WatchBody::new(node, path, recursive, stream, wait_index, admission)?;
     let mut response = Response::new(Body::Pieces(Box::new(watch)));
     add_indexes(&mut response, &published, published.view.v2_index());
     Ok(response)
 }
 
-async fn write<N: Log>(
+async fn write<N: LogAccess>(
     node: &Rc<N>,
     method: &Method,
-    path: &Path,
-    parameters: &Parameters,
+    path: &V2Path,
+    parameters: &KeyParameters,
     admission: &Admission,
 ) -> Result<Response<Body>, Error> {
     let change =
@@ -180,8 +180,8 @@ async fn write<N: Log>(
 fn change<N: Tasks>(
     node: &Rc<N>,
     method: &Method,
-    path: &Path,
-    parameters: &Parameters,
+    path: &V2Path,
+    parameters: &KeyParameters,
 ) -> V2Request {
     let compares = parameters.compares();
     let action = match (method, parameters.prev_exist) {
@@ -214,7 +214,7 @@ fn expiration(now: i64, ttl: u64) -> Option<i64> {
     now.checked_add(i64::try_from(ttl).ok()?.checked_mul(NANOSECONDS)?)
 }
 
-fn event(published: &Published, event: &Event, bare: bool) -> Response<Body> {
+fn event(published: &Published, event: &V2Event, bare: bool) -> Response<Body> {
     let mut response = Response::new(Body::Whole(Bytes::from(json::event(event, bare))));
     if event.is_created() {
         *response.status_mut() = StatusCode::CREATED;

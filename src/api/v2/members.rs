@@ -16,16 +16,16 @@ use urd_rpc::encoded::Encoded;
 use urd_rpc::reply::response_to;
 use urd_rpc::responses;
 use urd_rpc::status::{REQUEST_TOO_LARGE, Status};
-use urd_store::command::{BatchBuilder, Command, Kind, MemberAdd};
+use urd_store::command::{BatchBuilder, Command, CommandKind, MemberAdd};
 
 use super::auth::access;
 use super::guard::Admission;
-use super::refusal::{Outcome, Refusal, finish, refusal};
+use super::refusal::{V2Refusal, V2Result, finish, refusal};
 use super::{form, json};
-use crate::node::{Log, State};
+use crate::node::{LogAccess, StateAccess};
 
 /// Answers a request to `/v2/members`. `rest` is the path after that prefix.
-pub(super) async fn serve<N: Log>(
+pub(super) async fn serve<N: LogAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
     rest: &str,
@@ -36,7 +36,7 @@ pub(super) async fn serve<N: Log>(
         return responses::method_not_allowed("GET,POST,DELETE,PUT");
     }
     if *method != Method::GET && !access::is_root(node, request).await {
-        return Refusal::unauthorized().into_response();
+        return V2Refusal::unauthorized().into_response();
     }
     let outcome = match *method {
         Method::GET => get(&**node, rest),
@@ -52,7 +52,7 @@ pub(super) async fn serve<N: Log>(
 }
 
 /// `/v2/machines`: the client URLs of all members.
-pub(super) fn machines<N: State>(node: &N, method: &Method) -> Response<Bytes> {
+pub(super) fn machines<N: StateAccess>(node: &N, method: &Method) -> Response<Bytes> {
     if ![Method::GET, Method::HEAD].contains(method) {
         return responses::method_not_allowed("GET,HEAD");
     }
@@ -64,7 +64,7 @@ pub(super) fn machines<N: State>(node: &N, method: &Method) -> Response<Bytes> {
     responses::with_type(StatusCode::OK, responses::TEXT, urls.join(", "))
 }
 
-fn get<N: State>(node: &N, rest: &str) -> Outcome {
+fn get<N: StateAccess>(node: &N, rest: &str) -> V2Result {
     let published = node.published();
     let text = match rest {
         "" | "/" => {
@@ -80,7 +80,11 @@ fn get<N: State>(node: &N, rest: &str) -> Outcome {
     Ok(responses::json(StatusCode::OK, text + "\n"))
 }
 
-async fn add<N: Log>(node: &Rc<N>, request: &Request<Bytes>, admission: &Admission) -> Outcome {
+async fn add<N: LogAccess>(
+    node: &Rc<N>,
+    request: &Request<Bytes>,
+    admission: &Admission,
+) -> V2Result {
     let peer_urls = peer_urls(request)?;
     check_permission(&**node, admission)?;
     let change = Command::MemberAdd(MemberAdd {
@@ -97,7 +101,7 @@ async fn add<N: Log>(node: &Rc<N>, request: &Request<Bytes>, admission: &Admissi
     Ok(responses::json(StatusCode::CREATED, member(&added) + "\n"))
 }
 
-async fn remove<N: Log>(node: &Rc<N>, rest: &str, admission: &Admission) -> Outcome {
+async fn remove<N: LogAccess>(node: &Rc<N>, rest: &str, admission: &Admission) -> V2Result {
     let (id, text) = named(rest)?;
     check_permission(&**node, admission)?;
     check_known(&**node, id, text)?;
@@ -106,25 +110,26 @@ async fn remove<N: Log>(node: &Rc<N>, rest: &str, admission: &Admission) -> Outc
     Ok(responses::with_status(StatusCode::NO_CONTENT))
 }
 
-async fn update<N: Log>(
+async fn update<N: LogAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
     rest: &str,
     admission: &Admission,
-) -> Outcome {
+) -> V2Result {
     let (id, text) = named(rest)?;
     let peer_ur_ls = peer_urls(request)?;
     check_permission(&**node, admission)?;
     check_known(&**node, id, text)?;
     let update = MemberUpdateRequest { id: id.0, peer_ur_ls };
     let message = update.encode_to_vec().into();
-    let updated = response_to(|reply| node.propose(Kind::MemberUpdate, &message, reply)).await;
+    let updated =
+        response_to(|reply| node.propose(CommandKind::MemberUpdate, &message, reply)).await;
     updated.map_err(|status| failure(&status, text))?;
     Ok(responses::with_status(StatusCode::NO_CONTENT))
 }
 
 /// While v3's authentication is enabled, rejects membership changes as etcd does, except from a v3 user with the role `root`.
-fn check_permission<N: State>(node: &N, admission: &Admission) -> Result<(), Refusal> {
+fn check_permission<N: StateAccess>(node: &N, admission: &Admission) -> Result<(), V2Refusal> {
     let published = node.published();
     if admission.is_root(&published.view) {
         return Ok(());
@@ -133,7 +138,7 @@ fn check_permission<N: State>(node: &N, admission: &Admission) -> Result<(), Ref
 }
 
 /// Parses the member id in `rest`, the path after `/v2/members`. Also returns the id's text, for error messages.
-fn named(rest: &str) -> Result<(MemberId, &str), Refusal> {
+fn named(rest: &str) -> Result<(MemberId, &str), V2Refusal> {
     let text = rest.strip_prefix('/').unwrap_or(rest);
     let is_hexadecimal = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     match u64::from_str_radix(text, 16) {
@@ -142,7 +147,7 @@ fn named(rest: &str) -> Result<(MemberId, &str), Refusal> {
     }
 }
 
-fn check_known<N: State>(node: &N, id: MemberId, text: &str) -> Result<(), Refusal> {
+fn check_known<N: StateAccess>(node: &N, id: MemberId, text: &str) -> Result<(), V2Refusal> {
     let published = node.published();
     if published.view.is_removed(id) {
         return Err(refusal(StatusCode::GONE, format!("Member permanently removed: {text}")));
@@ -150,12 +155,12 @@ fn check_known<N: State>(node: &N, id: MemberId, text: &str) -> Result<(), Refus
     published.view.members().get(id).map(drop).ok_or_else(|| unknown_member(text))
 }
 
-fn unknown_member(text: &str) -> Refusal {
+fn unknown_member(text: &str) -> V2Refusal {
     refusal(StatusCode::NOT_FOUND, format!("No such member: {text}"))
 }
 
 /// The peer URLs in a request's JSON body, sorted. Errors have the same precedence as in etcd.
-fn peer_urls(request: &Request<Bytes>) -> Result<Vec<String>, Refusal> {
+fn peer_urls(request: &Request<Bytes>) -> Result<Vec<String>, V2Refusal> {
     let kind = request.headers().get(header::CONTENT_TYPE);
     let kind = kind.map_or("".into(), |kind| String::from_utf8_lossy(kind.as_bytes()));
     if form::media_type(&kind).as_deref() != Ok("application/json") {
@@ -190,14 +195,14 @@ fn listed(body: &[u8]) -> Result<Vec<String>, String> {
     }
 }
 
-async fn reconfigure<N: Log>(node: &Rc<N>, change: &Command) -> Result<Bytes, Status> {
+async fn reconfigure<N: LogAccess>(node: &Rc<N>, change: &Command) -> Result<Bytes, Status> {
     let mut batch = BatchBuilder::default();
     batch.append_command(change);
     response_to(|reply| node.reconfigure(batch.finish(), reply)).await.map(Encoded::into_payload)
 }
 
 /// The v2 error for a failed membership change: a conflict, an unknown member, a request too large, or else an internal error.
-fn failure(status: &Status, member: &str) -> Refusal {
+fn failure(status: &Status, member: &str) -> V2Refusal {
     let is = |rejected: Rejected| *status == Status::from(rejected);
     if is(Rejected::PeerUrlExists) {
         refusal(StatusCode::CONFLICT, "membership: peerURL exists")
@@ -208,7 +213,7 @@ fn failure(status: &Status, member: &str) -> Refusal {
     } else if *status == REQUEST_TOO_LARGE {
         refusal(StatusCode::BAD_REQUEST, status.message.clone())
     } else {
-        Refusal::internal()
+        V2Refusal::internal()
     }
 }
 

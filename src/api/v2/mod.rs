@@ -29,16 +29,16 @@ pub(super) use auth::access::is_root;
 use bytes::Bytes;
 pub use guard::is_open_to_guests;
 use http::{Request, Response, StatusCode};
-pub use hub::Tally;
+pub use hub::V2Tally;
 use urd_rpc::body::Body;
-use urd_rpc::call::Client;
+use urd_rpc::call::ClientInfo;
 use urd_rpc::responses;
 pub use watch::deliver_events;
 
-use self::guard::Part;
-use self::refusal::Refusal;
+use self::guard::EndpointGroup;
+use self::refusal::V2Refusal;
 use super::http::paths::{below, clean, redirect_to};
-use super::node::Node;
+use super::node::ApiNode;
 
 /// Whether a path is `/v2` or below it.
 #[must_use]
@@ -47,9 +47,9 @@ pub fn is_ours(path: &str) -> bool {
 }
 
 /// Answers a request for `/v2` or a path below it.
-pub async fn serve<N: Node>(
+pub async fn serve<N: ApiNode>(
     node: &Rc<N>,
-    client: &Rc<Client>,
+    client: &Rc<ClientInfo>,
     request: &Request<Bytes>,
 ) -> Response<Body> {
     let Some(path) = unescape(request.uri().path()) else {
@@ -62,13 +62,14 @@ pub async fn serve<N: Node>(
         return redirect_to(request, &clean, StatusCode::MOVED_PERMANENTLY).map(Body::Whole);
     }
     if let Some(key) = below(&path, "/v2/keys") {
-        let admitted = guard::admit(node, client, request, Part::Keys).await;
+        let admitted = guard::admit(node, client, request, EndpointGroup::Keys).await;
         return keys::serve(node, client.connection, request, key, admitted).await;
     }
-    let part = if below(&path, "/v2/auth").is_some() { Part::Auth } else { Part::Other };
+    let part =
+        if below(&path, "/v2/auth").is_some() { EndpointGroup::Auth } else { EndpointGroup::Other };
     let admission = match guard::admit(node, client, request, part).await {
         Ok(admission) => admission,
-        Err(denied) => return Refusal::from(denied).into_response().map(Body::Whole),
+        Err(denied) => return V2Refusal::from(denied).into_response().map(Body::Whole),
     };
     let response = if let Some(member) = below(&path, "/v2/members") {
         members::serve(node, request, member, &admission).await

@@ -9,7 +9,7 @@ use super::form::Form;
 
 /// The checked fields of a v2 request for a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Parameters {
+pub(super) struct KeyParameters {
     pub value: Bytes,
     /// `prevValue`: the write succeeds only if the key has this value. Empty means no such condition.
     pub prev_value: Bytes,
@@ -30,7 +30,7 @@ pub(super) struct Parameters {
     pub refresh: bool,
 }
 
-impl Parameters {
+impl KeyParameters {
     /// Reads and checks the fields of a request. An error has index 0, since the store is not involved.
     pub(super) fn read(request: &Request<Bytes>) -> Result<Self, Error> {
         let form = Form::read(request).map_err(|text| error_of(ErrorCode::InvalidForm, text))?;
@@ -129,16 +129,16 @@ fn boolean(text: &[u8]) -> Option<bool> {
 mod tests {
     use super::*;
 
-    fn read(method: Method, query: &str) -> Result<Parameters, Error> {
+    fn read(method: Method, query: &str) -> Result<KeyParameters, Error> {
         let uri = format!("/v2/keys/a?{query}");
-        Parameters::read(&Request::builder().method(method).uri(uri).body(Bytes::new()).unwrap())
+        KeyParameters::read(&Request::builder().method(method).uri(uri).body(Bytes::new()).unwrap())
     }
 
     #[test]
     fn reads_all_fields() {
         let query = "value=v&prevValue=p&prevIndex=3&waitIndex=4&recursive=1&sorted=t&dir=TRUE\
                      &quorum=True&stream=T&noValueOnSuccess=true&ttl=0&prevExist=F";
-        let expected = Parameters {
+        let expected = KeyParameters {
             value: Bytes::from("v"),
             prev_value: Bytes::from("p"),
             prev_index: 3,
@@ -155,8 +155,8 @@ mod tests {
             refresh: false,
         };
         assert_eq!(read(Method::PUT, query), Ok(expected));
-        assert_eq!(read(Method::PUT, ""), Ok(Parameters::default()));
-        assert_eq!(read(Method::PUT, "ttl="), Ok(Parameters::default()));
+        assert_eq!(read(Method::PUT, ""), Ok(KeyParameters::default()));
+        assert_eq!(read(Method::PUT, "ttl="), Ok(KeyParameters::default()));
         assert!(read(Method::PUT, "refresh=true&ttl=5&value=").unwrap().refresh);
         assert!(read(Method::GET, "wait=1").unwrap().wait);
     }

@@ -7,19 +7,19 @@ use urd_rpc::responses;
 
 use super::json;
 
-pub(super) type Outcome = Result<Response<Bytes>, Refusal>;
+pub(super) type V2Result = Result<Response<Bytes>, V2Refusal>;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct V2Refusal {
     pub(super) status: StatusCode,
     pub(super) text: String,
 }
 
-pub(super) fn refusal(status: StatusCode, text: impl Into<String>) -> Refusal {
-    Refusal { status, text: text.into() }
+pub(super) fn refusal(status: StatusCode, text: impl Into<String>) -> V2Refusal {
+    V2Refusal { status, text: text.into() }
 }
 
-impl Refusal {
+impl V2Refusal {
     /// An HTTP 500 error. As in etcd, the response does not name the cause.
     pub(super) fn internal() -> Self {
         refusal(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error")
@@ -35,8 +35,8 @@ impl Refusal {
 }
 
 /// Turns the outcome of a request into its response, and adds the header with the cluster id.
-pub(super) fn finish(cluster: ClusterId, outcome: Outcome) -> Response<Bytes> {
-    let mut response = outcome.unwrap_or_else(Refusal::into_response);
+pub(super) fn finish(cluster: ClusterId, outcome: V2Result) -> Response<Bytes> {
+    let mut response = outcome.unwrap_or_else(V2Refusal::into_response);
     responses::add_cluster(cluster, &mut response);
     response
 }

@@ -10,16 +10,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use urd_base::go::GoDuration;
-use urd_base::rfc3339::Time;
+use urd_base::rfc3339::Rfc3339Time;
 use urd_base::traffic::RoundTrips;
 use urd_rpc::responses;
 use urd_store::v2::Counts;
 
 use super::json;
-use crate::node::{Leader, State, Upkeep};
+use crate::node::{LeaderAccess, StateAccess, Upkeep};
 
 /// Answers `/v2/stats/self`: this member's raft state, its leader, and its counts of appends.
-pub(super) fn own<N: Leader + Upkeep>(node: &N) -> Response<Bytes> {
+pub(super) fn own<N: LeaderAccess + Upkeep>(node: &N) -> Response<Bytes> {
     let published = node.published();
     let own = node.state().identity.member;
     let name = published.view.members().get(own).map_or("", |member| &member.name);
@@ -36,16 +36,16 @@ pub(super) fn own<N: Leader + Upkeep>(node: &N) -> Response<Bytes> {
     text += &format!(
         ",\"id\":\"{own}\",\"state\":\"{state}\",\"startTime\":\"{}\",\"leaderInfo\":{{\"leader\":\"{}\",\
          \"uptime\":\"{}\",\"startTime\":\"{}\"}},\"recvAppendRequestCnt\":{received},\"sendAppendRequestCnt\":{sent}}}",
-        Time(node.state().started),
+        Rfc3339Time(node.state().started),
         leader.map_or(String::new(), |(id, _)| id.to_string()),
         GoDuration(uptime),
-        Time(leader.map_or(now, |(_, since)| since)),
+        Rfc3339Time(leader.map_or(now, |(_, since)| since)),
     );
     responses::json(StatusCode::OK, text)
 }
 
 /// Answers `/v2/stats/store`: the counts of v2 operations and watchers.
-pub(super) fn store<N: State>(node: &N) -> Response<Bytes> {
+pub(super) fn store<N: StateAccess>(node: &N) -> Response<Bytes> {
     let tally = &node.state().v2_tally;
     let gets = tally.gets.load(Relaxed);
     let gets_failed = tally.gets_failed.load(Relaxed);

@@ -11,24 +11,24 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use urd_rpc::body::Pieces;
-use urd_store::v2::{Error, EventSearch, Interest, Path};
+use urd_store::v2::{Error, EventSearch, Interest, V2Path};
 
 use super::guard::Admission;
 use super::hub::Missed;
 use super::json;
-use crate::node::{State, Tasks, Watching};
+use crate::node::{StateAccess, Tasks, WatchAccess};
 
 /// Most events of the v2 history that a watch searches before it yields to other tasks.
 const EVENTS_PER_SLICE: usize = 1024;
 
 /// Sends a limited number of new v2 events to this shard's watches. Returns true if events remain for another call.
-pub fn deliver_events<N: State>(node: &N) -> bool {
+pub fn deliver_events<N: StateAccess>(node: &N) -> bool {
     let mut hub = node.state().v2_watchers.borrow_mut();
     !hub.is_empty() && hub.deliver(&node.published().view)
 }
 
 /// The response body of a v2 request with `wait=true`: it waits for the next event, or with `stream=true` sends each event.
-pub(super) struct Watch<N: Tasks + Watching> {
+pub(super) struct V2WatchBody<N: Tasks + WatchAccess> {
     node: Rc<N>,
     interest: Interest,
     is_stream: bool,
@@ -40,14 +40,14 @@ pub(super) struct Watch<N: Tasks + Watching> {
     admission: Admission,
 }
 
-impl<N: Tasks + Watching> Watch<N> {
+impl<N: Tasks + WatchAccess> V2WatchBody<N> {
     /// Watches `path` from index `since` on. 0: from now on.
     ///
     /// # Errors
     /// The history no longer has that index.
     pub(super) fn new(
         node: &Rc<N>,
-        path: Path,
+        path: V2Path,
         recursive: bool,
         is_stream: bool,
         since: u64,
@@ -159,7 +159,7 @@ impl<N: Tasks + Watching> Watch<N> {
     }
 }
 
-impl<N: Tasks + Watching> Pieces for Watch<N> {
+impl<N: Tasks + WatchAccess> Pieces for V2WatchBody<N> {
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let event = self.poll_event(context);
         // Check access after reading the event, so that a client gets no event from after the loss of its permission.
@@ -170,7 +170,7 @@ impl<N: Tasks + Watching> Pieces for Watch<N> {
     }
 }
 
-impl<N: Tasks + Watching> Drop for Watch<N> {
+impl<N: Tasks + WatchAccess> Drop for V2WatchBody<N> {
     fn drop(&mut self) {
         self.leave();
     }

@@ -16,17 +16,17 @@ use urd_base::limits;
 use urd_proto::etcdserverpb::AlarmRequest;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_rpc::Secret;
-use urd_rpc::call::{Call, Client, Credentials};
-use urd_rpc::layer::{Layer, Step};
+use urd_rpc::call::{Call, ClientInfo, Credentials};
+use urd_rpc::layer::{CallStep, Layer};
 use urd_rpc::method::Method;
-use urd_rpc::reply::{Event, Proven, Reply};
+use urd_rpc::reply::{CallEvent, Proven, Reply};
 use urd_rpc::status::{Code, Status};
 use urd_store::auth::{Auth, Caller};
 
 use super::kv;
 use super::requests::{decode, is_heavy};
 use crate::auth::{Now, Proof};
-use crate::node::{Node, Serve, Tasks, linearizable};
+use crate::node::{ApiNode, Serve, Tasks, linearizable};
 use crate::required_auth;
 
 /// A user's name is cut to this many bytes in the log line about a rejected request.
@@ -119,7 +119,7 @@ fn need(method: Method, message: &Bytes) -> Need {
 }
 
 /// Passes a call to `serve` while authentication is enabled, if its credentials are valid and sufficient for the method.
-pub(super) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
+pub(super) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     let need = need(call.method, &call.message);
     if need == Need::Nobody {
         return serve(node, call);
@@ -139,7 +139,7 @@ pub(super) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     });
 }
 
-fn go_on<N: Node>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof, serve: impl Serve<N>) {
+fn go_on<N: ApiNode>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof, serve: impl Serve<N>) {
     if need == Need::AnybodyEachTime {
         return serve(node, call);
     }
@@ -148,7 +148,7 @@ fn go_on<N: Node>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof, serve:
     let is_at_revision = matches!(proof, Proof::UserAt(..));
     let caller = caller(proof, auth);
     if let Ok(Some(caller)) = &caller {
-        call.reply.record(Event::Identified(caller));
+        call.reply.record(CallEvent::Identified(caller));
     }
     if need == Need::CheckedLater {
         return serve(node, call);
@@ -220,15 +220,15 @@ pub(crate) fn identify<N: Tasks>(
 struct Identified<N> {
     node: Rc<N>,
     method: Method,
-    client: Rc<Client>,
+    client: Rc<ClientInfo>,
     user: Option<Proven>,
 }
 
 impl<N: Tasks> Layer for Identified<N> {
     const FOLLOWS_STREAM: bool = false;
 
-    fn observe(&mut self, step: Step<'_>) {
-        if let Step::Status(status) = step {
+    fn observe(&mut self, step: CallStep<'_>) {
+        if let CallStep::Status(status) = step {
             let user = self.user.as_ref().map(|proven| &*proven.caller.user);
             log_refusal(&*self.node, self.method, &self.client, user, status);
         }
@@ -243,7 +243,7 @@ impl<N: Tasks> Layer for Identified<N> {
 pub(super) fn log_refusal<N: Tasks>(
     node: &N,
     method: Method,
-    client: &Client,
+    client: &ClientInfo,
     user: Option<&str>,
     status: &Status,
 ) {

@@ -18,13 +18,13 @@ use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use urd_rpc::call::{Call, Credentials};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
-use urd_rpc::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond, unless_cancelled};
+use urd_rpc::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond, unless_cancelled};
 use urd_rpc::status::{Code, Status};
 use urd_store::auth::Caller;
 
 use super::access;
 use super::requests::decode;
-use crate::node::{Node, after};
+use crate::node::{ApiNode, after};
 
 /// Most bytes of a large response that a lock or an election takes at a time from a service that it has called.
 const PART_BYTES_MAX: usize = 256 * 1024;
@@ -41,15 +41,15 @@ pub(super) struct Routes<N> {
 }
 
 /// Calls the KV, Lease and Watch services on behalf of the client of a lock or an election.
-pub(super) struct Agent<N> {
+pub(super) struct QueueAgent<N> {
     pub(super) node: Rc<N>,
     credentials: Credentials,
     routes: Routes<N>,
-    /// The caller's user, kept so that [`Agent::remove`] can clean up even after the caller's token has expired.
+    /// The caller's user, kept so that [`QueueAgent::remove`] can clean up even after the caller's token has expired.
     user: RefCell<Option<Caller>>,
 }
 
-impl<N: Node> Agent<N> {
+impl<N: ApiNode> QueueAgent<N> {
     pub(super) fn new(node: &Rc<N>, credentials: Credentials, routes: Routes<N>) -> Self {
         Self { node: Rc::clone(node), credentials, routes, user: RefCell::default() }
     }
@@ -71,11 +71,11 @@ impl<N: Node> Agent<N> {
         decode(&answer)
     }
 
-    pub(super) fn watch(&self, request: WatchCreateRequest) -> Watching {
+    pub(super) fn watch(&self, request: WatchCreateRequest) -> AgentWatch {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
         let (reply, answers) = self.pipe(Some(request.encode_to_vec().into()), None);
         (self.routes.dispatch)(&self.node, self.new_call(Method::Watch, &(), reply));
-        Watching(answers)
+        AgentWatch(answers)
     }
 
     /// Removes a key or a lease that a lock or election call has left, even if the client's token has expired. Retries while the
@@ -136,9 +136,9 @@ fn without_code(status: Status) -> Status {
 }
 
 /// The responses of a watch. Dropping this value ends the watch.
-pub(super) struct Watching(Answers);
+pub(super) struct AgentWatch(Answers);
 
-impl Watching {
+impl AgentWatch {
     /// The watch's next response. `None` if the watch was cancelled because its revision is compacted.
     pub(super) async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         let response: WatchResponse = decode(&self.0.next().await.map_err(without_code)?)?;
@@ -249,7 +249,7 @@ impl Respond for Answering {
         self.user.as_ref()
     }
 
-    fn record(&mut self, _: Event<'_>) {}
+    fn record(&mut self, _: CallEvent<'_>) {}
 }
 
 impl Reply for Answering {

@@ -8,16 +8,16 @@ use urd_proto::etcdserverpb::ResponseHeader;
 use urd_rpc::encoded::Encoded;
 use urd_rpc::reply::{Reply, Respond};
 use urd_rpc::status::CANCELLED;
-use urd_store::{Outcome, Response};
+use urd_store::{CommandOutcome, CommandResponse};
 
-use crate::node::{State, Tasks};
+use crate::node::{StateAccess, Tasks};
 
 /// Sends the outcome of an applied request to its client, with cluster id, member id and term in the response header.
-pub fn answer<N: State>(
+pub fn answer<N: StateAccess>(
     node: &N,
     published: &Published,
     reply: Box<dyn Respond>,
-    outcome: Outcome,
+    outcome: CommandOutcome,
 ) {
     let identity = node.state().identity;
     let fill = |header: &mut Option<ResponseHeader>| {
@@ -33,32 +33,34 @@ pub fn answer<N: State>(
         }};
     }
     let encoded = match outcome {
-        Ok(Response::Put(mut response)) => filled!(response),
-        Ok(Response::DeleteRange(mut response)) => filled!(response),
-        Ok(Response::Txn(mut response)) => filled!(response),
-        Ok(Response::Compaction(mut response)) => filled!(response),
-        Ok(Response::LeaseGrant(mut response)) => filled!(response),
-        Ok(Response::LeaseRevoke(mut response)) => filled!(response),
-        Ok(Response::Alarm(mut response)) => filled!(response),
-        Ok(Response::MemberAdd(mut response)) => filled!(response),
-        Ok(Response::MemberRemove(mut response)) => filled!(response),
-        Ok(Response::MemberPromote(mut response)) => filled!(response),
-        Ok(Response::MemberUpdate(mut response)) => filled!(response),
-        Ok(Response::Auth(mut response)) => filled!(response),
-        Ok(Response::Downgrade(mut response)) => filled!(response),
+        Ok(CommandResponse::Put(mut response)) => filled!(response),
+        Ok(CommandResponse::DeleteRange(mut response)) => filled!(response),
+        Ok(CommandResponse::Txn(mut response)) => filled!(response),
+        Ok(CommandResponse::Compaction(mut response)) => filled!(response),
+        Ok(CommandResponse::LeaseGrant(mut response)) => filled!(response),
+        Ok(CommandResponse::LeaseRevoke(mut response)) => filled!(response),
+        Ok(CommandResponse::Alarm(mut response)) => filled!(response),
+        Ok(CommandResponse::MemberAdd(mut response)) => filled!(response),
+        Ok(CommandResponse::MemberRemove(mut response)) => filled!(response),
+        Ok(CommandResponse::MemberPromote(mut response)) => filled!(response),
+        Ok(CommandResponse::MemberUpdate(mut response)) => filled!(response),
+        Ok(CommandResponse::Auth(mut response)) => filled!(response),
+        Ok(CommandResponse::Downgrade(mut response)) => filled!(response),
         // The member has proposed these entries itself, and needs only an empty response.
-        Ok(Response::MemberPublish | Response::Mirror | Response::ClusterVersion) => {
-            Encoded::with_capacity(0)
-        }
         Ok(
-            Response::LeaseCheckpoints
-            | Response::LeaseExpiry
-            | Response::V2(_)
-            | Response::V2Expiry(_),
+            CommandResponse::MemberPublish
+            | CommandResponse::Mirror
+            | CommandResponse::ClusterVersion,
+        ) => Encoded::with_capacity(0),
+        Ok(
+            CommandResponse::LeaseCheckpoints
+            | CommandResponse::LeaseExpiry
+            | CommandResponse::V2(_)
+            | CommandResponse::V2Expiry(_),
         ) => {
             unreachable!("invariant: no client of v3 can ask for it")
         }
-        Ok(Response::Draft(_)) => unreachable!("invariant: `answer_write` completes drafts"),
+        Ok(CommandResponse::Draft(_)) => unreachable!("invariant: `answer_write` completes drafts"),
         Err(rejected) => return reply.fail(rejected.into()),
     };
     reply.unary(encoded);

@@ -26,19 +26,19 @@ use urd_rpc::method::Method;
 use urd_rpc::reply::{Reply, response_to};
 use urd_rpc::status::{Code, REQUEST_TOO_LARGE, Status};
 use urd_store::auth::{Auth, AuthRequest, Authenticate, Caller, User};
-use urd_store::command::Kind;
+use urd_store::command::CommandKind;
 
 use super::access;
 use super::requests::decode;
 use super::waits::await_feature;
 use crate::auth::{Passwords, Tokens, new_token};
-use crate::node::{Log, Tasks, linearizable};
+use crate::node::{LogAccess, Tasks, linearizable};
 
 /// Most attempts of one login. A login starts again if users or roles change meanwhile.
 const LOGIN_ATTEMPTS: usize = 16;
 
 /// Serves all methods of the Auth service.
-pub fn call<N: Log>(
+pub fn call<N: LogAccess>(
     node: &Rc<N>,
     method: Method,
     message: Bytes,
@@ -52,7 +52,7 @@ pub fn call<N: Log>(
         }
         match answer(&working, method, &message, &*reply).await {
             Ok(Answer::Message(message)) => reply.unary(message),
-            Ok(Answer::Change(change)) => working.propose(Kind::Auth, &change, reply),
+            Ok(Answer::Change(change)) => working.propose(CommandKind::Auth, &change, reply),
             Err(status) => reply.fail(status),
         }
     });
@@ -64,7 +64,7 @@ enum Answer {
     Change(Bytes),
 }
 
-async fn answer<N: Log>(
+async fn answer<N: LogAccess>(
     node: &Rc<N>,
     method: Method,
     message: &Bytes,
@@ -89,7 +89,7 @@ async fn answer<N: Log>(
     encode(node, &change).await.map(Answer::Change)
 }
 
-async fn read<N: Log>(
+async fn read<N: LogAccess>(
     node: &Rc<N>,
     method: Method,
     message: &Bytes,
@@ -198,7 +198,7 @@ async fn hashed_change<N: Tasks>(
     Ok(request)
 }
 
-async fn authenticate<N: Log>(
+async fn authenticate<N: LogAccess>(
     node: &Rc<N>,
     message: &Bytes,
     credentials: &Credentials,
@@ -220,7 +220,7 @@ async fn authenticate<N: Log>(
 }
 
 /// One attempt to log in.
-async fn login<N: Log>(
+async fn login<N: LogAccess>(
     node: &Rc<N>,
     name: &str,
     password: &Secret<Bytes>,
@@ -263,7 +263,7 @@ async fn login<N: Log>(
                 token.map_err(|_| Status::new(Code::Internal, "no random numbers"))?;
             let request = Authenticate { user: name.to_owned(), token: token.clone(), revision };
             let message = encode(node, &AuthRequest::Authenticate(request)).await?;
-            let assigned = response_to(|reply| node.propose(Kind::Auth, &message, reply));
+            let assigned = response_to(|reply| node.propose(CommandKind::Auth, &message, reply));
             let mut answer = assigned.await?;
             answer.append(&AuthenticateResponse { header: None, token });
             Ok(answer)

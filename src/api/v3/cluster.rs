@@ -19,14 +19,14 @@ use urd_proto::etcdserverpb::{
 use urd_rpc::encoded::Encoded;
 use urd_rpc::reply::Reply;
 use urd_rpc::status::{Code, Status};
-use urd_store::command::{BatchBuilder, Command, Kind, MemberAdd};
+use urd_store::command::{BatchBuilder, Command, CommandKind, MemberAdd};
 use urd_store::members::Members;
 
 use super::kv::check_size;
 use super::requests::decode;
 use super::waits::await_feature;
-use crate::node::{Log, State};
-use crate::read::Read;
+use crate::node::{LogAccess, StateAccess};
+use crate::read::WaitingRead;
 
 /// The error for a request that asks for automatic promotion, but adds the member as a voter.
 const NO_LEARNER: Status = Status {
@@ -34,7 +34,7 @@ const NO_LEARNER: Status = Status {
     message: Cow::Borrowed("etcdserver: urdAutoPromote is for learners: set isLearner, too"),
 };
 
-pub fn member_add<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn member_add<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let checked = decode::<MemberAddRequest>(message).and_then(|request| {
         check_size(node, message)?;
         let mut peer_urls = checked_urls(&request.peer_ur_ls)?;
@@ -62,15 +62,19 @@ pub fn member_add<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) 
     });
 }
 
-pub fn member_remove<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn member_remove<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     reconfigure(node, decode(message).map(Command::MemberRemove), reply);
 }
 
-pub fn member_promote<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn member_promote<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     reconfigure(node, decode(message).map(Command::MemberPromote), reply);
 }
 
-fn reconfigure<N: Log>(node: &Rc<N>, checked: Result<Command, Status>, reply: Box<dyn Reply>) {
+fn reconfigure<N: LogAccess>(
+    node: &Rc<N>,
+    checked: Result<Command, Status>,
+    reply: Box<dyn Reply>,
+) {
     match checked {
         Ok(change) => {
             let mut batch = BatchBuilder::default();
@@ -85,13 +89,15 @@ fn reconfigure<N: Log>(node: &Rc<N>, checked: Result<Command, Status>, reply: Bo
 }
 
 /// Proposes `MemberUpdate` as an ordinary entry, since it changes no voter or learner. As in etcd, the URLs are not sorted.
-pub fn member_update<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn member_update<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let checked = decode::<MemberUpdateRequest>(message).and_then(|request| {
         check_size(node, message)?;
         checked_update(request, node.published().view.members())
     });
     match checked {
-        Ok(request) => node.propose(Kind::MemberUpdate, &request.encode_to_vec().into(), reply),
+        Ok(request) => {
+            node.propose(CommandKind::MemberUpdate, &request.encode_to_vec().into(), reply)
+        }
         Err(status) => reply.fail(status),
     }
 }
@@ -115,15 +121,15 @@ fn checked_urls(peer_urls: &[String]) -> Result<Vec<String>, Status> {
     url::peer_urls(peer_urls).map_err(|_| Rejected::MemberBadUrls.into())
 }
 
-pub fn member_list<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn member_list<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode::<MemberListRequest>(message) {
-        Ok(request) if request.linearizable => node.read(Read::MemberList(reply)),
+        Ok(request) if request.linearizable => node.read(WaitingRead::MemberList(reply)),
         Ok(_) => answer(node, reply),
         Err(status) => reply.fail(status),
     }
 }
 
-pub fn answer<N: State>(node: &Rc<N>, reply: Box<dyn Reply>) {
+pub fn answer<N: StateAccess>(node: &Rc<N>, reply: Box<dyn Reply>) {
     let published = node.published();
     let header = node.header_at(&published, Revision(0));
     let members = published.view.members().to_vec();

@@ -13,14 +13,14 @@ use urd_base::version::Feature;
 use urd_proto::etcdserverpb::TxnRequest;
 use urd_proto::txn::{self, Census};
 use urd_rpc::call::Call;
-use urd_rpc::fair::{Decoded, Memory};
+use urd_rpc::fair::{Decoded, MemoryBudget};
 use urd_rpc::method::Method;
-use urd_rpc::observed::Observer;
+use urd_rpc::observed::CallObserver;
 use urd_rpc::status::{Code, Status};
 use urd_store as store;
 
 use super::requests::{LIGHT_BYTES_MAX, LIGHT_REQUEST_ITEMS_MAX, decode_txn, is_heavy, malformed};
-use crate::node::State;
+use crate::node::StateAccess;
 
 /// Bytes reserved for each operation or compare of a transaction: its decoded form, its response, and spare list capacity.
 const REQUEST_ITEM_BYTES: usize = 512;
@@ -32,7 +32,7 @@ const _: () = assert!(LIGHT_REQUEST_ITEMS_MAX <= txn::DEPTH_MAX);
 
 /// Checks a request before it is decoded, and reserves memory for a transaction. Fails the call and returns `None` for too many
 /// member URLs, or for a transaction that exceeds the memory budget, is too long or too deep, or is large and malformed.
-pub fn admit<N: State>(node: &N, mut call: Call) -> Option<Call> {
+pub fn admit<N: StateAccess>(node: &N, mut call: Call) -> Option<Call> {
     let state = node.state();
     let items = match call.method {
         Method::Txn if call.message.len() > 2 * UNCOUNTED_ITEMS_MAX => {
@@ -74,7 +74,7 @@ fn count_txn(message: &[u8], ops_max: usize) -> Result<usize, Status> {
     Ok(census.items)
 }
 
-fn reserve(memory: &Arc<Memory>, items: usize) -> Result<Decoded, Status> {
+fn reserve(memory: &Arc<MemoryBudget>, items: usize) -> Result<Decoded, Status> {
     let items_max = memory.budget() / REQUEST_ITEM_BYTES;
     if items > items_max {
         return Err(too_many_items(items, items_max, "the member's --memory-limit"));
@@ -102,7 +102,7 @@ pub fn decode_proxied_txn(message: &Bytes) -> Result<TxnRequest, Status> {
 }
 
 /// Whether a valid transaction with writes nests more deeply than members at the current cluster version can decode.
-pub(super) fn is_too_deep_for_cluster<N: State>(node: &N, message: &Bytes) -> bool {
+pub(super) fn is_too_deep_for_cluster<N: StateAccess>(node: &N, message: &Bytes) -> bool {
     // A short message cannot be nested too deeply: each level of transactions takes four bytes or more.
     message.len() >= 4 * txn::DEEP
         && !node.published().view.members().version().has(Feature::DeepTransactions)
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn heavy_requests_share_the_budget() {
-        let memory = Arc::new(Memory::new(4 * 1000 * REQUEST_ITEM_BYTES as u64));
+        let memory = Arc::new(MemoryBudget::new(4 * 1000 * REQUEST_ITEM_BYTES as u64));
         let held = reserve(&memory, 600).unwrap();
         assert_eq!(reserve(&memory, 600).unwrap_err(), Unavailable::TooManyRequests.into());
         assert!(reserve(&memory, LIGHT_REQUEST_ITEMS_MAX).is_ok());

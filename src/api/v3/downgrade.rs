@@ -15,19 +15,19 @@ use urd_proto::etcdserverpb::{DowngradeRequest, DowngradeResponse};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::reply::Reply;
 use urd_rpc::status::{Code, DOWNGRADE_TARGET, DOWNGRADE_VERSION_FORMAT, Status};
-use urd_store::command::{Downgrade, Kind};
+use urd_store::command::{CommandKind, Downgrade};
 
 use super::requests::decode;
 use super::waits::await_feature;
-use crate::node::{Log, linearizable};
+use crate::node::{LogAccess, linearizable};
 
-pub fn downgrade<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn downgrade<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let working = Rc::clone(node);
     let message = message.clone();
     node.spawn(async move {
         match judge(&working, &message).await {
             Ok(Next::Propose(change)) => {
-                working.propose(Kind::Downgrade, &change.encode_to_vec().into(), reply);
+                working.propose(CommandKind::Downgrade, &change.encode_to_vec().into(), reply);
             }
             Ok(Next::Answer(version)) => {
                 let header = Some(working.header(&working.published()));
@@ -44,7 +44,7 @@ enum Next {
     Answer(String),
 }
 
-async fn judge<N: Log>(node: &Rc<N>, message: &Bytes) -> Result<Next, Status> {
+async fn judge<N: LogAccess>(node: &Rc<N>, message: &Bytes) -> Result<Next, Status> {
     let request: DowngradeRequest = decode(message)?;
     let action = DowngradeAction::try_from(request.action)
         .map_err(|_| Status::new(Code::Unknown, "etcdserver: unknown method"))?;

@@ -25,18 +25,18 @@ use urd_rpc::method::Method;
 use urd_rpc::reply::Reply;
 use urd_rpc::status::{Code, Status};
 
-use super::agent::{Agent, Watching};
+use super::agent::{AgentWatch, QueueAgent};
 use super::lock::{lock, unlock};
 use super::queue::{
-    Lease, QueueKey, deletion, end_of, first_in, is_created_at, operation, prefix_of,
+    QueueKey, QueueLease, deletion, end_of, first_in, is_created_at, operation, prefix_of,
 };
 use super::requests::decode;
 use super::waits::end_without_leader;
-use crate::node::{Node, after};
+use crate::node::{ApiNode, after};
 
 /// Serves the methods of locks, and those of elections except [`observe`].
-pub(super) fn call<N: Node>(
-    agent: Agent<N>,
+pub(super) fn call<N: ApiNode>(
+    agent: QueueAgent<N>,
     method: Method,
     message: Bytes,
     reply: Box<dyn Reply>,
@@ -64,8 +64,8 @@ fn not_leader() -> Status {
 }
 
 /// `Campaign`. The response comes when the caller is elected.
-async fn campaign<N: Node>(
-    agent: &Agent<N>,
+async fn campaign<N: ApiNode>(
+    agent: &QueueAgent<N>,
     message: &Bytes,
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
@@ -86,8 +86,8 @@ async fn campaign<N: Node>(
 }
 
 /// Changes the value of a candidate's key. Fails with "not leader" unless the key was created at `revision`.
-async fn put<N: Node>(
-    agent: &Agent<N>,
+async fn put<N: ApiNode>(
+    agent: &QueueAgent<N>,
     key: &Bytes,
     revision: Revision,
     lease: LeaseId,
@@ -108,10 +108,10 @@ fn named(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| failed("\"leader\" field must be provided"))
 }
 
-async fn proclaim<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded, Status> {
+async fn proclaim<N: ApiNode>(agent: &QueueAgent<N>, message: &Bytes) -> Result<Encoded, Status> {
     let ProclaimRequest { leader, value } = decode(message)?;
     let leader = named(leader)?;
-    let lease = Lease::of(agent, LeaseId(leader.lease)).await?;
+    let lease = QueueLease::of(agent, LeaseId(leader.lease)).await?;
     match put(agent, &leader.key, Revision(leader.rev), lease.id, value).await {
         Ok(header) => Ok(Encoded::new(&ProclaimResponse { header })),
         Err(status) => {
@@ -122,14 +122,14 @@ async fn proclaim<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded,
 }
 
 /// `Resign`. It is no error if the caller is not elected any more.
-async fn resign<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded, Status> {
+async fn resign<N: ApiNode>(agent: &QueueAgent<N>, message: &Bytes) -> Result<Encoded, Status> {
     let ResignRequest { leader } = decode(message)?;
     let LeaderKey { key, rev, .. } = named(leader)?;
     let answer: TxnResponse = agent.call(Method::Txn, &deletion(&key, Revision(rev))).await?;
     Ok(Encoded::new(&ResignResponse { header: answer.header }))
 }
 
-async fn leader<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded, Status> {
+async fn leader<N: ApiNode>(agent: &QueueAgent<N>, message: &Bytes) -> Result<Encoded, Status> {
     let LeaderRequest { name } = decode(message)?;
     let found: RangeResponse = agent.call(Method::Range, &first_in(&prefix_of(&name))).await?;
     let kv = found.kvs.into_iter().next().ok_or_else(|| failed("election: no leader"))?;
@@ -137,8 +137,8 @@ async fn leader<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded, S
 }
 
 /// `Observe`: each new leader, and each of its proclamations.
-pub(super) fn observe<N: Node>(
-    agent: Agent<N>,
+pub(super) fn observe<N: ApiNode>(
+    agent: QueueAgent<N>,
     needs_leader: bool,
     message: &Bytes,
     reply: Box<dyn Reply>,
@@ -179,12 +179,12 @@ pub(super) fn observe<N: Node>(
 struct Leaders {
     prefix: Bytes,
     /// The watch on the leader's key (`true`), or on all candidates while none leads (`false`). `None`: read the leader first.
-    watching: Option<(Watching, bool)>,
+    watching: Option<(AgentWatch, bool)>,
     found: VecDeque<LeaderResponse>,
 }
 
 impl Leaders {
-    async fn next<N: Node>(&mut self, agent: &Agent<N>) -> Result<LeaderResponse, Status> {
+    async fn next<N: ApiNode>(&mut self, agent: &QueueAgent<N>) -> Result<LeaderResponse, Status> {
         loop {
             if let Some(leader) = self.found.pop_front() {
                 return Ok(leader);
@@ -218,7 +218,7 @@ impl Leaders {
     }
 
     /// Reads and reports the election's current leader. If there is none, starts a watch for the first candidate.
-    async fn look<N: Node>(&mut self, agent: &Agent<N>) -> Result<(), Status> {
+    async fn look<N: ApiNode>(&mut self, agent: &QueueAgent<N>) -> Result<(), Status> {
         let found: RangeResponse = agent.call(Method::Range, &first_in(&self.prefix)).await?;
         match found.kvs.into_iter().next() {
             Some(kv) => {
@@ -239,7 +239,7 @@ impl Leaders {
     }
 
     /// Queues the election's leader for the `Observe` stream, and starts a watch on that leader's key.
-    fn report_leader<N: Node>(&mut self, agent: &Agent<N>, leader: LeaderResponse) {
+    fn report_leader<N: ApiNode>(&mut self, agent: &QueueAgent<N>, leader: LeaderResponse) {
         let request = WatchCreateRequest {
             key: leader.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default(),
             start_revision: leader.header.map_or(0, |header| header.revision) + 1,

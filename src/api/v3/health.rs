@@ -17,14 +17,14 @@ use urd_rpc::reply::Reply;
 use urd_rpc::status::{Code, Status};
 
 use super::requests::decode;
-use crate::node::{State, Tasks, after};
+use crate::node::{StateAccess, Tasks, after};
 use crate::required_auth;
 
 /// Interval at which a health watch checks whether authentication is enabled, on a member that requires it.
 const AUTH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether a migration's copy of etcd is incomplete, or the member requires authentication and it is disabled.
-fn refuses_reads<N: State>(node: &N) -> bool {
+fn refuses_reads<N: StateAccess>(node: &N) -> bool {
     node.state().migration.is_incomplete() || required_auth::is_unmet(node)
 }
 
@@ -36,7 +36,7 @@ fn response(is_refusing: bool) -> HealthCheckResponse {
 }
 
 /// Answers `Health.Check`. The empty service name represents the whole server.
-pub fn check<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
+pub fn check<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     let is_refusing = match decode::<HealthCheckRequest>(message)?.service.as_str() {
         "" => refuses_reads(node),
         NEW_CLIENTS_SERVICE => node.published().sheds_clients,
@@ -46,7 +46,7 @@ pub fn check<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
 }
 
 /// Answers `Health.List` with only the status of the whole server, under the empty service name.
-pub fn list<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
+pub fn list<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     let HealthListRequest {} = decode(message)?;
     let statuses = [(String::new(), response(refuses_reads(node)))].into();
     Ok(Encoded::new(&HealthListResponse { statuses }))

@@ -27,13 +27,13 @@ use super::access;
 use super::migration::renewal;
 use super::requests::decode;
 use super::waits::end_without_leader;
-use crate::node::{Leader, after};
+use crate::node::{LeaderAccess, after};
 use crate::required_auth;
 
 /// Keep-alives that a stream handles before other tasks run.
 const KEEP_ALIVES_PER_PASS: usize = 256;
 
-pub fn keep_alive<N: Leader>(
+pub fn keep_alive<N: LeaderAccess>(
     node: &Rc<N>,
     needs_leader: bool,
     credentials: Credentials,
@@ -68,7 +68,7 @@ struct KeepAlives<N> {
     has_ended: bool,
 }
 
-impl<N: Leader> KeepAlives<N> {
+impl<N: LeaderAccess> KeepAlives<N> {
     /// Answers a batch of keep-alives. Ready when the stream ends: with its status, or with `None` if the client has gone.
     fn pass(&mut self, context: &mut Context<'_>) -> Poll<Option<Status>> {
         for _ in 0..KEEP_ALIVES_PER_PASS {

@@ -17,29 +17,34 @@ use urd_base::version::Feature;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse};
 use urd_rpc::encoded::Encoded;
-use urd_rpc::fair::{Credit, Held, Level};
+use urd_rpc::fair::{Credit, HeldMemory, MemoryPressure};
 use urd_rpc::method::Method;
-use urd_rpc::observed::{End, Observer};
+use urd_rpc::observed::{CallEnding, CallObserver};
 use urd_rpc::reply::{Reply, callback_for};
-use urd_rpc::slow::Details;
+use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{Code, REQUEST_TOO_LARGE, Status};
-use urd_store::command::Kind;
+use urd_store::command::CommandKind;
 use urd_store::{
-    self as store, Begun, LargeRead, RangeScan, RangeTail, Step, View, compressed, validate,
+    self as store, LargeRead, RangeScan, RangeStart, RangeStep, RangeTail, View, compressed,
+    validate,
 };
 
 use super::answers::answer_later;
-use super::large::{self, Origin};
+use super::large::{self, ResponseOrigin};
 use super::requests::{decode, decode_txn, decode_valid};
-use crate::node::{Log, Measured, State, Tasks, Upkeep, lend};
+use crate::node::{LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, lend};
 use crate::quota;
-use crate::read::Read;
+use crate::read::WaitingRead;
 
 /// Initial capacity of the buffer for a range's response.
 const RANGE_FIRST_BYTES: usize = 512;
 
 /// Decodes and validates a KV request. As in etcd, its errors have precedence over invalid credentials.
-pub(super) fn check<N: State>(node: &N, method: Method, message: &Bytes) -> Result<(), Status> {
+pub(super) fn check<N: StateAccess>(
+    node: &N,
+    method: Method,
+    message: &Bytes,
+) -> Result<(), Status> {
     match method {
         Method::Range => decode_valid(message, validate::range).map(drop),
         Method::RangeStream => Ok(validate::range_stream(&decode(message)?)?),
@@ -60,7 +65,7 @@ fn permit_range(view: &View, reply: &dyn Reply, request: &RangeRequest) -> Resul
     auth.check_range(reader.as_ref(), &request.key, &request.range_end)
 }
 
-pub fn put<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn put<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let checked = decode_valid(message, validate::put)
         .and_then(|request| check_size(node, message).map(|()| request));
     match checked {
@@ -68,22 +73,22 @@ pub fn put<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
             quota::refuse(node, reply);
         }
         Ok(request) => match compressed(&**node, message, || compressed::put(&request)) {
-            Some(compressed) => node.propose_write(Kind::CompressedPut, &compressed, reply),
-            None => node.propose_write(Kind::Put, message, reply),
+            Some(compressed) => node.propose_write(CommandKind::CompressedPut, &compressed, reply),
+            None => node.propose_write(CommandKind::Put, message, reply),
         },
         Err(status) => reply.fail(status),
     }
 }
 
-pub fn delete_range<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn delete_range<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode_valid(message, validate::delete_range).and_then(|_| check_size(node, message)) {
-        Ok(()) => node.propose_write(Kind::DeleteRange, message, reply),
+        Ok(()) => node.propose_write(CommandKind::DeleteRange, message, reply),
         Err(status) => reply.fail(status),
     }
 }
 
 /// `Txn`. Without writes, it is a linearizable read, unless all its ranges are serializable.
-pub fn txn<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn txn<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let checked = decode_txn(message).and_then(|request| {
         validate::txn(&request, node.state().limits.txn_ops)?;
         Ok(request)
@@ -94,7 +99,7 @@ pub fn txn<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>
             if store::is_serializable(&request) {
                 super::txn::answer_read(node, request, reply);
             } else {
-                node.read(Read::Txn(request, reply));
+                node.read(WaitingRead::Txn(request, reply));
             }
         }
         Ok(request) => match check_size(node, message) {
@@ -102,8 +107,10 @@ pub fn txn<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>
                 quota::refuse(node, reply);
             }
             Ok(()) => match compressed(&**node, message, || compressed::txn(&request)) {
-                Some(compressed) => node.propose_write(Kind::CompressedTxn, &compressed, reply),
-                None => node.propose_write(Kind::Txn, message, reply),
+                Some(compressed) => {
+                    node.propose_write(CommandKind::CompressedTxn, &compressed, reply)
+                }
+                None => node.propose_write(CommandKind::Txn, message, reply),
             },
             Err(status) => reply.fail(status),
         },
@@ -111,7 +118,7 @@ pub fn txn<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>
 }
 
 /// Re-encodes a write request with compressed values. `None` if the original `message` is to be proposed instead.
-fn compressed<N: State, M: Message>(
+fn compressed<N: StateAccess, M: Message>(
     node: &N,
     message: &Bytes,
     compress: impl FnOnce() -> Option<M>,
@@ -127,7 +134,7 @@ fn compressed<N: State, M: Message>(
 const REMOVAL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// `Compact`. A *physical* compaction gets its response after the revisions are removed.
-pub fn compact<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn compact<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode::<CompactionRequest>(message) {
         Ok(request) if request.physical => {
             let working = Rc::clone(node);
@@ -144,26 +151,26 @@ pub fn compact<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
                     reply.respond(response);
                 });
             });
-            node.propose(Kind::Compaction, message, removed);
+            node.propose(CommandKind::Compaction, message, removed);
         }
-        Ok(_) => node.propose(Kind::Compaction, message, reply),
+        Ok(_) => node.propose(CommandKind::Compaction, message, reply),
         Err(status) => reply.fail(status),
     }
 }
 
-pub fn range<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn range<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode_valid(message, validate::range) {
         Ok(request) if request.serializable => answer_range(node, request, reply),
-        Ok(request) => node.read(Read::Range(request, reply)),
+        Ok(request) => node.read(WaitingRead::Range(request, reply)),
         Err(status) => reply.fail(status),
     }
 }
 
 /// `RangeStream`: a range in pieces of limited size. Only the last one has `header`, `more` and `count`.
-pub fn range_stream<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn range_stream<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode_valid(message, validate::range_stream) {
         Ok(request) if request.serializable => answer_stream(node, request, reply),
-        Ok(request) => node.read(Read::RangeStream(request, reply)),
+        Ok(request) => node.read(WaitingRead::RangeStream(request, reply)),
         Err(status) => reply.fail(status),
     }
 }
@@ -194,7 +201,7 @@ pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<d
 
 /// Scans and encodes the first key-values of a range. A small range is complete after that.
 #[inline]
-fn begin_range(view: &View, request: &RangeRequest) -> Result<(Begun, Encoded), Rejected> {
+fn begin_range(view: &View, request: &RangeRequest) -> Result<(RangeStart, Encoded), Rejected> {
     let mut encoded = Encoded::with_capacity(RANGE_FIRST_BYTES);
     let begun = RangeScan::begin(view, request, limits::RANGE_AT_ONCE_BYTES, encoded.buffer())?;
     Ok((begun, encoded))
@@ -206,22 +213,22 @@ fn go_on_with_range<N: Upkeep>(
     node: &Rc<N>,
     published: Arc<Published>,
     request: &RangeRequest,
-    begun: Result<(Begun, Encoded), Rejected>,
+    begun: Result<(RangeStart, Encoded), Rejected>,
     start: Instant,
     reply: Box<dyn Reply>,
 ) {
     match begun {
         Err(rejected) => {
-            node.measure(Measured::Range { is_success: false }, start.elapsed());
+            node.measure(MeasuredRead::Range { is_success: false }, start.elapsed());
             reply.fail(rejected.into());
         }
-        Ok((Begun::Done(tail), mut encoded)) => {
-            node.measure(Measured::Range { is_success: true }, start.elapsed());
+        Ok((RangeStart::Done(tail), mut encoded)) => {
+            node.measure(MeasuredRead::Range { is_success: true }, start.elapsed());
             encoded.append(&range_tail(&**node, &published, &tail));
-            let details = || Details::of_range(request, Some(tail.count));
+            let details = || SlowCallDetails::of_range(request, Some(tail.count));
             node.state().slow_calls.answer(|| reply.unary(encoded), details);
         }
-        Ok((Begun::More(scan), encoded)) => {
+        Ok((RangeStart::More(scan), encoded)) => {
             let reply = LargeRange { node: Rc::clone(node), start }.attach(reply);
             read_on_in_turn(node, published, request.clone(), *scan, encoded, reply);
         }
@@ -234,14 +241,14 @@ struct LargeRange<N> {
     start: Instant,
 }
 
-impl<N: Upkeep> Observer for LargeRange<N> {
-    fn ended(self, end: End<'_>) {
+impl<N: Upkeep> CallObserver for LargeRange<N> {
+    fn ended(self, end: CallEnding<'_>) {
         let is_success = match end {
-            End::Message(_) => true,
-            End::Status(status) => status.code == Code::Ok,
-            End::Dropped => false,
+            CallEnding::Message(_) => true,
+            CallEnding::Status(status) => status.code == Code::Ok,
+            CallEnding::Dropped => false,
         };
-        self.node.measure(Measured::Range { is_success }, self.start.elapsed());
+        self.node.measure(MeasuredRead::Range { is_success }, self.start.elapsed());
     }
 }
 
@@ -259,10 +266,10 @@ fn read_on_in_turn<N: Tasks>(
         return reply.fail(Unavailable::TooManyRequests.into());
     }
     let memory = node.state().turns.memory();
-    if memory.level() != Level::Plenty {
+    if memory.level() != MemoryPressure::Plenty {
         return read_in_parts(node, &published, request, None, reply);
     }
-    let mut held = Held::until_the_end(Arc::clone(memory));
+    let mut held = HeldMemory::until_the_end(Arc::clone(memory));
     held.set(encoded.payload_len() + scan.held_bytes());
     let working = Rc::clone(node);
     node.spawn(async move {
@@ -272,12 +279,12 @@ fn read_on_in_turn<N: Tasks>(
             scan.step(limits::RANGE_SLICE_BYTES, encoded.buffer())
         });
         let ((scan, mut encoded), step) = working.aside(slice).await;
-        if let Step::Done(tail) = &step {
+        if let RangeStep::Done(tail) = &step {
             encoded.append(&range_tail(&*working, &published, tail));
-            let details = || Details::of_range(&request, Some(tail.count));
+            let details = || SlowCallDetails::of_range(&request, Some(tail.count));
             return working.state().slow_calls.answer(|| reply.unary(encoded), details);
         }
-        let has_memory = working.state().turns.memory().level() == Level::Plenty;
+        let has_memory = working.state().turns.memory().level() == MemoryPressure::Plenty;
         let begun = if has_memory { Some((scan, encoded)) } else { None };
         read_in_parts(&working, &published, request, begun, reply);
     });
@@ -300,8 +307,8 @@ fn read_in_parts<N: Tasks>(
         },
     };
     let header = node.header(published);
-    let details = move || Details::of_range(&request, None);
-    large::answer(node, read, Origin::Read, header, reply, details);
+    let details = move || SlowCallDetails::of_range(&request, None);
+    large::answer(node, read, ResponseOrigin::Read, header, reply, details);
 }
 
 /// Serves a `RangeStream` request from the store's newest published view.
@@ -336,13 +343,13 @@ pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<
                     (scan, piece, step)
                 })
                 .await;
-            if let Step::Done(tail) = &step {
+            if let RangeStep::Done(tail) = &step {
                 let tail = range_tail(&*working, &published, tail);
                 tail.encode(&mut piece).expect("invariant: a BytesMut grows as needed");
             }
             // A `RangeStreamResponse` has one field, the `RangeResponse`, which is already encoded.
             stream.send(Encoded::of_field(piece, RANGE_STREAM_RESPONSE_FIELD));
-            if matches!(step, Step::Done(_)) {
+            if matches!(step, RangeStep::Done(_)) {
                 return stream.finish(Status::OK);
             }
         }
@@ -355,7 +362,7 @@ const PIECE_BYTES: usize = limits::RANGE_SLICE_BYTES + 64 * 1024;
 const RANGE_STREAM_RESPONSE_FIELD: u32 = 1;
 
 /// The fields of a `RangeResponse` that follow its keys.
-fn range_tail<N: State>(node: &N, published: &Published, tail: &RangeTail) -> RangeResponse {
+fn range_tail<N: StateAccess>(node: &N, published: &Published, tail: &RangeTail) -> RangeResponse {
     RangeResponse {
         header: Some(node.header_at(published, tail.revision)),
         kvs: Vec::new(),
@@ -364,6 +371,6 @@ fn range_tail<N: State>(node: &N, published: &Published, tail: &RangeTail) -> Ra
     }
 }
 
-pub(super) fn check_size<N: State>(node: &Rc<N>, message: &Bytes) -> Result<(), Status> {
+pub(super) fn check_size<N: StateAccess>(node: &Rc<N>, message: &Bytes) -> Result<(), Status> {
     if message.len() > node.state().limits.request_bytes { Err(REQUEST_TOO_LARGE) } else { Ok(()) }
 }

@@ -13,11 +13,11 @@ use futures_lite::FutureExt;
 use urd_base::ids::Revision;
 use urd_base::limits;
 use urd_proto::etcdserverpb::ResponseHeader;
-use urd_rpc::fair::{Credit, Held, Share};
+use urd_rpc::fair::{Credit, HeldMemory, Share};
 use urd_rpc::reply::{Reply, ReplyStream};
-use urd_rpc::slow::Details;
+use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{CANCELLED, Code, Status};
-use urd_store::{LargeRead, Message};
+use urd_store::{LargeMessage, LargeRead};
 
 use crate::node::{Tasks, lend};
 
@@ -29,7 +29,7 @@ const DROPPED_ASIDE_BYTES: usize = 4 << 20;
 
 /// The kind of request that a response is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum ResponseOrigin {
     Read,
     /// The response is for a write that was applied. An error must report that, or the client would repeat the write.
     Write,
@@ -43,21 +43,23 @@ enum Unsent {
 }
 
 impl Unsent {
-    fn status(self, origin: Origin, revision: Revision) -> Status {
+    fn status(self, origin: ResponseOrigin, revision: Revision) -> Status {
         let max = limits::RESPONSE_BYTES_MAX;
         let text = match (self, origin) {
             (Self::Cancelled, _) => return CANCELLED,
-            (Self::TooLarge, Origin::Read) => format!(
+            (Self::TooLarge, ResponseOrigin::Read) => format!(
                 "etcdserver: the range is larger than {max} bytes; ask for it in pages (limit)"
             ),
-            (Self::NoMemory, Origin::Read) => "urd: the sort or the transaction needs more memory \
+            (Self::NoMemory, ResponseOrigin::Read) => {
+                "urd: the sort or the transaction needs more memory \
                 than --memory-limit leaves now; set a limit, or ask for less at once"
-                .to_owned(),
-            (Self::TooLarge, Origin::Write) => format!(
+                    .to_owned()
+            }
+            (Self::TooLarge, ResponseOrigin::Write) => format!(
                 "urd: the request was applied (revision {revision}), but its response is larger \
                  than {max} bytes; read the keys in pages"
             ),
-            (Self::NoMemory, Origin::Write) => format!(
+            (Self::NoMemory, ResponseOrigin::Write) => format!(
                 "urd: the request was applied (revision {revision}), but its response needs more \
                  memory than --memory-limit leaves now; read the keys in pages"
             ),
@@ -71,16 +73,16 @@ impl Unsent {
 pub(super) fn answer<N: Tasks>(
     node: &Rc<N>,
     read: LargeRead,
-    origin: Origin,
+    origin: ResponseOrigin,
     header: ResponseHeader,
     reply: Box<dyn Reply>,
-    details: impl Fn() -> Details + 'static,
+    details: impl Fn() -> SlowCallDetails + 'static,
 ) {
     let share = reply.share();
     let working = Rc::clone(node);
     let begun = Instant::now();
     let revision = Revision(header.revision);
-    let mut held = Held::until_the_end(Arc::clone(node.state().turns.memory()));
+    let mut held = HeldMemory::until_the_end(Arc::clone(node.state().turns.memory()));
     if !held.try_set(read.held_bytes()) {
         return reply.fail(Unsent::NoMemory.status(origin, revision));
     }
@@ -116,7 +118,7 @@ async fn discard<N: Tasks>(node: &N, unsent: impl Send + 'static, held_bytes: us
 async fn measure<N: Tasks>(
     node: &N,
     mut read: LargeRead,
-    held: &mut Held,
+    held: &mut HeldMemory,
     reply: &dyn Reply,
     share: &Share,
 ) -> (LargeRead, Result<(), Unsent>) {
@@ -155,10 +157,10 @@ async fn capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Option<us
 /// Sends `message` in parts, without the final gRPC status. Returns `message`, with unsent bytes if the client left or stalled.
 async fn send<N: Tasks>(
     node: &N,
-    mut message: Message,
+    mut message: LargeMessage,
     stream: &mut dyn ReplyStream,
     share: &Share,
-) -> Message {
+) -> LargeMessage {
     let bytes =
         u32::try_from(message.left()).expect("invariant: the size of the response is limited");
     stream.begin_message(bytes);

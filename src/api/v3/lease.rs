@@ -17,13 +17,13 @@ use urd_proto::etcdserverpb::{
 use urd_rpc::encoded::Encoded;
 use urd_rpc::reply::{Reply, callback_for};
 use urd_rpc::status::{CANCELLED, Code, Status};
-use urd_store::command::Kind;
+use urd_store::command::CommandKind;
 use urd_store::lease::Lease;
 use urd_store::{View, validate};
 
 use super::migration::hold;
 use super::requests::{decode, decode_valid};
-use crate::node::{Leader, Tasks, lend, linearizable, next_turn};
+use crate::node::{LeaderAccess, Tasks, lend, linearizable, next_turn};
 use crate::quota;
 
 /// The TTL that `LeaseTimeToLive` reports for a lease that does not exist.
@@ -33,7 +33,7 @@ const LEASES_PER_SLICE: usize = 16 * 1024;
 /// Leases for whose keys `LeaseLeases` checks the read permission before the shard does other work.
 const LEASES_PER_CHECK: usize = 1024;
 
-pub fn grant<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn grant<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let mut request = match decode_valid(message, validate::lease_grant) {
         Ok(request) => request,
         Err(status) => return reply.fail(status),
@@ -45,12 +45,12 @@ pub fn grant<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     if LeaseId(request.id) == Lease::NONE {
         grant_chosen(node, request, reply);
     } else {
-        node.propose(Kind::LeaseGrant, &request.encode_to_vec().into(), reply);
+        node.propose(CommandKind::LeaseGrant, &request.encode_to_vec().into(), reply);
     }
 }
 
 /// Grants a lease with a random id. Retries with another id if a lease with that id exists.
-fn grant_chosen<N: Leader>(node: &Rc<N>, request: LeaseGrantRequest, reply: Box<dyn Reply>) {
+fn grant_chosen<N: LeaderAccess>(node: &Rc<N>, request: LeaseGrantRequest, reply: Box<dyn Reply>) {
     let request = LeaseGrantRequest { id: node.choose_lease().0, ..request };
     let message = request.encode_to_vec().into();
     let working = Rc::clone(node);
@@ -60,20 +60,20 @@ fn grant_chosen<N: Leader>(node: &Rc<N>, request: LeaseGrantRequest, reply: Box<
         }
         response => reply.respond(response),
     });
-    node.propose(Kind::LeaseGrant, &message, granted);
+    node.propose(CommandKind::LeaseGrant, &message, granted);
 }
 
-pub fn revoke<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn revoke<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     match decode::<LeaseRevokeRequest>(message) {
         Ok(LeaseRevokeRequest { id }) if node.published().view.is_held(LeaseId(id)) => {
             hold::revoke(node, LeaseId(id), message.clone(), reply);
         }
-        Ok(_) => node.propose(Kind::LeaseRevoke, message, reply),
+        Ok(_) => node.propose(CommandKind::LeaseRevoke, message, reply),
         Err(status) => reply.fail(status),
     }
 }
 
-pub fn time_to_live<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn time_to_live<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let request = match decode::<LeaseTimeToLiveRequest>(message) {
         Ok(request) => request,
         Err(status) => return reply.fail(status),
@@ -88,7 +88,7 @@ pub fn time_to_live<N: Leader>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Rep
 }
 
 /// The response to `LeaseTimeToLive`. `remaining` is the leader's answer: the seconds that the lease has left.
-async fn describe<N: Leader>(
+async fn describe<N: LeaderAccess>(
     node: &Rc<N>,
     request: &LeaseTimeToLiveRequest,
     remaining: LeaseResponse,

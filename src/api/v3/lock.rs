@@ -9,14 +9,14 @@ use urd_rpc::method::Method;
 use urd_rpc::reply::Reply;
 use urd_rpc::status::{Code, Status};
 
-use super::agent::Agent;
+use super::agent::QueueAgent;
 use super::queue::QueueKey;
 use super::requests::decode;
-use crate::node::Node;
+use crate::node::ApiNode;
 
 /// `Lock`. The response comes when the caller has the lock.
-pub(super) async fn lock<N: Node>(
-    agent: &Agent<N>,
+pub(super) async fn lock<N: ApiNode>(
+    agent: &QueueAgent<N>,
     message: &Bytes,
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
@@ -28,7 +28,10 @@ pub(super) async fn lock<N: Node>(
 }
 
 /// `Unlock`. It is no error if the key does not exist.
-pub(super) async fn unlock<N: Node>(agent: &Agent<N>, message: &Bytes) -> Result<Encoded, Status> {
+pub(super) async fn unlock<N: ApiNode>(
+    agent: &QueueAgent<N>,
+    message: &Bytes,
+) -> Result<Encoded, Status> {
     let UnlockRequest { key } = decode(message)?;
     let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
     let DeleteRangeResponse { header, .. } = agent.call(Method::DeleteRange, &request).await?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use urd_base::error::Unavailable;
-use urd_base::history::History;
+use urd_base::history::ClusterHistory;
 use urd_base::ids::{MemberId, Revision};
 use urd_base::limits;
 use urd_base::version::ETCD_VERSION;
@@ -22,11 +22,13 @@ use urd_rpc::fair::Share;
 use urd_rpc::method::Method;
 use urd_rpc::reply::{Reply, unless_cancelled};
 use urd_rpc::status::{CANCELLED, Status};
-use urd_store::command::Kind;
-use urd_store::{HashScan, TreeHash};
+use urd_store::command::CommandKind;
+use urd_store::{HashScan, StoreHash};
 
 use super::requests::decode;
-use crate::node::{Leader, Log, Measured, Node, State, Tasks, Upkeep, lend, linearizable};
+use crate::node::{
+    ApiNode, LeaderAccess, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, lend, linearizable,
+};
 use crate::scrubs::ScrubState;
 
 /// Interval at which a call checks whether its defragmentation has ended.
@@ -35,7 +37,12 @@ const DEFRAGMENTED_INTERVAL: Duration = Duration::from_millis(10);
 const SCRUBBED_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Serves `Defragment`, `Hash`, `HashKV`, `MoveLeader` and `Scrub`, each in a separate task, since they take long.
-pub(super) fn call<N: Node>(node: &Rc<N>, method: Method, message: Bytes, reply: Box<dyn Reply>) {
+pub(super) fn call<N: ApiNode>(
+    node: &Rc<N>,
+    method: Method,
+    message: Bytes,
+    reply: Box<dyn Reply>,
+) {
     let working = Rc::clone(node);
     node.spawn(async move {
         let node = &*working;
@@ -51,7 +58,7 @@ pub(super) fn call<N: Node>(node: &Rc<N>, method: Method, message: Bytes, reply:
     });
 }
 
-pub fn status<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
+pub fn status<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     let StatusRequest {} = decode(message)?;
     let published = node.published();
     let members = published.view.members();
@@ -88,7 +95,7 @@ pub fn status<N: State>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
             target_version: members.downgrade().unwrap_or_default().to_owned(),
         }),
         urd_cluster_version: members.version().0.into(),
-        urd_history: members.history().map(History::encode).unwrap_or_default().into(),
+        urd_history: members.history().map(ClusterHistory::encode).unwrap_or_default().into(),
         urd_is_standby: node.state().migration.is_on(),
     }))
 }
@@ -102,13 +109,13 @@ fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-pub fn alarm<N: Log>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
+pub fn alarm<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let request = match decode::<AlarmRequest>(message) {
         Ok(request) => request,
         Err(status) => return reply.fail(status),
     };
     if request.action() != AlarmAction::Get {
-        return node.propose(Kind::Alarm, message, reply);
+        return node.propose(CommandKind::Alarm, message, reply);
     }
     let working = Rc::clone(node);
     node.spawn(async move {
@@ -179,10 +186,10 @@ async fn hash<N: Upkeep>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result
     let hashing = async {
         let published = node.published();
         let start = Instant::now();
-        let mut scan = TreeHash::new(published.view.clone());
+        let mut scan = StoreHash::new(published.view.clone());
         let step = move || scan.step(limits::HASH_SLICE_BYTES);
         let hash = in_slices(node, &reply.share(), step).await;
-        node.measure(Measured::Hash, start.elapsed());
+        node.measure(MeasuredRead::Hash, start.elapsed());
         Ok(Encoded::new(&HashResponse { header: Some(node.header(&published)), hash }))
     };
     unless_cancelled(reply, hashing).await
@@ -216,7 +223,7 @@ pub(super) async fn hash_history<N: Upkeep>(
             in_slices(node, share, move || scan.step(limits::HASH_SLICE_BYTES)).await
         }
     };
-    node.measure(Measured::HashKv, start.elapsed());
+    node.measure(MeasuredRead::HashKv, start.elapsed());
     Ok(HashKvResponse {
         header: Some(node.header(&published)),
         hash: hash.hash,
@@ -242,7 +249,7 @@ async fn in_slices<N: Tasks, T: Send + 'static>(
 }
 
 /// `MoveLeader`: responds once the target member leads. As in etcd, the response has no header.
-async fn move_leader<N: Leader>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
+async fn move_leader<N: LeaderAccess>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     let MoveLeaderRequest { target_id } = decode(message)?;
     node.move_leader(MemberId(target_id)).await.unwrap_or(Err(Unavailable::Stopped.into()))?;
     Ok(Encoded::new(&MoveLeaderResponse::default()))

@@ -34,15 +34,15 @@ use urd_rpc::method::Method;
 use urd_rpc::reply::Reply;
 
 pub(super) use self::access::identify;
-use self::agent::{Agent, Routes};
+use self::agent::{QueueAgent, Routes};
 use self::requests::decode;
 use self::waits::await_feature;
-use super::node::{Node, Upkeep};
-use super::read::Read;
+use super::node::{ApiNode, Upkeep};
+use super::read::WaitingRead;
 use super::required_auth;
 
 /// Starts a call. The response goes to `call.reply`, now or later.
-pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {
+pub fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call) {
     if let Some(sampler) = &node.state().sampler {
         sampler.count_call(&call);
     }
@@ -73,7 +73,7 @@ pub fn dispatch<N: Node>(node: &Rc<N>, call: Call) {
 }
 
 /// Passes a call to its service, or to the etcd that this cluster follows.
-fn serve<N: Node>(node: &Rc<N>, call: Call) {
+fn serve<N: ApiNode>(node: &Rc<N>, call: Call) {
     if !node.state().migration.is_on() {
         return serve_here(node, call);
     }
@@ -87,9 +87,9 @@ fn serve<N: Node>(node: &Rc<N>, call: Call) {
 }
 
 /// Passes a call to its service.
-fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
+fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
     let Call { method, needs_leader, credentials, message, reply, .. } = call;
-    let agent = |credentials| Agent::new(node, credentials, Routes { dispatch, serve });
+    let agent = |credentials| QueueAgent::new(node, credentials, Routes { dispatch, serve });
     match method {
         Method::Range => kv::range(node, &message, reply),
         Method::RangeStream => kv::range_stream(node, &message, reply),
@@ -158,7 +158,7 @@ fn serve_here<N: Node>(node: &Rc<N>, call: Call) {
 
 /// Serves a deeply nested transaction once the cluster version shows that all members can decode it.
 #[cold]
-fn deep_txn<N: Node>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dyn Reply>) {
+fn deep_txn<N: ApiNode>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dyn Reply>) {
     let working = Rc::clone(node);
     node.spawn(async move {
         let what = "writes in transactions that nest 50 levels deep";
@@ -169,7 +169,7 @@ fn deep_txn<N: Node>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dyn Reply>)
     });
 }
 
-fn is_allowed_in_role(node: &impl Node, call: &Call) -> bool {
+fn is_allowed_in_role(node: &impl ApiNode, call: &Call) -> bool {
     let roles = node.state().limits.roles;
     if roles.is_arbiter {
         return is_allowed_on_arbiter(call.method);
@@ -199,21 +199,23 @@ fn is_allowed_on_learner(method: Method, message: &bytes::Bytes) -> bool {
 }
 
 /// Serves a linearizable read once its read index is applied, or fails it with the error in `outcome`.
-pub fn resume<N: Upkeep>(node: &Rc<N>, read: Read, outcome: Result<(), Unavailable>) {
+pub fn resume<N: Upkeep>(node: &Rc<N>, read: WaitingRead, outcome: Result<(), Unavailable>) {
     match (read, outcome) {
-        (Read::Wake(waiting), outcome) => {
+        (WaitingRead::Wake(waiting), outcome) => {
             // A send error is ignored: it means that the task that waited for the read has ended.
             waiting.send(outcome).ok();
         }
-        (Read::Range(request, reply), Ok(())) => kv::answer_range(node, request, reply),
-        (Read::RangeStream(request, reply), Ok(())) => kv::answer_stream(node, request, reply),
-        (Read::Txn(request, reply), Ok(())) => txn::answer_read(node, request, reply),
-        (Read::MemberList(reply), Ok(())) => cluster::answer(node, reply),
+        (WaitingRead::Range(request, reply), Ok(())) => kv::answer_range(node, request, reply),
+        (WaitingRead::RangeStream(request, reply), Ok(())) => {
+            kv::answer_stream(node, request, reply)
+        }
+        (WaitingRead::Txn(request, reply), Ok(())) => txn::answer_read(node, request, reply),
+        (WaitingRead::MemberList(reply), Ok(())) => cluster::answer(node, reply),
         (
-            Read::Range(_, reply)
-            | Read::RangeStream(_, reply)
-            | Read::Txn(_, reply)
-            | Read::MemberList(reply),
+            WaitingRead::Range(_, reply)
+            | WaitingRead::RangeStream(_, reply)
+            | WaitingRead::Txn(_, reply)
+            | WaitingRead::MemberList(reply),
             Err(unavailable),
         ) => reply.fail(unavailable.into()),
     }

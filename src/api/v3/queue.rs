@@ -23,22 +23,22 @@ use urd_rpc::method::Method;
 use urd_rpc::reply::Reply;
 use urd_rpc::status::{CANCELLED, Status};
 
-use super::agent::Agent;
-use crate::node::Node;
+use super::agent::QueueAgent;
+use crate::node::ApiNode;
 
 /// TTL in seconds of the lease that is granted for a lock or election request without one. That lease is not renewed.
 const LEASE_TTL: i64 = 60;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Lease {
+pub(super) struct QueueLease {
     pub(super) id: LeaseId,
     /// The server has granted the lease, because the lock or election request named none.
     is_new: bool,
 }
 
-impl Lease {
+impl QueueLease {
     /// The lease for a lock or election request: the one with `id`, or a newly granted one if `id` is 0.
-    pub(super) async fn of<N: Node>(agent: &Agent<N>, id: LeaseId) -> Result<Self, Status> {
+    pub(super) async fn of<N: ApiNode>(agent: &QueueAgent<N>, id: LeaseId) -> Result<Self, Status> {
         if id != LeaseId(0) {
             return Ok(Self { id, is_new: false });
         }
@@ -48,7 +48,7 @@ impl Lease {
     }
 
     /// Revokes the lease if the server has granted it for this lock or election call. That also removes its keys.
-    pub(super) async fn revoke_if_new<N: Node>(self, agent: &Agent<N>) {
+    pub(super) async fn revoke_if_new<N: ApiNode>(self, agent: &QueueAgent<N>) {
         if self.is_new {
             agent.remove(Method::LeaseRevoke, &LeaseRevokeRequest { id: self.id.0 }).await;
         }
@@ -60,7 +60,7 @@ impl Lease {
 pub(super) struct QueueKey {
     prefix: Bytes,
     pub(super) key: Bytes,
-    pub(super) lease: Lease,
+    pub(super) lease: QueueLease,
     /// The `create_revision` of the caller's key, which is its position in the lock's or election's queue.
     pub(super) revision: Revision,
     /// Response header of the transaction that created the caller's key for the lock or election, or found that it exists.
@@ -75,13 +75,13 @@ pub(super) struct QueueKey {
 
 impl QueueKey {
     /// Queues the caller for the lock or election `name`. All calls with the same lease share one key.
-    pub(super) async fn create<N: Node>(
-        agent: &Agent<N>,
+    pub(super) async fn create<N: ApiNode>(
+        agent: &QueueAgent<N>,
         name: &[u8],
         lease: LeaseId,
         value: Bytes,
     ) -> Result<Self, Status> {
-        let lease = Lease::of(agent, lease).await?;
+        let lease = QueueLease::of(agent, lease).await?;
         let entered = Self::enter(agent, name, lease, value).await;
         if entered.is_err() {
             lease.revoke_if_new(agent).await;
@@ -90,9 +90,9 @@ impl QueueKey {
     }
 
     /// Waits until the caller's key is the oldest in the lock's or election's queue. `None` if the key was deleted meanwhile.
-    pub(super) async fn wait_until_first<N: Node>(
+    pub(super) async fn wait_until_first<N: ApiNode>(
         mut self,
-        agent: &Agent<N>,
+        agent: &QueueAgent<N>,
         reply: &dyn Reply,
     ) -> Result<Option<Self>, Status> {
         if !self.is_first {
@@ -115,10 +115,10 @@ impl QueueKey {
     }
 
     /// Creates the caller's key in the queue of the lock or election `name`, or finds the key that `lease` already has there.
-    async fn enter<N: Node>(
-        agent: &Agent<N>,
+    async fn enter<N: ApiNode>(
+        agent: &QueueAgent<N>,
         name: &[u8],
-        lease: Lease,
+        lease: QueueLease,
         value: Bytes,
     ) -> Result<Self, Status> {
         let prefix = prefix_of(name);
@@ -154,7 +154,10 @@ impl QueueKey {
     }
 
     /// Waits until the lock or election has no key older than the caller's. `None` if the caller's key was deleted meanwhile.
-    async fn wait<N: Node>(&self, agent: &Agent<N>) -> Result<Option<ResponseHeader>, Status> {
+    async fn wait<N: ApiNode>(
+        &self,
+        agent: &QueueAgent<N>,
+    ) -> Result<Option<ResponseHeader>, Status> {
         let before = RangeRequest {
             sort_order: SortOrder::Descend.into(),
             max_create_revision: self.revision.0 - 1,
@@ -173,7 +176,7 @@ impl QueueKey {
         if is_there { Ok(own.header) } else { Ok(None) }
     }
 
-    pub(super) async fn leave<N: Node>(&self, agent: &Agent<N>) {
+    pub(super) async fn leave<N: ApiNode>(&self, agent: &QueueAgent<N>) {
         if self.lease.is_new {
             self.lease.revoke_if_new(agent).await;
         } else {
@@ -183,8 +186,8 @@ impl QueueKey {
 }
 
 /// Watches `key` until it is deleted at revision `from` or later, or until a compaction ends the watch.
-async fn wait_for_deletion<N: Node>(
-    agent: &Agent<N>,
+async fn wait_for_deletion<N: ApiNode>(
+    agent: &QueueAgent<N>,
     key: Bytes,
     from: Revision,
 ) -> Result<(), Status> {

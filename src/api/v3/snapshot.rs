@@ -12,7 +12,7 @@ use futures_lite::FutureExt;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use urd_base::error::Unavailable;
 use urd_base::limits::SNAPSHOT_STALL_MAX;
-use urd_formats::etcd::export::{Export, Plan, STORAGE_VERSION};
+use urd_formats::etcd::export::{EtcdExport, ExportPlan, STORAGE_VERSION};
 use urd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::fair::Share;
@@ -40,7 +40,7 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
         let text = "etcdserver: not everything is copied yet from the cluster that is followed";
         return reply.fail(Status::new(Code::Unavailable, text));
     }
-    let plan = Plan::new(view);
+    let plan = ExportPlan::new(view);
     let under_way = UnderWay { node: Rc::clone(node), number: node.snapshot_begun() };
     node.spawn(async move {
         let node = &*under_way.node;
@@ -70,7 +70,11 @@ impl<N: Upkeep> Drop for UnderWay<N> {
 }
 
 /// Computes the snapshot's size in steps, between which the worker thread does other work.
-async fn measure<N: Tasks>(node: &N, mut plan: Plan, reply: &dyn Reply) -> Result<Export, Status> {
+async fn measure<N: Tasks>(
+    node: &N,
+    mut plan: ExportPlan,
+    reply: &dyn Reply,
+) -> Result<EtcdExport, Status> {
     loop {
         let is_measured;
         (plan, is_measured) =
@@ -90,11 +94,11 @@ async fn measure<N: Tasks>(node: &N, mut plan: Plan, reply: &dyn Reply) -> Resul
 /// Streams the snapshot to the client. Returns the status that the call ends with.
 async fn send<N: Tasks>(
     node: &N,
-    export: Export,
+    export: EtcdExport,
     stream: &mut dyn ReplyStream,
     share: &Share,
 ) -> Result<Status, Cancelled> {
-    let make_next = |export: Export| node.compute(lend(export, next_message));
+    let make_next = |export: EtcdExport| node.compute(lend(export, next_message));
     let mut next = Box::pin(make_next(export));
     while let (export, Some(message)) = next.await {
         next = Box::pin(make_next(export));
@@ -125,7 +129,7 @@ async fn wait_for_capacity<N: Tasks>(
 }
 
 /// Encodes the snapshot's next chunk as a `SnapshotResponse`, without copying its `blob`. `None` after the last chunk.
-fn next_message(export: &mut Export) -> Option<Encoded> {
+fn next_message(export: &mut EtcdExport) -> Option<Encoded> {
     let blob_bytes = export.next_bytes()?;
     let mut message = Encoded::with_capacity(HEAD_BYTES + blob_bytes);
     message.append(&SnapshotResponse {

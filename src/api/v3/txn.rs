@@ -1,7 +1,7 @@
 //! Reads the key-values of responses to transactions, puts and deletions.
 //!
-//! The store has done the compares and writes, and left a [`Draft`]. A transaction without writes makes its draft here. Few
-//! key-values are read at once. More are sent like [`large`] ranges, with their turns and their budget of memory.
+//! The store has done the compares and writes, and left a [`ResponseDraft`]. A transaction without writes makes its draft here.
+//! Few key-values are read at once. More are sent like [`large`] ranges, with their turns and their budget of memory.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,14 +11,14 @@ use urd_base::error::{Rejected, Unavailable};
 use urd_base::limits::RANGE_SLICE_BYTES;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::TxnRequest;
-use urd_rpc::fair::Held;
-use urd_rpc::reply::{Event, Reply};
-use urd_rpc::slow::Details;
+use urd_rpc::fair::HeldMemory;
+use urd_rpc::reply::{CallEvent, Reply};
+use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{CANCELLED, Status};
-use urd_store::{Draft, LargeRead, Outcome, Response, TxnRead, View};
+use urd_store::{CommandOutcome, CommandResponse, LargeRead, ResponseDraft, TxnRead, View};
 
 use super::answers::{self, answer_later};
-use super::large::{self, Origin};
+use super::large::{self, ResponseOrigin};
 use crate::node::{Tasks, Upkeep};
 use crate::operations::Operations;
 
@@ -28,11 +28,18 @@ pub fn answer_write<N: Tasks>(
     published: &Published,
     view: &View,
     reply: Box<dyn Reply>,
-    outcome: Outcome,
+    outcome: CommandOutcome,
 ) {
     match outcome {
-        Ok(Response::Draft(draft)) => {
-            answer_draft(node, view.clone(), *draft, Origin::Write, reply, Details::default);
+        Ok(CommandResponse::Draft(draft)) => {
+            answer_draft(
+                node,
+                view.clone(),
+                *draft,
+                ResponseOrigin::Write,
+                reply,
+                SlowCallDetails::default,
+            );
         }
         outcome => answers::answer(&**node, published, reply, outcome),
     }
@@ -69,7 +76,7 @@ pub fn answer_read<N: Upkeep>(node: &Rc<N>, request: TxnRequest, reply: Box<dyn 
     );
 }
 
-fn step(mut read: TxnRead) -> (TxnRead, Poll<Result<Draft, Rejected>>) {
+fn step(mut read: TxnRead) -> (TxnRead, Poll<Result<ResponseDraft, Rejected>>) {
     let draft = read.step(RANGE_SLICE_BYTES);
     (read, draft)
 }
@@ -79,10 +86,10 @@ async fn draft_in_turns<N: Tasks>(
     node: &N,
     mut read: TxnRead,
     reply: &dyn Reply,
-) -> Result<(TxnRead, Result<Draft, Rejected>), Status> {
+) -> Result<(TxnRead, Result<ResponseDraft, Rejected>), Status> {
     let turns = &node.state().turns;
     let share = reply.share();
-    let mut held = Held::until_the_end(Arc::clone(turns.memory()));
+    let mut held = HeldMemory::until_the_end(Arc::clone(turns.memory()));
     if turns.refuses(&share) || !held.try_set(read.held_bytes()) {
         return Err(Unavailable::TooManyRequests.into());
     }
@@ -100,7 +107,7 @@ async fn draft_in_turns<N: Tasks>(
 fn answer_drafted<N: Upkeep>(
     node: &Rc<N>,
     read: TxnRead,
-    draft: Result<Draft, Rejected>,
+    draft: Result<ResponseDraft, Rejected>,
     reply: Box<dyn Reply>,
 ) {
     let draft = match draft {
@@ -114,17 +121,19 @@ fn answer_drafted<N: Upkeep>(
     }
     let view = read.view().clone();
     let request = read.into_request();
-    answer_draft(node, view, draft, Origin::Read, reply, move || Details::of_txn(&request));
+    answer_draft(node, view, draft, ResponseOrigin::Read, reply, move || {
+        SlowCallDetails::of_txn(&request)
+    });
 }
 
 /// Completes a response with the key-values from `view` that it still lacks, and sends it. `details` are for the slow call log.
 fn answer_draft<N: Tasks>(
     node: &Rc<N>,
     view: View,
-    draft: Draft,
-    origin: Origin,
+    draft: ResponseDraft,
+    origin: ResponseOrigin,
     mut reply: Box<dyn Reply>,
-    details: impl Fn() -> Details + 'static,
+    details: impl Fn() -> SlowCallDetails + 'static,
 ) {
     // If the client lags in reading responses, fetch no key-values from the store yet, so that they do not wait in memory.
     let work = if reply.congested() { 0 } else { RANGE_SLICE_BYTES };
@@ -135,17 +144,19 @@ fn answer_draft<N: Tasks>(
             Ok(response) => {
                 let answer = || answers::answer(&**node, &published, reply, Ok(response));
                 match origin {
-                    Origin::Read => node.state().slow_calls.answer(answer, details),
+                    ResponseOrigin::Read => node.state().slow_calls.answer(answer, details),
                     // A slow write is logged by `server::shard`, which has the details of its raft entry.
-                    Origin::Write => answer(),
+                    ResponseOrigin::Write => answer(),
                 }
             }
-            Err(_) if origin == Origin::Read && node.state().turns.refuses(&reply.share()) => {
+            Err(_)
+                if origin == ResponseOrigin::Read && node.state().turns.refuses(&reply.share()) =>
+            {
                 reply.fail(Unavailable::TooManyRequests.into());
             }
             Err(draft) => {
-                if origin == Origin::Write {
-                    reply.record(Event::Applied(&draft.head()));
+                if origin == ResponseOrigin::Write {
+                    reply.record(CallEvent::Applied(&draft.head()));
                 }
                 let header = node.header_at(&published, draft.revision());
                 let read = LargeRead::draft(view, draft);

@@ -9,7 +9,7 @@ use urd_base::error::Unavailable;
 use urd_base::version::Feature;
 use urd_rpc::status::{Code, Status};
 
-use crate::node::{Leader, Tasks};
+use crate::node::{LeaderAccess, Tasks};
 
 /// Interval at which a request that needs a newer cluster version checks whether the version was raised.
 const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -18,7 +18,7 @@ const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const VERSION_CHECKS: u32 = 100;
 
 /// Waits for a reason to end a stream: a lost leader if `needs_leader`, or an aborted migration. Always yields `Some` status.
-pub(super) fn end_without_leader<N: Leader>(
+pub(super) fn end_without_leader<N: LeaderAccess>(
     node: &Rc<N>,
     needs_leader: bool,
 ) -> impl Future<Output = Option<Status>> + 'static {

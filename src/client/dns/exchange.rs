@@ -19,7 +19,7 @@ const UDP_BYTES_MAX: u16 = 1232;
 
 /// Why a name server gave no usable response.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum DnsFailure {
     #[error("no name server of /etc/resolv.conf has answered in time")]
     TimedOut,
     #[error("cannot query the name servers of /etc/resolv.conf: {0}")]
@@ -33,8 +33,8 @@ pub(super) enum Failure {
 }
 
 /// Queries the SRV records of `name`. Returns the first DNS response that has them or says that there are none.
-pub(super) async fn query(conf: &Conf, name: &Name<'static>) -> Result<Vec<u8>, Failure> {
-    let mut failure = Failure::TimedOut;
+pub(super) async fn query(conf: &Conf, name: &Name<'static>) -> Result<Vec<u8>, DnsFailure> {
+    let mut failure = DnsFailure::TimedOut;
     let mut servers = conf.servers.clone();
     if conf.rotates && !servers.is_empty() {
         // Begin at random, as glibc does: most processes send only a few queries.
@@ -44,7 +44,7 @@ pub(super) async fn query(conf: &Conf, name: &Name<'static>) -> Result<Vec<u8>, 
         for &server in &servers {
             match query_one(conf, server, name.clone()).await {
                 Ok(response) => return Ok(response),
-                Err(Failure::TimedOut) => {}
+                Err(DnsFailure::TimedOut) => {}
                 Err(reason) => failure = reason,
             }
         }
@@ -52,7 +52,7 @@ pub(super) async fn query(conf: &Conf, name: &Name<'static>) -> Result<Vec<u8>, 
     Err(failure)
 }
 
-async fn query_one(conf: &Conf, server: SocketAddr, name: Name<'_>) -> Result<Vec<u8>, Failure> {
+async fn query_one(conf: &Conf, server: SocketAddr, name: Name<'_>) -> Result<Vec<u8>, DnsFailure> {
     let mut query = Packet::new_query(urd_base::random::unpredictable()? as u16);
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     query.questions.push(Question::new(name, TYPE::SRV.into(), CLASS::IN.into(), false));
@@ -61,13 +61,13 @@ async fn query_one(conf: &Conf, server: SocketAddr, name: Name<'_>) -> Result<Ve
     let datagram = match conf.is_tcp_only {
         true => None,
         false => {
-            timeout(conf.timeout, by_udp(server, &query)).await.or(Err(Failure::TimedOut))??
+            timeout(conf.timeout, by_udp(server, &query)).await.or(Err(DnsFailure::TimedOut))??
         }
     };
     let response = match datagram {
         Some(response) => response,
         None => {
-            timeout(conf.timeout, by_tcp(server, &query)).await.or(Err(Failure::TimedOut))??
+            timeout(conf.timeout, by_tcp(server, &query)).await.or(Err(DnsFailure::TimedOut))??
         }
     };
     check(&Packet::parse(&response)?)?;
@@ -75,18 +75,18 @@ async fn query_one(conf: &Conf, server: SocketAddr, name: Name<'_>) -> Result<Ve
 }
 
 /// Fails unless `response` has the records, or comes from a server that can know that there are none.
-fn check(response: &Packet<'_>) -> Result<(), Failure> {
+fn check(response: &Packet<'_>) -> Result<(), DnsFailure> {
     let can_know = response.has_flags(PacketFlag::AUTHORITATIVE_ANSWER)
         || response.has_flags(PacketFlag::RECURSION_AVAILABLE);
     match response.rcode() {
-        RCODE::NoError if response.answers.is_empty() && !can_know => Err(Failure::NoRecursion),
+        RCODE::NoError if response.answers.is_empty() && !can_know => Err(DnsFailure::NoRecursion),
         RCODE::NoError | RCODE::NameError => Ok(()),
-        code => Err(Failure::Refused(code)),
+        code => Err(DnsFailure::Refused(code)),
     }
 }
 
 /// Sends a DNS query by UDP, and waits for the datagram that responds to it. `None` if that response is truncated.
-async fn by_udp(server: SocketAddr, query: &Packet<'_>) -> Result<Option<Vec<u8>>, Failure> {
+async fn by_udp(server: SocketAddr, query: &Packet<'_>) -> Result<Option<Vec<u8>>, DnsFailure> {
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
@@ -109,7 +109,7 @@ async fn by_udp(server: SocketAddr, query: &Packet<'_>) -> Result<Option<Vec<u8>
     }
 }
 
-async fn by_tcp(server: SocketAddr, query: &Packet<'_>) -> Result<Vec<u8>, Failure> {
+async fn by_tcp(server: SocketAddr, query: &Packet<'_>) -> Result<Vec<u8>, DnsFailure> {
     let mut stream = TcpStream::connect(server).await?;
     let bytes = query.build_bytes_vec()?;
     stream.write_all(&[&(bytes.len() as u16).to_be_bytes()[..], &bytes].concat()).await?;
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(outcome(patient).await, "a.test");
         assert_eq!(outcome(conf(&[failing])).await, "the name server answered SERVFAIL");
         let brief = Conf { timeout: Duration::from_millis(10), ..conf(&[silent]) };
-        assert_eq!(outcome(brief).await, Failure::TimedOut.to_string());
+        assert_eq!(outcome(brief).await, DnsFailure::TimedOut.to_string());
     }
 
     async fn code(conf: &Conf) -> RCODE {
@@ -230,7 +230,7 @@ mod tests {
         let denying = server(|response| vec![flipped(&response, 3, 3)]).await;
         assert_eq!(code(&conf(&[lame, denying])).await, RCODE::NameError);
         assert_eq!(code(&conf(&[authority, denying])).await, RCODE::NoError);
-        assert_eq!(outcome(conf(&[lame])).await, Failure::NoRecursion.to_string());
+        assert_eq!(outcome(conf(&[lame])).await, DnsFailure::NoRecursion.to_string());
     }
 
     #[tokio::test]

@@ -19,7 +19,7 @@ const ALIASES_MAX: usize = 20;
 
 /// A server of an SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Server {
+pub struct SrvTarget {
     /// Whether the server uses TLS: its SRV record has a name with `-ssl`, such as `_etcd-server-ssl._tcp.DOMAIN`.
     pub is_encrypted: bool,
     /// Host name without a final dot.
@@ -27,7 +27,7 @@ pub struct Server {
     pub port: u16,
 }
 
-impl fmt::Display for Server {
+impl fmt::Display for SrvTarget {
     /// Formats the server as a URL.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.is_encrypted { "https" } else { "http" };
@@ -38,7 +38,7 @@ impl fmt::Display for Server {
 /// A DNS name whose SRV lookup found no server, with the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name}: {reason}")]
-pub struct Missing {
+pub struct MissingSrv {
     /// The DNS name that was looked up, such as `_etcd-server._tcp.example.com`.
     pub name: String,
     /// Why the SRV lookup found no server: the DNS error, or a text that says that the name has no records.
@@ -47,17 +47,17 @@ pub struct Missing {
 
 /// Result of an SRV lookup: the servers of the service with `-ssl` and of the service without.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct SrvLookup {
     /// Servers with TLS come first. Each group is in the order in which clients should try them.
-    pub servers: Vec<Server>,
+    pub servers: Vec<SrvTarget>,
     /// The SRV names whose lookup found no server.
-    pub missing: Vec<Missing>,
+    pub missing: Vec<MissingSrv>,
 }
 
-impl Found {
+impl SrvLookup {
     /// The reasons of all failed lookups, joined into one text.
     pub fn reasons(&self) -> String {
-        self.missing.iter().map(Missing::to_string).collect::<Vec<_>>().join("; ")
+        self.missing.iter().map(MissingSrv::to_string).collect::<Vec<_>>().join("; ")
     }
 }
 
@@ -66,14 +66,14 @@ struct Ranked {
     priority: u16,
     /// A random sort key among records of one priority. A record with a higher weight more often gets a high one.
     chance: f64,
-    server: Server,
+    server: SrvTarget,
 }
 
 /// Looks up the servers of `kind` (such as `etcd-server`) in `domain`. If a domain has several clusters, each has a
 /// `suffix`: the kind is then `etcd-server-SUFFIX`.
 ///
 /// Blocks until the name servers answer or the timeout passes. Must not be called on a thread that runs tokio tasks.
-pub fn find(kind: &str, suffix: &str, domain: &str) -> Found {
+pub fn find(kind: &str, suffix: &str, domain: &str) -> SrvLookup {
     let name = |security: &str| {
         let dash = if suffix.is_empty() { "" } else { "-" };
         format!("_{kind}{security}{dash}{suffix}._tcp.{domain}")
@@ -83,8 +83,8 @@ pub fn find(kind: &str, suffix: &str, domain: &str) -> Found {
     let runtime = match runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            let missing = vec![Missing { name: plain, reason: error.to_string() }];
-            return Found { servers: Vec::new(), missing };
+            let missing = vec![MissingSrv { name: plain, reason: error.to_string() }];
+            return SrvLookup { servers: Vec::new(), missing };
         }
     };
     let answers = runtime.block_on(async {
@@ -93,7 +93,7 @@ pub fn find(kind: &str, suffix: &str, domain: &str) -> Found {
             tokio::join!(look_up(&conf, encrypted, true), look_up(&conf, plain, false));
         [encrypted, plain]
     });
-    let mut found = Found::default();
+    let mut found = SrvLookup::default();
     for answer in answers {
         match answer {
             Ok(servers) => found.servers.extend(servers),
@@ -103,7 +103,11 @@ pub fn find(kind: &str, suffix: &str, domain: &str) -> Found {
     found
 }
 
-async fn look_up(conf: &Conf, name: String, is_encrypted: bool) -> Result<Vec<Server>, Missing> {
+async fn look_up(
+    conf: &Conf,
+    name: String,
+    is_encrypted: bool,
+) -> Result<Vec<SrvTarget>, MissingSrv> {
     let mut reason = None;
     for name in searched(&name, conf) {
         match query(conf, &name, is_encrypted).await {
@@ -119,7 +123,7 @@ async fn look_up(conf: &Conf, name: String, is_encrypted: bool) -> Result<Vec<Se
         }
     }
     let reason = reason.unwrap_or_else(|| "there are no such SRV records".to_owned());
-    Err(Missing { name, reason })
+    Err(MissingSrv { name, reason })
 }
 
 /// The names to look up in order: `name` with each domain of the search list, and `name` itself, which is first if it has at
@@ -158,7 +162,7 @@ fn read<'a>(response: &Packet<'a>, name: &Name<'a>, is_encrypted: bool) -> Vec<R
         RData::SRV(srv) if !srv.target.get_labels().is_empty() => Some(Ranked {
             priority: srv.priority,
             chance: fastrand::f64().powf(1.0 / f64::from(srv.weight).max(0.001)),
-            server: Server {
+            server: SrvTarget {
                 is_encrypted,
                 host: srv.target.to_string().escape_default().collect(),
                 port: srv.port,

@@ -11,11 +11,11 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::response::Answer;
+use super::response::HttpAnswer;
 use super::route::Route;
-use super::session::{HttpRequest, Session};
+use super::session::{HttpRequest, HttpSession};
 use crate::connect::Socket;
-use crate::tls::Stream;
+use crate::tls::MaybeTlsStream;
 
 /// Time after which an unused connection is closed, before a server or a NAT gateway drops it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -31,14 +31,14 @@ pub struct Timeouts {
 
 /// Limits on an HTTP request's total time and response size, in case the server never ends its response.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct HttpLimits {
     /// Time from the lookup of the host to the end of the response.
     pub time: Duration,
     pub response_bytes: usize,
 }
 
-impl Limits {
-    pub const NONE: Limits = Limits { time: Duration::MAX, response_bytes: usize::MAX };
+impl HttpLimits {
+    pub const NONE: HttpLimits = HttpLimits { time: Duration::MAX, response_bytes: usize::MAX };
 }
 
 /// Why a request has no response.
@@ -52,25 +52,25 @@ pub enum Error {
     Broken(io::Error),
 }
 
-type Job = (HttpRequest, oneshot::Sender<Result<Answer, Error>>);
+type Job = (HttpRequest, oneshot::Sender<Result<HttpAnswer, Error>>);
 
 /// Sends requests to one server, one at a time. The connection has its own thread, because the caller's may already run tokio.
 /// Clones share that thread, which ends with the last of them.
 #[derive(Clone)]
-pub struct Agent(mpsc::UnboundedSender<Job>);
+pub struct HttpAgent(mpsc::UnboundedSender<Job>);
 
-impl Agent {
+impl HttpAgent {
     /// Starts the agent's thread. The first request connects.
-    pub fn start(route: Route, timeouts: Timeouts, limits: Limits) -> io::Result<Agent> {
+    pub fn start(route: Route, timeouts: Timeouts, limits: HttpLimits) -> io::Result<HttpAgent> {
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let (jobs, arrived) = mpsc::unbounded_channel();
         let worker = Worker { route, timeouts, limits, idle: None };
         urd_base::thread::spawn("urd-http", move || runtime.block_on(worker.run(arrived)))?;
-        Ok(Agent(jobs))
+        Ok(HttpAgent(jobs))
     }
 
     /// Sends a request once, and blocks until the whole response has arrived.
-    pub fn send(&self, request: HttpRequest) -> Result<Answer, Error> {
+    pub fn send(&self, request: HttpRequest) -> Result<HttpAnswer, Error> {
         let (reply, replied) = oneshot::channel();
         self.0.send((request, reply)).ok();
         // The caller may be a task of tokio. Its budget would run out, and never be refilled while this call blocks it.
@@ -82,9 +82,9 @@ impl Agent {
 struct Worker {
     route: Route,
     timeouts: Timeouts,
-    limits: Limits,
+    limits: HttpLimits,
     /// The keep-alive connection. Kept only after a success: a server may leave the body of a refused request unread.
-    idle: Option<Session<Stream<Socket>>>,
+    idle: Option<HttpSession<MaybeTlsStream<Socket>>>,
 }
 
 impl Worker {
@@ -103,7 +103,7 @@ impl Worker {
         }
     }
 
-    async fn send(&mut self, request: HttpRequest) -> Result<Answer, Error> {
+    async fn send(&mut self, request: HttpRequest) -> Result<HttpAnswer, Error> {
         let request = request.encode(self.route.server.authority()).map_err(Error::NotSent)?;
         let mut session = match self.idle.take() {
             Some(session) => session,
@@ -117,11 +117,11 @@ impl Worker {
         answer.map_err(Error::Broken)
     }
 
-    async fn connect(&self) -> io::Result<Session<Stream<Socket>>> {
+    async fn connect(&self) -> io::Result<HttpSession<MaybeTlsStream<Socket>>> {
         let socket = self.route.open(self.timeouts.connect).await?;
         unless_stalled(self.timeouts.response, self.route.server.handshake(socket))
             .await
-            .map(Session::new)
+            .map(HttpSession::new)
     }
 }
 
@@ -157,15 +157,15 @@ mod tests {
     const TIMEOUTS: Timeouts = Timeouts { connect: LONG, response: LONG };
     const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc";
 
-    fn start(limits: Limits) -> (TcpListener, Agent) {
+    fn start(limits: HttpLimits) -> (TcpListener, HttpAgent) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server = ServerAddress::Tcp(listener.local_addr().unwrap().to_string());
         let route = Route::direct(Connector::new(server, None));
-        (listener, Agent::start(route, TIMEOUTS, limits).unwrap())
+        (listener, HttpAgent::start(route, TIMEOUTS, limits).unwrap())
     }
 
     /// Begins a GET. The function that is returned waits for the body, or for the error's text.
-    fn get(agent: &Agent) -> impl FnOnce() -> String {
+    fn get(agent: &HttpAgent) -> impl FnOnce() -> String {
         let agent = agent.clone();
         let sending = thread::spawn(move || agent.send(HttpRequest::new("GET", "/")));
         || match sending.join().unwrap() {
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn a_connection_is_kept_until_the_server_closes_it() {
-        let (listener, agent) = start(Limits::NONE);
+        let (listener, agent) = start(HttpLimits::NONE);
         for last in [OK, &OK.replace("OK", "OK\r\nConnection: close"), OK] {
             let mut stream = None;
             for response in [OK, OK, last] {
@@ -203,12 +203,13 @@ mod tests {
 
     #[test]
     fn a_response_is_limited_in_size_and_time() {
-        let (listener, agent) = start(Limits { response_bytes: 2, ..Limits::NONE });
+        let (listener, agent) = start(HttpLimits { response_bytes: 2, ..HttpLimits::NONE });
         let body = get(&agent);
         respond(&listener.accept().unwrap().0, OK);
         assert_eq!(body(), "the response is longer than 2 bytes");
 
-        let (_silent, agent) = start(Limits { time: Duration::from_millis(20), ..Limits::NONE });
+        let (_silent, agent) =
+            start(HttpLimits { time: Duration::from_millis(20), ..HttpLimits::NONE });
         assert_eq!(get(&agent)(), "timed out");
     }
 
@@ -218,7 +219,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let proxy = format!("http://a:b@{address}");
         let route = Route::to("http://s3.invalid", &proxy, "", || unreachable!()).unwrap();
-        let agent = Agent::start(route, TIMEOUTS, Limits::NONE).unwrap();
+        let agent = HttpAgent::start(route, TIMEOUTS, HttpLimits::NONE).unwrap();
 
         let body = get(&agent);
         respond(&listener.accept().unwrap().0, "HTTP/1.1 407 Who\r\n\r\n");

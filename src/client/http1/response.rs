@@ -11,19 +11,19 @@ const HEAD_BYTES_MAX: usize = 400 << 10;
 
 /// An HTTP response with its whole body.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Answer {
+pub struct HttpAnswer {
     pub status: u16,
     /// The status line and the headers, as they were received.
     head: Vec<u8>,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl HttpAnswer {
     /// Reads a response from `stream`, skipping 1xx responses, and no byte after it. Fails if the body exceeds `bytes_max`.
     pub async fn read(
         stream: &mut (impl AsyncBufRead + Unpin),
         bytes_max: usize,
-    ) -> io::Result<Answer> {
+    ) -> io::Result<HttpAnswer> {
         let mut reader = Reader { stream, body: Vec::new(), bytes_max };
         loop {
             let (head, (status, framing)) = reader.parse(parse_head, unanswered).await?;
@@ -34,7 +34,7 @@ impl Answer {
                 Framing::Chunks => reader.append_chunks().await?,
                 Framing::UntilClosed => reader.append(None).await?,
             }
-            return Ok(Answer { status, head, body: reader.body });
+            return Ok(HttpAnswer { status, head, body: reader.body });
         }
     }
 
@@ -204,12 +204,12 @@ mod tests {
             let twice = response.repeat(2);
             let mut stream = BufReader::with_capacity(random.usize(1..100), twice.as_bytes());
             for _ in 0..2 {
-                let answer = block_on(Answer::read(&mut stream, body.len())).unwrap();
+                let answer = block_on(HttpAnswer::read(&mut stream, body.len())).unwrap();
                 assert_eq!(answer.body, body.as_bytes(), "{response:?}");
             }
             assert_eq!(block_on(stream.fill_buf()).unwrap(), b"");
             for end in 0..response.len() {
-                let read = block_on(Answer::read(&mut &response.as_bytes()[..end], usize::MAX));
+                let read = block_on(HttpAnswer::read(&mut &response.as_bytes()[..end], usize::MAX));
                 assert!(read.is_err(), "{end} bytes of {response:?}");
             }
         }
@@ -225,7 +225,7 @@ mod tests {
             format!("{CHUNKED}10000000000000000\r\n\r\n"),
         ] {
             let mut stream = BufReader::with_capacity(64 << 10, response.as_bytes());
-            let error = block_on(Answer::read(&mut stream, usize::MAX)).unwrap_err();
+            let error = block_on(HttpAnswer::read(&mut stream, usize::MAX)).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::InvalidData);
         }
     }

@@ -10,11 +10,11 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::time::timeout;
 
-use super::session::{HttpRequest, Session};
+use super::session::{HttpRequest, HttpSession};
 use crate::connect::{Connector, Encryption, ServerAddress, Socket};
 
 /// An error that is only shown to the user.
-pub type Cause = Box<dyn std::error::Error + Send + Sync>;
+pub type HttpCause = Box<dyn std::error::Error + Send + Sync>;
 
 /// An HTTP server, and the proxy through which it is reached, if any.
 pub struct Route {
@@ -34,8 +34,8 @@ impl Route {
         url: &str,
         proxy: &str,
         exceptions: &str,
-        tls: impl Fn() -> Result<ClientConfig, Cause>,
-    ) -> Result<Route, Cause> {
+        tls: impl Fn() -> Result<ClientConfig, HttpCause>,
+    ) -> Result<Route, HttpCause> {
         let connector = |url: &Uri| {
             let authority = url.authority().ok_or("the URL has no host")?;
             let mut encryption = None;
@@ -44,7 +44,10 @@ impl Route {
                     ServerName::try_from(authority.host().trim_matches(['[', ']']).to_owned())?;
                 encryption = Some(Encryption { config: Arc::new(tls()?), name });
             }
-            Ok::<_, Cause>(Connector::new(ServerAddress::Tcp(authority.to_string()), encryption))
+            Ok::<_, HttpCause>(Connector::new(
+                ServerAddress::Tcp(authority.to_string()),
+                encryption,
+            ))
         };
         let url = url.parse()?;
         let mut route = Route::direct(connector(&url)?);
@@ -65,8 +68,9 @@ impl Route {
         };
         let opening = async {
             let socket = proxy.open_socket(time).await?;
-            let asking =
-                async { Session::new(proxy.handshake(socket).await?).into_tunnel(request).await };
+            let asking = async {
+                HttpSession::new(proxy.handshake(socket).await?).into_tunnel(request).await
+            };
             timeout(time, asking).await?.map(Socket::tunnel)
         };
         opening.await.map_err(|it| io::Error::other(format!("proxy {}: {it}", proxy.authority())))

@@ -5,7 +5,7 @@ use std::io;
 use bytes::Bytes;
 use futures_lite::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 
-use super::response::{Answer, read_status};
+use super::response::{HttpAnswer, read_status};
 
 const RECEIVE_BYTES: usize = 16 << 10;
 
@@ -51,18 +51,18 @@ impl HttpRequest {
 }
 
 /// An HTTP/1.1 connection, which carries one request at a time.
-pub struct Session<S>(BufReader<S>);
+pub struct HttpSession<S>(BufReader<S>);
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Session<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> HttpSession<S> {
     pub fn new(stream: S) -> Self {
-        Session(BufReader::with_capacity(RECEIVE_BYTES, stream))
+        HttpSession(BufReader::with_capacity(RECEIVE_BYTES, stream))
     }
 
     /// Sends an encoded request and reads the response. Fails if its body exceeds `bytes_max`. After an error, drop the session.
-    pub async fn send(&mut self, request: &[u8], bytes_max: usize) -> io::Result<Answer> {
+    pub async fn send(&mut self, request: &[u8], bytes_max: usize) -> io::Result<HttpAnswer> {
         let sent = self.write(request).await;
         // Read even after a failed write: a server that refuses an upload may respond and close before the upload ends.
-        let answer = Answer::read(&mut self.0, bytes_max).await;
+        let answer = HttpAnswer::read(&mut self.0, bytes_max).await;
         answer.map_err(|error| sent.err().unwrap_or(error))
     }
 

@@ -2,10 +2,10 @@
 
 use rustls::{CertificateError, OtherError};
 
-use super::der::{self, INTEGER, Reader, SEQUENCE, SET, Value};
+use super::der::{self, DerReader, DerValue, INTEGER, SEQUENCE, SET};
 use super::extensions::Extensions;
 use super::period::Period;
-use super::signature::{PublicKey, SUPPORTED_KEYS, Scheme};
+use super::signature::{PublicKey, SUPPORTED_KEYS, SigningScheme};
 
 /// Most characters that an error quotes of a certificate's name, and of the reason for refusing the certificate. Both can contain
 /// text from untrusted clients, and errors are logged.
@@ -30,16 +30,16 @@ pub(super) struct Certificate {
     /// The certificate's name in errors.
     title: String,
     signed: Vec<u8>,
-    scheme: Result<Scheme, String>,
+    scheme: Result<SigningScheme, String>,
     signature: Vec<u8>,
 }
 
 /// Why a certificate is refused.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Violation(String);
+pub(super) struct CertificateViolation(String);
 
-impl Violation {
+impl CertificateViolation {
     /// Builds the error text "the certificate TITLE REASON", with both parts truncated.
     fn new(title: &str, reason: &str) -> Self {
         let cut = |text: &str| text.chars().take(QUOTED_CHARS_MAX).collect::<String>();
@@ -47,14 +47,14 @@ impl Violation {
     }
 }
 
-impl From<Violation> for CertificateError {
-    fn from(violation: Violation) -> Self {
+impl From<CertificateViolation> for CertificateError {
+    fn from(violation: CertificateViolation) -> Self {
         Self::Other(OtherError(std::sync::Arc::new(violation)))
     }
 }
 
-impl From<Violation> for rustls::Error {
-    fn from(violation: Violation) -> Self {
+impl From<CertificateViolation> for rustls::Error {
+    fn from(violation: CertificateViolation) -> Self {
         Self::InvalidCertificate(violation.into())
     }
 }
@@ -64,14 +64,14 @@ struct Fields<'a> {
     signed: &'a [u8],
     /// The X.509 version as it is encoded: 0 means version 1.
     version: i64,
-    serial: Value<'a>,
+    serial: DerValue<'a>,
     /// The signature algorithm within the signed part. X.509 states it again after that part, as `outer_algorithm`.
-    algorithm: Value<'a>,
-    outer_algorithm: Value<'a>,
-    issuer: Value<'a>,
-    validity: Value<'a>,
-    subject: Value<'a>,
-    key: Value<'a>,
+    algorithm: DerValue<'a>,
+    outer_algorithm: DerValue<'a>,
+    issuer: DerValue<'a>,
+    validity: DerValue<'a>,
+    subject: DerValue<'a>,
+    key: DerValue<'a>,
     /// The content of the list of extensions.
     extensions: &'a [u8],
     signature: Vec<u8>,
@@ -79,13 +79,13 @@ struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     fn split(bytes: &'a [u8]) -> Option<Self> {
-        let mut whole = Reader::new(bytes);
+        let mut whole = DerReader::new(bytes);
         let mut parts = whole.enter(SEQUENCE)?;
         if !whole.is_empty() {
             return None;
         }
         let signed = parts.value(SEQUENCE)?;
-        let mut body = Reader::new(signed.content);
+        let mut body = DerReader::new(signed.content);
         let version = Self::version(&mut body)?;
         Some(Self {
             signed: signed.encoded,
@@ -102,7 +102,7 @@ impl<'a> Fields<'a> {
         })
     }
 
-    fn version(body: &mut Reader<'a>) -> Option<i64> {
+    fn version(body: &mut DerReader<'a>) -> Option<i64> {
         if !body.next_is(der::constructed(0)) {
             return Some(0);
         }
@@ -110,7 +110,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads the fields after the key, as far as `version` has them.
-    fn extensions(body: &mut Reader<'a>, version: i64) -> Option<&'a [u8]> {
+    fn extensions(body: &mut DerReader<'a>, version: i64) -> Option<&'a [u8]> {
         if version > 0 {
             // The unique identifiers of the issuer and the subject.
             body.content_or_empty(der::primitive(1))?;
@@ -130,7 +130,7 @@ struct Attribute {
 }
 
 impl Certificate {
-    pub(super) fn parse(der: &[u8]) -> Result<Self, Violation> {
+    pub(super) fn parse(der: &[u8]) -> Result<Self, CertificateViolation> {
         let certificate = Self::parse_with_any_serial(der)?;
         if certificate.has_negative_serial {
             return Err(certificate.violation("has a negative serial number"));
@@ -139,18 +139,20 @@ impl Certificate {
     }
 
     /// Like [`Self::parse`], but accepts a negative serial number, as OpenSSL does.
-    pub(super) fn parse_with_any_serial(der: &[u8]) -> Result<Self, Violation> {
-        let unreadable = || Violation("a certificate cannot be read: it is not X.509".to_owned());
+    pub(super) fn parse_with_any_serial(der: &[u8]) -> Result<Self, CertificateViolation> {
+        let unreadable =
+            || CertificateViolation("a certificate cannot be read: it is not X.509".to_owned());
         let fields = Fields::split(der).ok_or_else(unreadable)?;
         let subject = attributes(fields.subject);
-        let subject = subject.ok_or_else(|| Violation::new("", "has an invalid subject"))?;
+        let subject =
+            subject.ok_or_else(|| CertificateViolation::new("", "has an invalid subject"))?;
         // Of several common names, the last one counts, as in Go.
         let common_name = subject.iter().rfind(|it| it.id == "2.5.4.3").map(|it| &it.text);
         let title = common_name.cloned().unwrap_or_else(|| {
             subject.iter().map(|it| it.text.as_str()).collect::<Vec<_>>().join(", ")
         });
         Self::of(&fields, der, common_name.cloned().unwrap_or_default(), &title)
-            .map_err(|reason| Violation::new(&title, &reason))
+            .map_err(|reason| CertificateViolation::new(&title, &reason))
     }
 
     fn of(
@@ -162,12 +164,12 @@ impl Certificate {
         if !(0..=2).contains(&fields.version) {
             return Err("has an unknown version of X.509".to_owned());
         }
-        let number = Reader::new(fields.serial.encoded).integer(INTEGER);
+        let number = DerReader::new(fields.serial.encoded).integer(INTEGER);
         let number = number.ok_or("has an invalid serial number")?;
         if fields.algorithm.encoded != fields.outer_algorithm.encoded {
             return Err("does not name one algorithm for its signature".to_owned());
         }
-        let algorithm = Reader::new(fields.algorithm.encoded).algorithm();
+        let algorithm = DerReader::new(fields.algorithm.encoded).algorithm();
         let algorithm = algorithm.ok_or("has an invalid algorithm for its signature")?;
         attributes(fields.issuer).ok_or("has an invalid issuer")?;
         Ok(Self {
@@ -183,18 +185,18 @@ impl Certificate {
             extensions: Extensions::parse(fields.extensions)?,
             title: title.to_owned(),
             signed: fields.signed.to_vec(),
-            scheme: Scheme::of(&algorithm),
+            scheme: SigningScheme::of(&algorithm),
             signature: fields.signature.clone(),
         })
     }
 
     /// An error about this certificate. `reason` continues the sentence "the certificate NAME".
-    pub(super) fn violation(&self, reason: impl AsRef<str>) -> Violation {
-        Violation::new(&self.title, reason.as_ref())
+    pub(super) fn violation(&self, reason: impl AsRef<str>) -> CertificateViolation {
+        CertificateViolation::new(&self.title, reason.as_ref())
     }
 
     /// Fails if the certificate's public key is of an unsupported kind or size.
-    pub(super) fn check_key(&self) -> Result<(), Violation> {
+    pub(super) fn check_key(&self) -> Result<(), CertificateViolation> {
         if self.key.is_supported() {
             return Ok(());
         }
@@ -202,7 +204,7 @@ impl Certificate {
     }
 
     /// Whether the key of `issuer` has signed this certificate. Fails if the key or the scheme is not supported.
-    pub(super) fn is_signed_by(&self, issuer: &Self) -> Result<bool, Violation> {
+    pub(super) fn is_signed_by(&self, issuer: &Self) -> Result<bool, CertificateViolation> {
         let scheme = self.scheme.as_ref();
         let scheme = scheme.map_err(|scheme| self.violation(format!("is signed with {scheme}")))?;
         issuer.check_key()?;
@@ -216,11 +218,11 @@ pub(super) fn serial(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// The attributes of a subject or issuer. `None` if one is invalid.
-fn attributes(name: Value<'_>) -> Option<Vec<Attribute>> {
-    let attribute = |set: &mut Reader<'_>| {
+fn attributes(name: DerValue<'_>) -> Option<Vec<Attribute>> {
+    let attribute = |set: &mut DerReader<'_>| {
         let mut fields = set.enter(SEQUENCE)?;
         Some(Attribute { id: fields.identifier()?, text: der::text(fields.any()?)? })
     };
-    let sets = Reader::new(name.content).each(|sets| sets.enter(SET)?.each(attribute))?;
+    let sets = DerReader::new(name.content).each(|sets| sets.enter(SET)?.each(attribute))?;
     Some(sets.into_iter().flatten().collect())
 }

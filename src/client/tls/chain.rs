@@ -8,9 +8,9 @@ use std::time::Duration;
 use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
 
-use super::certificate::{Certificate, Violation};
+use super::certificate::{Certificate, CertificateViolation};
 use super::extensions::Purpose;
-use super::period::{OutOfDate, Time};
+use super::period::{CertificateTime, OutOfDate};
 use super::policies;
 
 /// Most issuers that the search for a chain tries, as in Go. Each costs a signature check.
@@ -27,7 +27,7 @@ pub(super) fn verify(
     purpose: Purpose,
     now: UnixTime,
 ) -> Result<(), CertificateError> {
-    let unix = |time: Time| {
+    let unix = |time: CertificateTime| {
         UnixTime::since_unix_epoch(Duration::from_secs(time.0.try_into().unwrap_or_default()))
     };
     leaf.period.check(now.into()).map_err(|cause| match cause {
@@ -51,12 +51,12 @@ struct Search<'a> {
     sent: &'a [Certificate],
     trusted: &'a [Certificate],
     purpose: Purpose,
-    now: Time,
+    now: CertificateTime,
     /// Issuers tried and names compared so far, up to [`ISSUERS_MAX`] and [`COMPARISONS_MAX`].
     issuers: usize,
     comparisons: usize,
     /// Why the first certificate chain with valid signatures was refused. Reported if the search finds no valid chain.
-    hint: Option<Violation>,
+    hint: Option<CertificateViolation>,
 }
 
 impl<'a> Search<'a> {
@@ -99,7 +99,7 @@ impl<'a> Search<'a> {
         issuer: &Certificate,
         is_trusted: bool,
         chain: &mut Vec<&'a Certificate>,
-    ) -> Result<bool, Violation> {
+    ) -> Result<bool, CertificateViolation> {
         if !child.is_signed_by(issuer)? {
             return Ok(false);
         }
@@ -114,7 +114,7 @@ impl<'a> Search<'a> {
     }
 
     /// Checks the validity period, the critical extensions and the extended key usage of one certificate of a chain.
-    fn check_use(&self, certificate: &Certificate) -> Result<(), Violation> {
+    fn check_use(&self, certificate: &Certificate) -> Result<(), CertificateViolation> {
         let Certificate { period, extensions, .. } = certificate;
         period.check(self.now).map_err(|cause| certificate.violation(cause.to_string()))?;
         if let Some(id) = &extensions.unknown_critical {
@@ -125,7 +125,7 @@ impl<'a> Search<'a> {
     }
 
     /// Checks the name constraints of each CA in `chain` against all certificates below that CA.
-    fn check_names(&mut self, chain: &[&Certificate]) -> Result<(), Violation> {
+    fn check_names(&mut self, chain: &[&Certificate]) -> Result<(), CertificateViolation> {
         for (position, issuer) in chain.iter().enumerate() {
             let Some(constraints) = &issuer.extensions.constraints else { continue };
             for name in chain.iter().take(position).flat_map(|below| &below.extensions.names) {
@@ -169,7 +169,7 @@ fn check_issuer(
     }
 }
 
-fn check_policies(chain: &[&Certificate]) -> Result<(), Violation> {
+fn check_policies(chain: &[&Certificate]) -> Result<(), CertificateViolation> {
     let [leaf, intermediates @ .., _trusted] = chain else { return Ok(()) };
     let downwards = intermediates.iter().rev();
     let downwards = downwards.map(|it| (&it.extensions.policies, it.subject == it.issuer));

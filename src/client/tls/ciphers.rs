@@ -2,7 +2,7 @@
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{ProtocolVersion, SupportedProtocolVersion};
-use urd_base::tls::{CipherSuite, Version};
+use urd_base::tls::{CipherSuite, TlsVersion};
 
 use super::server_name::CIPHER_SUITES;
 
@@ -19,9 +19,11 @@ pub(super) fn provider(allowed: &[CipherSuite]) -> CryptoProvider {
     provider
 }
 
-pub(super) fn versions(min: Version, max: Version) -> Vec<&'static SupportedProtocolVersion> {
-    let all =
-        [(Version::Tls13, &rustls::version::TLS13), (Version::Tls12, &rustls::version::TLS12)];
+pub(super) fn versions(min: TlsVersion, max: TlsVersion) -> Vec<&'static SupportedProtocolVersion> {
+    let all = [
+        (TlsVersion::Tls13, &rustls::version::TLS13),
+        (TlsVersion::Tls12, &rustls::version::TLS12),
+    ];
     all.into_iter()
         .filter(|(version, _)| (min..=max).contains(version))
         .map(|(_, supported)| supported)

@@ -6,7 +6,7 @@ use std::fmt;
 use std::mem::discriminant;
 use std::net::IpAddr;
 
-use super::der::{self, Reader, SEQUENCE, Value};
+use super::der::{self, DerReader, DerValue, SEQUENCE};
 use super::uri;
 
 /// A certificate's subject alternative name, or a name that a CA's name constraint permits or excludes.
@@ -21,18 +21,18 @@ pub(super) enum Name {
 
 impl Name {
     /// Converts the DNS, e-mail, URI and IP names in `all`, and skips other kinds as Go does. `None` if a name is invalid.
-    pub(super) fn alternatives(all: Reader<'_>) -> Option<Vec<Self>> {
+    pub(super) fn alternatives(all: DerReader<'_>) -> Option<Vec<Self>> {
         let is_valid = |name: &Self| match name {
             Self::Dns(text) | Self::Email(text) => text.is_ascii(),
             Self::Uri(text) => text.is_ascii() && uri::host(text).is_some_and(is_domain),
             Self::Address(bytes) => address(bytes).is_some(),
         };
-        let names: Vec<Self> = all.each(Reader::any)?.into_iter().filter_map(Self::of).collect();
+        let names: Vec<Self> = all.each(DerReader::any)?.into_iter().filter_map(Self::of).collect();
         if names.iter().all(is_valid) { Some(names) } else { None }
     }
 
     /// Converts a `GeneralName`. `None` for the kinds that Go does not know.
-    fn of(name: Value<'_>) -> Option<Self> {
+    fn of(name: DerValue<'_>) -> Option<Self> {
         // A name that is not UTF-8 gets replacement characters, so that the later checks for ASCII refuse it.
         let text = || String::from_utf8_lossy(name.content).into_owned();
         Some(match name.tag ^ der::primitive(0) {
@@ -108,7 +108,7 @@ pub(super) struct NameConstraints {
 
 impl NameConstraints {
     /// Parses the value of the extension `nameConstraints`. `None` if it is invalid.
-    pub(super) fn parse(mut value: Reader<'_>) -> Option<Self> {
+    pub(super) fn parse(mut value: DerReader<'_>) -> Option<Self> {
         let mut lists = value.enter(SEQUENCE)?;
         let permitted = lists.content_or_empty(der::constructed(0))?;
         let excluded = lists.content_or_empty(der::constructed(1))?;
@@ -123,7 +123,7 @@ impl NameConstraints {
 
     fn bases(&mut self, subtrees: &[u8]) -> Option<Vec<Name>> {
         let mut bases = Vec::new();
-        for base in Reader::new(subtrees).each(|list| list.enter(SEQUENCE)?.any())? {
+        for base in DerReader::new(subtrees).each(|list| list.enter(SEQUENCE)?.any())? {
             match Name::of(base) {
                 Some(name) if name.is_valid_constraint() => bases.push(name),
                 Some(_) => return None,

@@ -33,7 +33,7 @@ pub(super) const fn constructed(number: u8) -> u8 {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Value<'a> {
+pub(super) struct DerValue<'a> {
     pub(super) tag: u8,
     pub(super) content: &'a [u8],
     /// The tag, the length and the content.
@@ -42,7 +42,7 @@ pub(super) struct Value<'a> {
 
 /// An `AlgorithmIdentifier`.
 pub(super) struct Algorithm<'a> {
-    /// The object identifier, as [`Reader::identifier`] returns it.
+    /// The object identifier, as [`DerReader::identifier`] returns it.
     pub(super) id: String,
     /// The encoded parameters. Empty if there are none.
     pub(super) parameters: &'a [u8],
@@ -67,9 +67,9 @@ impl Bits<'_> {
 
 /// Reads the values that follow each other in some bytes. Each method returns `None` if the next value is missing, is invalid, or
 /// has another type. Nothing checks what is left after the last value that is read.
-pub(super) struct Reader<'a>(&'a [u8]);
+pub(super) struct DerReader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> DerReader<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
@@ -82,7 +82,7 @@ impl<'a> Reader<'a> {
         self.0.first() == Some(&tag)
     }
 
-    pub(super) fn any(&mut self) -> Option<Value<'a>> {
+    pub(super) fn any(&mut self) -> Option<DerValue<'a>> {
         let &[tag, first, ref rest @ ..] = self.0 else { return None };
         // These bits announce a tag of several bytes.
         if tag & 0x1f == 0x1f {
@@ -100,10 +100,10 @@ impl<'a> Reader<'a> {
         };
         let head = 2 + digits.len();
         let encoded = self.0.split_off(..head.checked_add(length)?)?;
-        Some(Value { tag, content: encoded.get(head..)?, encoded })
+        Some(DerValue { tag, content: encoded.get(head..)?, encoded })
     }
 
-    pub(super) fn value(&mut self, tag: u8) -> Option<Value<'a>> {
+    pub(super) fn value(&mut self, tag: u8) -> Option<DerValue<'a>> {
         self.any().filter(|value| value.tag == tag)
     }
 
@@ -221,7 +221,7 @@ fn numbers(identifier: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// The text of an attribute in a subject or issuer. `None` for the types and characters that Go does not read.
-pub(super) fn text(value: Value<'_>) -> Option<String> {
+pub(super) fn text(value: DerValue<'_>) -> Option<String> {
     let bytes = value.content;
     let ascii = |is_allowed: fn(&u8) -> bool| {
         if !bytes.iter().all(is_allowed) {

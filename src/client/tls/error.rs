@@ -11,7 +11,7 @@ use super::signature::SUPPORTED_KEYS;
 
 /// The purpose of a TLS file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum TlsFileRole {
     /// A certificate chain, such as `--cert-file`.
     Certificate,
     /// A private key, such as `--key-file`.
@@ -22,13 +22,13 @@ pub enum Role {
     Revocations,
 }
 
-impl Role {
+impl TlsFileRole {
     fn text(self) -> &'static str {
         match self {
-            Role::Certificate => "certificate file",
-            Role::Key => "key file",
-            Role::Authorities => "CA file",
-            Role::Revocations => "CRL file",
+            TlsFileRole::Certificate => "certificate file",
+            TlsFileRole::Key => "key file",
+            TlsFileRole::Authorities => "CA file",
+            TlsFileRole::Revocations => "CRL file",
         }
     }
 }
@@ -36,7 +36,7 @@ impl Role {
 #[derive(Debug, Error)]
 pub enum Error {
     #[error("cannot use the {} {}: {cause}", role.text(), path.display())]
-    File { role: Role, path: PathBuf, cause: Cause },
+    File { role: TlsFileRole, path: PathBuf, cause: TlsFileCause },
     /// The TLS settings are invalid, or contradict each other.
     #[error("cannot set up TLS: {0}")]
     Setup(String),
@@ -44,7 +44,7 @@ pub enum Error {
 
 /// Why a file with certificates, a private key or revocation lists cannot be used.
 #[derive(Debug, Error)]
-pub enum Cause {
+pub enum TlsFileCause {
     #[error("{error}{}", ownership::explain(path, error))]
     Unreadable {
         /// The unreadable file, kept so that the error message can explain a "permission denied".
@@ -97,19 +97,19 @@ pub enum Flaw {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("the {} {}: {flaw}", role.text(), path.display())]
 pub struct Warning {
-    pub role: Role,
+    pub role: TlsFileRole,
     pub path: PathBuf,
     pub flaw: Flaw,
 }
 
 impl From<Warning> for Error {
     fn from(Warning { role, path, flaw }: Warning) -> Self {
-        Self::File { role, path, cause: Cause::Flawed(flaw) }
+        Self::File { role, path, cause: TlsFileCause::Flawed(flaw) }
     }
 }
 
 impl Error {
-    pub(super) fn file(role: Role, path: &Path, cause: Cause) -> Self {
+    pub(super) fn file(role: TlsFileRole, path: &Path, cause: TlsFileCause) -> Self {
         Self::File { role, path: path.to_owned(), cause }
     }
 }

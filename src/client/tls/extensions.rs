@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::constraints::{Name, NameConstraints};
-use super::der::{self, INTEGER, OCTET_STRING, Reader, SEQUENCE};
+use super::der::{self, DerReader, INTEGER, OCTET_STRING, SEQUENCE};
 use super::policies::Policies;
 
 /// Identifiers of extended key usages.
@@ -52,7 +52,7 @@ struct Extension<'a> {
 }
 
 impl<'a> Extension<'a> {
-    fn read(list: &mut Reader<'a>) -> Option<Self> {
+    fn read(list: &mut DerReader<'a>) -> Option<Self> {
         let mut fields = list.enter(SEQUENCE)?;
         Some(Self {
             id: fields.identifier()?,
@@ -66,7 +66,7 @@ impl Extensions {
     /// Parses the content of a certificate's list of extensions. An error text, such as "has the extension X twice", follows the
     /// certificate's name.
     pub(super) fn parse(list: &[u8]) -> Result<Self, String> {
-        let all = Reader::new(list).each(Extension::read).ok_or("has an invalid extension")?;
+        let all = DerReader::new(list).each(Extension::read).ok_or("has an invalid extension")?;
         let mut extensions = Self::default();
         let mut seen = BTreeSet::new();
         for Extension { id, is_critical, value } in all {
@@ -79,7 +79,7 @@ impl Extensions {
                     "has the extension {id} as a critical one, which is forbidden"
                 ));
             }
-            let is_understood = extensions.add(&id, Reader::new(value));
+            let is_understood = extensions.add(&id, DerReader::new(value));
             if !is_understood.ok_or_else(|| invalid(&id))? && is_critical {
                 extensions.unknown_critical = Some(id);
             }
@@ -88,7 +88,7 @@ impl Extensions {
     }
 
     /// Stores one extension. Returns whether it is understood, or `None` if it is invalid.
-    fn add(&mut self, id: &str, mut value: Reader<'_>) -> Option<bool> {
+    fn add(&mut self, id: &str, mut value: DerReader<'_>) -> Option<bool> {
         match id {
             "2.5.29.14" => self.key_id = value.content(OCTET_STRING)?.to_vec(),
             "2.5.29.15" => {
@@ -120,7 +120,7 @@ impl Extensions {
                 self.issuer_key_id = key_id.to_vec();
             }
             "2.5.29.36" => self.policies.read_constraints(value)?,
-            "2.5.29.37" => self.usages = value.enter(SEQUENCE)?.each(Reader::identifier)?,
+            "2.5.29.37" => self.usages = value.enter(SEQUENCE)?.each(DerReader::identifier)?,
             "2.5.29.54" => self.policies.read_inhibit_any(value)?,
             "1.3.6.1.5.5.7.1.1" => _ = value.enter(SEQUENCE)?.each(skip_access_description)?,
             _ => return Some(false),
@@ -143,7 +143,7 @@ impl Extensions {
 }
 
 /// Reads a CRL distribution point as far as Go does. No check depends on it.
-fn skip_distribution_point(list: &mut Reader<'_>) -> Option<()> {
+fn skip_distribution_point(list: &mut DerReader<'_>) -> Option<()> {
     let mut point = list.enter(SEQUENCE)?;
     if point.next_is(der::constructed(0)) {
         let mut names = point.enter(der::constructed(0))?.enter(der::constructed(0))?;
@@ -155,7 +155,7 @@ fn skip_distribution_point(list: &mut Reader<'_>) -> Option<()> {
 }
 
 /// Reads an element of the authority information access as far as Go does. No check depends on it.
-fn skip_access_description(list: &mut Reader<'_>) -> Option<()> {
+fn skip_access_description(list: &mut DerReader<'_>) -> Option<()> {
     let mut description = list.enter(SEQUENCE)?;
     description.identifier()?;
     description.content_or_empty(URI)?;

@@ -11,9 +11,9 @@ pub const ALERT_RECEIVED: &str = "the other side has ended the TLS connection: "
 
 /// Why a TLS connection has failed. The errors of a [`Stream`](super::Stream) contain it.
 #[derive(Debug)]
-pub struct Failure(pub Error);
+pub struct TlsFailure(pub Error);
 
-impl Failure {
+impl TlsFailure {
     /// Finds the TLS failure in `error`, also if an [`io::Error`] wraps it.
     pub fn of<'a>(error: &'a (dyn error::Error + 'static)) -> Option<&'a Self> {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
@@ -21,9 +21,9 @@ impl Failure {
     }
 }
 
-impl error::Error for Failure {}
+impl error::Error for TlsFailure {}
 
-impl fmt::Display for Failure {
+impl fmt::Display for TlsFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Error::InvalidCertificate(cause) => f.write_str(&certificate(cause)),

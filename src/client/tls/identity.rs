@@ -16,15 +16,15 @@ use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 use urd_base::tls::Settings;
 
 use super::ciphers::{self, provider};
-use super::error::{Cause, Error, Flaw, Role, Warning};
+use super::error::{Error, Flaw, TlsFileCause, TlsFileRole, Warning};
 use super::pem;
-use super::period::{Period, Time};
+use super::period::{CertificateTime, Period};
 use super::rules::Rules;
 use super::verifier::{ClientVerifier, ServerVerifier, Servers, Trusted};
 
 /// The local TLS certificate, and the rules for peers' certificates, shared by all shards. When the files change,
 /// [`watch`](super::watch()) loads them again for new connections.
-pub struct Identity {
+pub struct TlsIdentity {
     settings: Settings,
     loaded: ArcSwap<Loaded>,
 }
@@ -37,20 +37,20 @@ struct Loaded {
 
 /// A file with certificates that is in use.
 struct File {
-    role: Role,
+    role: TlsFileRole,
     path: PathBuf,
     /// The validity period of a chain's first certificate, or of each certificate of a CA file.
     periods: Vec<Period>,
     flaw: Option<Flaw>,
 }
 
-impl fmt::Debug for Identity {
+impl fmt::Debug for TlsIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Identity").field("settings", &self.settings).finish_non_exhaustive()
     }
 }
 
-impl Identity {
+impl TlsIdentity {
     /// Reads the TLS files that `settings` names, with blocking I/O. Files that cause [warnings](Self::warnings) are used anyway.
     pub fn load(settings: &Settings) -> Result<Arc<Self>, Error> {
         let loaded = ArcSwap::from_pointee(Loaded::read(settings)?);
@@ -77,7 +77,7 @@ impl Identity {
     }
 
     /// Each file with certificates, and when it expires. A CA file expires once all of its certificates have expired.
-    pub(super) fn expiries(&self) -> Vec<(PathBuf, Time)> {
+    pub(super) fn expiries(&self) -> Vec<(PathBuf, CertificateTime)> {
         let loaded = self.loaded.load();
         let expiry = |file: &File| file.periods.iter().map(|period| period.not_after).max();
         loaded.files.iter().filter_map(|file| Some((file.path.clone(), expiry(file)?))).collect()
@@ -118,7 +118,7 @@ impl Loaded {
     }
 
     fn warnings(&self) -> Vec<Warning> {
-        let now = Time::now();
+        let now = CertificateTime::now();
         let mut warnings = Vec::new();
         for File { role, path, periods, flaw } in &self.files {
             let has_valid = periods.iter().any(|period| period.check(now).is_ok());
@@ -206,7 +206,7 @@ fn setup(error: impl fmt::Display) -> Error {
 fn authorities(path: &Path, files: &mut Vec<File>) -> Result<Trusted, Error> {
     let (certificates, flaw) = pem::authorities(path)?;
     let periods = certificates.iter().map(|certificate| certificate.period).collect();
-    files.push(File { role: Role::Authorities, path: path.to_owned(), periods, flaw });
+    files.push(File { role: TlsFileRole::Authorities, path: path.to_owned(), periods, flaw });
     Ok(certificates.into())
 }
 
@@ -230,14 +230,18 @@ fn pair(
     let pem::Chain { leaf, all, flaw } = pem::chain(certificate)?;
     let path = certificate.to_owned();
     if !leaf.key.is_supported() {
-        let cause = Cause::UnsupportedKey(leaf.key.kind.to_string());
-        return Err(Error::file(Role::Certificate, &path, cause));
+        let cause = TlsFileCause::UnsupportedKey(leaf.key.kind.to_string());
+        return Err(Error::file(TlsFileRole::Certificate, &path, cause));
     }
     let private = pem::key(key)?;
     if private.public_key().is_some_and(|public| public.as_ref() != leaf.key.info.as_slice()) {
-        return Err(Error::file(Role::Key, key, Cause::OtherKey { certificate: path }));
+        return Err(Error::file(
+            TlsFileRole::Key,
+            key,
+            TlsFileCause::OtherKey { certificate: path },
+        ));
     }
-    files.push(File { role: Role::Certificate, path, periods: vec![leaf.period], flaw });
+    files.push(File { role: TlsFileRole::Certificate, path, periods: vec![leaf.period], flaw });
     Ok(Some(Arc::new(CertifiedKey::new(all.into_iter().map(Into::into).collect(), private))))
 }
 

@@ -9,7 +9,7 @@ use super::error::Error;
 use super::pem;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Names {
+pub struct CertificateNames {
     /// The subject's common name. Empty if it has none.
     pub common_name: String,
     /// The host names in the subject alternative names, which may begin with `*.`.
@@ -18,7 +18,7 @@ pub struct Names {
     pub addresses: Vec<IpAddr>,
 }
 
-impl Names {
+impl CertificateNames {
     /// Reads the names of the first certificate in a file.
     ///
     /// # Errors
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn hosts_are_compared_as_in_go() {
-        let names = Names {
+        let names = CertificateNames {
             common_name: "node".to_owned(),
             dns: vec!["a.example.com".to_owned(), "*.Cluster.Local".to_owned()],
             addresses: vec!["10.0.0.1".parse().unwrap(), "fd00::1".parse().unwrap()],

@@ -5,19 +5,19 @@ use std::fmt;
 use chrono::{DateTime, NaiveDateTime};
 use rustls::pki_types::UnixTime;
 
-use super::der::{GENERALIZED_TIME, Reader, UTC_TIME, Value};
+use super::der::{DerReader, DerValue, GENERALIZED_TIME, UTC_TIME};
 
 /// Unix time in seconds. It is printed as in RFC 3339.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Time(pub i64);
+pub struct CertificateTime(pub i64);
 
-impl Time {
+impl CertificateTime {
     pub(super) fn now() -> Self {
         UnixTime::now().into()
     }
 
     /// Parses a time in a certificate. Beyond RFC 5280, Go accepts a zone such as `+0100`, and a `UTCTime` without seconds.
-    fn parse(value: Value<'_>) -> Option<Self> {
+    fn parse(value: DerValue<'_>) -> Option<Self> {
         let text = str::from_utf8(value.content).ok()?;
         let (digits, zone) = text.split_at(text.find(|it: char| !it.is_ascii_digit())?);
         let century = if digits < "50" { "20" } else { "19" };
@@ -53,13 +53,13 @@ fn zone_seconds(zone: &str) -> Option<i64> {
     Some(sign * (hours * 60 + minutes) * 60)
 }
 
-impl From<UnixTime> for Time {
+impl From<UnixTime> for CertificateTime {
     fn from(time: UnixTime) -> Self {
         Self(i64::try_from(time.as_secs()).unwrap_or(i64::MAX))
     }
 }
 
-impl fmt::Display for Time {
+impl fmt::Display for CertificateTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match DateTime::from_timestamp(self.0, 0) {
             Some(time) => write!(f, "{}", time.format("%FT%TZ")),
@@ -71,26 +71,29 @@ impl fmt::Display for Time {
 /// The validity period of a certificate, both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Period {
-    pub(super) not_before: Time,
-    pub(super) not_after: Time,
+    pub(super) not_before: CertificateTime,
+    pub(super) not_after: CertificateTime,
 }
 
 /// Why a certificate is not valid now. Error messages print it after the certificate's name, as in "NAME expired at TIME".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OutOfDate {
     #[error("expired at {0}")]
-    Expired(Time),
+    Expired(CertificateTime),
     #[error("is not valid before {0}; a clock may be wrong")]
-    NotYetValid(Time),
+    NotYetValid(CertificateTime),
 }
 
 impl Period {
     pub(super) fn parse(validity: &[u8]) -> Option<Self> {
-        let mut times = Reader::new(validity);
-        Some(Self { not_before: Time::parse(times.any()?)?, not_after: Time::parse(times.any()?)? })
+        let mut times = DerReader::new(validity);
+        Some(Self {
+            not_before: CertificateTime::parse(times.any()?)?,
+            not_after: CertificateTime::parse(times.any()?)?,
+        })
     }
 
-    pub(super) fn check(self, now: Time) -> Result<(), OutOfDate> {
+    pub(super) fn check(self, now: CertificateTime) -> Result<(), OutOfDate> {
         if now > self.not_after {
             return Err(OutOfDate::Expired(self.not_after));
         }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::der::{self, IDENTIFIER, INTEGER, Reader, SEQUENCE};
+use super::der::{self, DerReader, IDENTIFIER, INTEGER, SEQUENCE};
 
 /// The encoded identifier of `anyPolicy`.
 const ANY: &[u8] = &[0x55, 0x1d, 0x20, 0];
@@ -23,7 +23,7 @@ pub(super) struct Policies {
 
 impl Policies {
     /// Reads the value of the extension `certificatePolicies`. `None` if it is invalid or has a policy twice.
-    pub(super) fn read_asserted(&mut self, mut value: Reader<'_>) -> Option<()> {
+    pub(super) fn read_asserted(&mut self, mut value: DerReader<'_>) -> Option<()> {
         for id in value.enter(SEQUENCE)?.each(|list| list.enter(SEQUENCE)?.long_identifier())? {
             if !self.asserted.insert(id.to_vec()) {
                 return None;
@@ -33,7 +33,7 @@ impl Policies {
     }
 
     /// Reads the value of the extension `policyMappings`. `None` if it is invalid.
-    pub(super) fn read_mappings(&mut self, mut value: Reader<'_>) -> Option<()> {
+    pub(super) fn read_mappings(&mut self, mut value: DerReader<'_>) -> Option<()> {
         self.mappings = value.enter(SEQUENCE)?.each(|list| {
             let mut pair = list.enter(SEQUENCE)?;
             Some((pair.content(IDENTIFIER)?.to_vec(), pair.content(IDENTIFIER)?.to_vec()))
@@ -42,7 +42,7 @@ impl Policies {
     }
 
     /// Reads the value of the extension `policyConstraints`. `None` if it is invalid.
-    pub(super) fn read_constraints(&mut self, mut value: Reader<'_>) -> Option<()> {
+    pub(super) fn read_constraints(&mut self, mut value: DerReader<'_>) -> Option<()> {
         let mut fields = value.enter(SEQUENCE)?;
         if fields.next_is(der::primitive(0)) {
             self.require_explicit = constraint(fields.number(der::primitive(0))?);
@@ -54,7 +54,7 @@ impl Policies {
     }
 
     /// Reads the value of the extension `inhibitAnyPolicy`. `None` if it is invalid.
-    pub(super) fn read_inhibit_any(&mut self, mut value: Reader<'_>) -> Option<()> {
+    pub(super) fn read_inhibit_any(&mut self, mut value: DerReader<'_>) -> Option<()> {
         self.inhibit_any = constraint(value.number(INTEGER)?);
         Some(())
     }

@@ -6,7 +6,7 @@
 use std::io;
 use std::net::IpAddr;
 
-use super::names::Names;
+use super::names::CertificateNames;
 
 /// Functions for DNS lookups. They block.
 pub struct Resolver<Forward, Reverse> {
@@ -17,7 +17,7 @@ pub struct Resolver<Forward, Reverse> {
 /// Checks that a verified certificate with `names` is for the address `remote`, and fails if it is for other hosts. DNS is used
 /// only if no IP address in the certificate matches.
 pub fn check_remote<Forward, Reverse>(
-    names: &Names,
+    names: &CertificateNames,
     remote: IpAddr,
     resolver: &Resolver<Forward, Reverse>,
 ) -> Result<(), String>
@@ -55,7 +55,7 @@ where
 }
 
 /// Whether a DNS name of the certificate matches `host`. As in etcd, a wildcard matches any number of labels.
-fn includes(names: &Names, host: &str) -> bool {
+fn includes(names: &CertificateNames, host: &str) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     names.dns.iter().any(|name| {
         let name = name.to_ascii_lowercase();
@@ -70,7 +70,7 @@ mod tests {
 
     /// `node.example.com` is 10.0.0.1, whose name is `x.y.internal`.
     fn check(dns: &[&str], addresses: &[&str], remote: &str) -> Result<(), String> {
-        let names = Names {
+        let names = CertificateNames {
             common_name: "node".to_owned(),
             dns: dns.iter().map(|&name| name.to_owned()).collect(),
             addresses: addresses.iter().map(|address| address.parse().unwrap()).collect(),

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use rustls::CertificateError;
 
 use super::certificate::Certificate;
-use super::names::Names;
+use super::names::CertificateNames;
 
 #[derive(Debug, Default)]
 pub(super) struct Rules {
@@ -30,7 +30,7 @@ impl Rules {
         if self.common_names.is_empty() && self.hostnames.is_empty() {
             return Ok(());
         }
-        let names = Names::of(leaf);
+        let names = CertificateNames::of(leaf);
         let is_allowed = self.common_names.contains(&names.common_name)
             || self.hostnames.iter().any(|host| names.include(host));
         if is_allowed {

@@ -5,28 +5,28 @@ use std::fmt;
 use aws_lc_rs::signature::{self as algorithms, UnparsedPublicKey, VerificationAlgorithm};
 use rustls::SignatureScheme;
 
-use super::der::{Algorithm, INTEGER, NULL, Reader, SEQUENCE, Value};
+use super::der::{Algorithm, DerReader, DerValue, INTEGER, NULL, SEQUENCE};
 
 /// Advice for error messages, which lists the supported types of public keys.
 pub(super) const SUPPORTED_KEYS: &str =
     "use ECDSA with P-256, P-384 or P-521, Ed25519, or RSA with 2048 to 8192 bits";
 
 /// The schemes for the signatures of handshakes, the preferred one first.
-pub(super) const HANDSHAKE_SCHEMES: [(SignatureScheme, Scheme); 10] = [
-    (SignatureScheme::ECDSA_NISTP384_SHA384, Scheme::Ecdsa(Hash::Sha384)),
-    (SignatureScheme::ECDSA_NISTP256_SHA256, Scheme::Ecdsa(Hash::Sha256)),
-    (SignatureScheme::ECDSA_NISTP521_SHA512, Scheme::Ecdsa(Hash::Sha512)),
-    (SignatureScheme::ED25519, Scheme::Ed25519),
-    (SignatureScheme::RSA_PSS_SHA512, Scheme::Pss(Hash::Sha512)),
-    (SignatureScheme::RSA_PSS_SHA384, Scheme::Pss(Hash::Sha384)),
-    (SignatureScheme::RSA_PSS_SHA256, Scheme::Pss(Hash::Sha256)),
-    (SignatureScheme::RSA_PKCS1_SHA512, Scheme::Pkcs1(Hash::Sha512)),
-    (SignatureScheme::RSA_PKCS1_SHA384, Scheme::Pkcs1(Hash::Sha384)),
-    (SignatureScheme::RSA_PKCS1_SHA256, Scheme::Pkcs1(Hash::Sha256)),
+pub(super) const HANDSHAKE_SCHEMES: [(SignatureScheme, SigningScheme); 10] = [
+    (SignatureScheme::ECDSA_NISTP384_SHA384, SigningScheme::Ecdsa(SignatureHash::Sha384)),
+    (SignatureScheme::ECDSA_NISTP256_SHA256, SigningScheme::Ecdsa(SignatureHash::Sha256)),
+    (SignatureScheme::ECDSA_NISTP521_SHA512, SigningScheme::Ecdsa(SignatureHash::Sha512)),
+    (SignatureScheme::ED25519, SigningScheme::Ed25519),
+    (SignatureScheme::RSA_PSS_SHA512, SigningScheme::Pss(SignatureHash::Sha512)),
+    (SignatureScheme::RSA_PSS_SHA384, SigningScheme::Pss(SignatureHash::Sha384)),
+    (SignatureScheme::RSA_PSS_SHA256, SigningScheme::Pss(SignatureHash::Sha256)),
+    (SignatureScheme::RSA_PKCS1_SHA512, SigningScheme::Pkcs1(SignatureHash::Sha512)),
+    (SignatureScheme::RSA_PKCS1_SHA384, SigningScheme::Pkcs1(SignatureHash::Sha384)),
+    (SignatureScheme::RSA_PKCS1_SHA256, SigningScheme::Pkcs1(SignatureHash::Sha256)),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Hash {
+pub(super) enum SignatureHash {
     Sha256,
     Sha384,
     Sha512,
@@ -34,25 +34,25 @@ pub(super) enum Hash {
 
 /// A signature algorithm with its hash function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scheme {
-    Pkcs1(Hash),
+pub(super) enum SigningScheme {
+    Pkcs1(SignatureHash),
     /// RSA-PSS with a salt that is as long as the hash.
-    Pss(Hash),
-    Ecdsa(Hash),
+    Pss(SignatureHash),
+    Ecdsa(SignatureHash),
     Ed25519,
 }
 
-impl Scheme {
+impl SigningScheme {
     /// Parses a certificate's signature algorithm. If it is unsupported, the error text completes the phrase "signed with ...".
     pub(super) fn of(algorithm: &Algorithm<'_>) -> Result<Self, String> {
         let id = &algorithm.id;
         Ok(match id.as_str() {
-            "1.2.840.113549.1.1.11" => Self::Pkcs1(Hash::Sha256),
-            "1.2.840.113549.1.1.12" => Self::Pkcs1(Hash::Sha384),
-            "1.2.840.113549.1.1.13" => Self::Pkcs1(Hash::Sha512),
-            "1.2.840.10045.4.3.2" => Self::Ecdsa(Hash::Sha256),
-            "1.2.840.10045.4.3.3" => Self::Ecdsa(Hash::Sha384),
-            "1.2.840.10045.4.3.4" => Self::Ecdsa(Hash::Sha512),
+            "1.2.840.113549.1.1.11" => Self::Pkcs1(SignatureHash::Sha256),
+            "1.2.840.113549.1.1.12" => Self::Pkcs1(SignatureHash::Sha384),
+            "1.2.840.113549.1.1.13" => Self::Pkcs1(SignatureHash::Sha512),
+            "1.2.840.10045.4.3.2" => Self::Ecdsa(SignatureHash::Sha256),
+            "1.2.840.10045.4.3.3" => Self::Ecdsa(SignatureHash::Sha384),
+            "1.2.840.10045.4.3.4" => Self::Ecdsa(SignatureHash::Sha512),
             "1.3.101.112" if algorithm.parameters.is_empty() => Self::Ed25519,
             "1.2.840.113549.1.1.10" => Self::Pss(pss_hash(algorithm.parameters).ok_or(
                 "unsupported parameters of RSA-PSS: the salt must be as long as the hash",
@@ -67,20 +67,20 @@ impl Scheme {
 }
 
 /// The hash in the parameters of RSA-PSS. `None` unless the mask has the same one, and the salt is as long.
-fn pss_hash(parameters: &[u8]) -> Option<Hash> {
-    let mut fields = Reader::new(parameters).enter(SEQUENCE)?;
+fn pss_hash(parameters: &[u8]) -> Option<SignatureHash> {
+    let mut fields = DerReader::new(parameters).enter(SEQUENCE)?;
     let digest = fields.explicit(0)?.algorithm()?;
     let mask = fields.explicit(1)?.algorithm()?;
-    let mask_digest = Reader::new(mask.parameters).algorithm()?;
+    let mask_digest = DerReader::new(mask.parameters).algorithm()?;
     let salt_bytes = fields.explicit(2)?.number(INTEGER)?;
     let trailer = match fields.is_empty() {
         true => 1,
         false => fields.explicit(3)?.number(INTEGER)?,
     };
     let hash = match (digest.id.as_str(), salt_bytes) {
-        ("2.16.840.1.101.3.4.2.1", 32) => Hash::Sha256,
-        ("2.16.840.1.101.3.4.2.2", 48) => Hash::Sha384,
-        ("2.16.840.1.101.3.4.2.3", 64) => Hash::Sha512,
+        ("2.16.840.1.101.3.4.2.1", 32) => SignatureHash::Sha256,
+        ("2.16.840.1.101.3.4.2.2", 48) => SignatureHash::Sha384,
+        ("2.16.840.1.101.3.4.2.3", 64) => SignatureHash::Sha512,
         _ => return None,
     };
     let is_usual = mask.id == "1.2.840.113549.1.1.8"
@@ -91,7 +91,7 @@ fn pss_hash(parameters: &[u8]) -> Option<Hash> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum PublicKeyKind {
     /// An RSA key, with the size of its modulus in bits.
     Rsa(usize),
     /// An ECDSA key, with the size of its NIST curve in bits.
@@ -101,7 +101,7 @@ pub(super) enum Kind {
     Other(String),
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for PublicKeyKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Rsa(bits) => write!(f, "RSA with {bits} bits"),
@@ -119,7 +119,7 @@ impl fmt::Display for Kind {
 
 #[derive(Debug)]
 pub(super) struct PublicKey {
-    pub(super) kind: Kind,
+    pub(super) kind: PublicKeyKind,
     /// The `SubjectPublicKeyInfo`, DER.
     pub(super) info: Vec<u8>,
     bytes: Vec<u8>,
@@ -127,59 +127,99 @@ pub(super) struct PublicKey {
 
 impl PublicKey {
     /// Parses a certificate's public key. Fails if Go's parser would. A key of an unknown kind parses, but verifies no signature.
-    pub(super) fn parse(info: Value<'_>) -> Result<Self, String> {
-        let mut fields = Reader::new(info.content);
+    pub(super) fn parse(info: DerValue<'_>) -> Result<Self, String> {
+        let mut fields = DerReader::new(info.content);
         let Algorithm { id, parameters } = fields.algorithm().ok_or("has an invalid key")?;
         let bytes = fields.bits().ok_or("has an invalid key")?.right_aligned();
         let kind = match id.as_str() {
-            "1.2.840.113549.1.1.1" => {
-                Kind::Rsa(modulus_bits(parameters, &bytes).ok_or("has an invalid RSA key")?)
-            }
-            "1.2.840.10045.2.1" => Kind::Ecdsa(curve(parameters, &bytes)?),
-            "1.3.101.112" if parameters.is_empty() && bytes.len() == 32 => Kind::Ed25519,
+            "1.2.840.113549.1.1.1" => PublicKeyKind::Rsa(
+                modulus_bits(parameters, &bytes).ok_or("has an invalid RSA key")?,
+            ),
+            "1.2.840.10045.2.1" => PublicKeyKind::Ecdsa(curve(parameters, &bytes)?),
+            "1.3.101.112" if parameters.is_empty() && bytes.len() == 32 => PublicKeyKind::Ed25519,
             "1.3.101.112" => return Err("has an invalid Ed25519 key".to_owned()),
             "1.2.840.10040.4.1" if !is_dsa_key(parameters, &bytes) => {
                 return Err("has an invalid DSA key".to_owned());
             }
-            _ => Kind::Other(id),
+            _ => PublicKeyKind::Other(id),
         };
         Ok(Self { kind, info: info.encoded.to_vec(), bytes })
     }
 
     pub(super) fn is_supported(&self) -> bool {
-        matches!(self.kind, Kind::Rsa(2048..=8192) | Kind::Ecdsa(256 | 384 | 521) | Kind::Ed25519)
+        matches!(
+            self.kind,
+            PublicKeyKind::Rsa(2048..=8192)
+                | PublicKeyKind::Ecdsa(256 | 384 | 521)
+                | PublicKeyKind::Ed25519
+        )
     }
 
     /// Whether TLS 1.3 allows the scheme for this key: PKCS #1 never, and ECDSA with only one hash for each curve.
-    pub(super) fn suits_tls13(&self, scheme: Scheme) -> bool {
+    pub(super) fn suits_tls13(&self, scheme: SigningScheme) -> bool {
         match scheme {
-            Scheme::Pkcs1(_) => false,
-            Scheme::Ecdsa(Hash::Sha256) => self.kind == Kind::Ecdsa(256),
-            Scheme::Ecdsa(Hash::Sha384) => self.kind == Kind::Ecdsa(384),
-            Scheme::Ecdsa(Hash::Sha512) => self.kind == Kind::Ecdsa(521),
-            Scheme::Pss(_) | Scheme::Ed25519 => true,
+            SigningScheme::Pkcs1(_) => false,
+            SigningScheme::Ecdsa(SignatureHash::Sha256) => self.kind == PublicKeyKind::Ecdsa(256),
+            SigningScheme::Ecdsa(SignatureHash::Sha384) => self.kind == PublicKeyKind::Ecdsa(384),
+            SigningScheme::Ecdsa(SignatureHash::Sha512) => self.kind == PublicKeyKind::Ecdsa(521),
+            SigningScheme::Pss(_) | SigningScheme::Ed25519 => true,
         }
     }
 
-    pub(super) fn has_signed(&self, scheme: Scheme, message: &[u8], signature: &[u8]) -> bool {
-        use Hash::{Sha256, Sha384, Sha512};
+    pub(super) fn has_signed(
+        &self,
+        scheme: SigningScheme,
+        message: &[u8],
+        signature: &[u8],
+    ) -> bool {
+        use SignatureHash::{Sha256, Sha384, Sha512};
         let algorithm: &'static dyn VerificationAlgorithm = match (&self.kind, scheme) {
-            (Kind::Rsa(_), Scheme::Pkcs1(Sha256)) => &algorithms::RSA_PKCS1_2048_8192_SHA256,
-            (Kind::Rsa(_), Scheme::Pkcs1(Sha384)) => &algorithms::RSA_PKCS1_2048_8192_SHA384,
-            (Kind::Rsa(_), Scheme::Pkcs1(Sha512)) => &algorithms::RSA_PKCS1_2048_8192_SHA512,
-            (Kind::Rsa(_), Scheme::Pss(Sha256)) => &algorithms::RSA_PSS_2048_8192_SHA256,
-            (Kind::Rsa(_), Scheme::Pss(Sha384)) => &algorithms::RSA_PSS_2048_8192_SHA384,
-            (Kind::Rsa(_), Scheme::Pss(Sha512)) => &algorithms::RSA_PSS_2048_8192_SHA512,
-            (Kind::Ecdsa(256), Scheme::Ecdsa(Sha256)) => &algorithms::ECDSA_P256_SHA256_ASN1,
-            (Kind::Ecdsa(256), Scheme::Ecdsa(Sha384)) => &algorithms::ECDSA_P256_SHA384_ASN1,
-            (Kind::Ecdsa(256), Scheme::Ecdsa(Sha512)) => &algorithms::ECDSA_P256_SHA512_ASN1,
-            (Kind::Ecdsa(384), Scheme::Ecdsa(Sha256)) => &algorithms::ECDSA_P384_SHA256_ASN1,
-            (Kind::Ecdsa(384), Scheme::Ecdsa(Sha384)) => &algorithms::ECDSA_P384_SHA384_ASN1,
-            (Kind::Ecdsa(384), Scheme::Ecdsa(Sha512)) => &algorithms::ECDSA_P384_SHA512_ASN1,
-            (Kind::Ecdsa(521), Scheme::Ecdsa(Sha256)) => &algorithms::ECDSA_P521_SHA256_ASN1,
-            (Kind::Ecdsa(521), Scheme::Ecdsa(Sha384)) => &algorithms::ECDSA_P521_SHA384_ASN1,
-            (Kind::Ecdsa(521), Scheme::Ecdsa(Sha512)) => &algorithms::ECDSA_P521_SHA512_ASN1,
-            (Kind::Ed25519, Scheme::Ed25519) => &algorithms::ED25519,
+            (PublicKeyKind::Rsa(_), SigningScheme::Pkcs1(Sha256)) => {
+                &algorithms::RSA_PKCS1_2048_8192_SHA256
+            }
+            (PublicKeyKind::Rsa(_), SigningScheme::Pkcs1(Sha384)) => {
+                &algorithms::RSA_PKCS1_2048_8192_SHA384
+            }
+            (PublicKeyKind::Rsa(_), SigningScheme::Pkcs1(Sha512)) => {
+                &algorithms::RSA_PKCS1_2048_8192_SHA512
+            }
+            (PublicKeyKind::Rsa(_), SigningScheme::Pss(Sha256)) => {
+                &algorithms::RSA_PSS_2048_8192_SHA256
+            }
+            (PublicKeyKind::Rsa(_), SigningScheme::Pss(Sha384)) => {
+                &algorithms::RSA_PSS_2048_8192_SHA384
+            }
+            (PublicKeyKind::Rsa(_), SigningScheme::Pss(Sha512)) => {
+                &algorithms::RSA_PSS_2048_8192_SHA512
+            }
+            (PublicKeyKind::Ecdsa(256), SigningScheme::Ecdsa(Sha256)) => {
+                &algorithms::ECDSA_P256_SHA256_ASN1
+            }
+            (PublicKeyKind::Ecdsa(256), SigningScheme::Ecdsa(Sha384)) => {
+                &algorithms::ECDSA_P256_SHA384_ASN1
+            }
+            (PublicKeyKind::Ecdsa(256), SigningScheme::Ecdsa(Sha512)) => {
+                &algorithms::ECDSA_P256_SHA512_ASN1
+            }
+            (PublicKeyKind::Ecdsa(384), SigningScheme::Ecdsa(Sha256)) => {
+                &algorithms::ECDSA_P384_SHA256_ASN1
+            }
+            (PublicKeyKind::Ecdsa(384), SigningScheme::Ecdsa(Sha384)) => {
+                &algorithms::ECDSA_P384_SHA384_ASN1
+            }
+            (PublicKeyKind::Ecdsa(384), SigningScheme::Ecdsa(Sha512)) => {
+                &algorithms::ECDSA_P384_SHA512_ASN1
+            }
+            (PublicKeyKind::Ecdsa(521), SigningScheme::Ecdsa(Sha256)) => {
+                &algorithms::ECDSA_P521_SHA256_ASN1
+            }
+            (PublicKeyKind::Ecdsa(521), SigningScheme::Ecdsa(Sha384)) => {
+                &algorithms::ECDSA_P521_SHA384_ASN1
+            }
+            (PublicKeyKind::Ecdsa(521), SigningScheme::Ecdsa(Sha512)) => {
+                &algorithms::ECDSA_P521_SHA512_ASN1
+            }
+            (PublicKeyKind::Ed25519, SigningScheme::Ed25519) => &algorithms::ED25519,
             _ => return false,
         };
         UnparsedPublicKey::new(algorithm, &self.bytes).verify(message, signature).is_ok()
@@ -195,7 +235,7 @@ fn bits(number: &[u8]) -> usize {
 
 /// The size in bits of an RSA key. `None` if the key is invalid.
 fn modulus_bits(parameters: &[u8], key: &[u8]) -> Option<usize> {
-    let mut numbers = Reader::new(key).enter(SEQUENCE)?;
+    let mut numbers = DerReader::new(key).enter(SEQUENCE)?;
     let modulus = numbers.positive()?;
     let exponent = numbers.number(INTEGER)?;
     if parameters == NULL && exponent > 0 { Some(bits(modulus)) } else { None }
@@ -203,13 +243,13 @@ fn modulus_bits(parameters: &[u8], key: &[u8]) -> Option<usize> {
 
 /// Whether a DSA key and its three parameters are positive numbers.
 fn is_dsa_key(parameters: &[u8], key: &[u8]) -> bool {
-    let Some(mut numbers) = Reader::new(parameters).enter(SEQUENCE) else { return false };
-    Reader::new(key).positive().is_some() && (0..3).all(|_| numbers.positive().is_some())
+    let Some(mut numbers) = DerReader::new(parameters).enter(SEQUENCE) else { return false };
+    DerReader::new(key).positive().is_some() && (0..3).all(|_| numbers.positive().is_some())
 }
 
 /// The size in bits of the named curve in an ECDSA key's `parameters`. Fails if `point` is not on that curve.
 fn curve(parameters: &[u8], point: &[u8]) -> Result<usize, String> {
-    let named = Reader::new(parameters).identifier();
+    let named = DerReader::new(parameters).identifier();
     let named =
         named.ok_or("has an ECDSA key with explicit parameters instead of a curve's name")?;
     let bits: usize = match named.as_str() {

@@ -20,9 +20,9 @@ use rustls::{
 };
 
 use super::certificate::Certificate;
-use super::failure::Failure;
-use super::names::Names;
-use super::period::Time;
+use super::failure::TlsFailure;
+use super::names::CertificateNames;
+use super::period::CertificateTime;
 use super::server_name::{self, HANDSHAKE_RECORD, Hello};
 
 const RECEIVE_BYTES: usize = 32 * 1024;
@@ -52,7 +52,7 @@ fn with_buffer<T>(
 }
 
 /// A connection with or without TLS.
-pub enum Stream<S> {
+pub enum MaybeTlsStream<S> {
     Plain(S),
     /// A TLS connection whose handshake is complete.
     Tls(Box<Encrypted<S>>),
@@ -67,10 +67,10 @@ pub struct Encrypted<S> {
     is_new: bool,
     /// The bytes of a `ClientHello` that have arrived so far. `None` if no `ClientHello` is expected.
     hello: Option<Vec<u8>>,
-    names: Option<Names>,
+    names: Option<CertificateNames>,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
     /// Waits for a client's handshake, without a timeout.
     ///
     /// # Errors
@@ -108,16 +108,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream<S> {
             let is_resumed = encrypted.tls.handshake_kind() == Some(HandshakeKind::Resumed);
             if is_resumed && matches!(encrypted.tls, Connection::Server(_)) {
                 // Check the validity period again: for a resumed session, `rustls` does not verify the certificate.
-                let checked = certificate.period.check(Time::now());
+                let checked = certificate.period.check(CertificateTime::now());
                 checked.map_err(|cause| failed(certificate.violation(cause.to_string())))?;
             }
-            encrypted.names = Some(Names::of(&certificate));
+            encrypted.names = Some(CertificateNames::of(&certificate));
         }
         Ok(Self::Tls(encrypted))
     }
 }
 
-impl<S> Stream<S> {
+impl<S> MaybeTlsStream<S> {
     pub fn is_encrypted(&self) -> bool {
         matches!(self, Self::Tls(_))
     }
@@ -128,7 +128,7 @@ impl<S> Stream<S> {
     }
 
     /// All names in the other side's certificate, if there is one.
-    pub fn names(&self) -> Option<&Names> {
+    pub fn names(&self) -> Option<&CertificateNames> {
         match self {
             Self::Plain(_) => None,
             Self::Tls(encrypted) => encrypted.names.as_ref(),
@@ -156,7 +156,7 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
 }
 
 fn failed(error: impl Into<rustls::Error>) -> io::Error {
-    invalid(Failure(error.into()))
+    invalid(TlsFailure(error.into()))
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
@@ -317,7 +317,7 @@ impl<S: AsyncWrite + Unpin> Write for Socket<'_, '_, S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for MaybeTlsStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -330,7 +330,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for MaybeTlsStream<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::authority::{Authority, CertificateRequest, Issued};
-use super::{Identity, Settings};
+use super::{Settings, TlsIdentity};
 
 /// An authority, and a directory for the files of a test.
 struct Files {
@@ -46,7 +46,7 @@ impl Files {
         }
     }
 
-    fn identity(&self, name: &str) -> Arc<Identity> {
-        Identity::load(&self.settings(name, &self.issue(name))).unwrap()
+    fn identity(&self, name: &str) -> Arc<TlsIdentity> {
+        TlsIdentity::load(&self.settings(name, &self.issue(name))).unwrap()
     }
 }

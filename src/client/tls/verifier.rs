@@ -11,12 +11,12 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved,
     SignatureScheme,
 };
-use urd_base::tls::Version;
+use urd_base::tls::TlsVersion;
 
-use super::certificate::{Certificate, Violation};
+use super::certificate::{Certificate, CertificateViolation};
 use super::extensions::Purpose;
-use super::failure::Failure;
-use super::names::Names;
+use super::failure::TlsFailure;
+use super::names::CertificateNames;
 use super::rules::Rules;
 use super::signature::HANDSHAKE_SCHEMES;
 use super::{chain, pem, server_name};
@@ -34,7 +34,7 @@ macro_rules! check_signatures {
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
             let certificate = Certificate::parse(certificate)?;
-            check_signature(Version::Tls12, &Self::signed(message), &certificate, signature)
+            check_signature(TlsVersion::Tls12, &Self::signed(message), &certificate, signature)
         }
 
         fn verify_tls13_signature(
@@ -43,7 +43,12 @@ macro_rules! check_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            check_signature(Version::Tls13, message, &Certificate::parse(certificate)?, signature)
+            check_signature(
+                TlsVersion::Tls13,
+                message,
+                &Certificate::parse(certificate)?,
+                signature,
+            )
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -53,7 +58,7 @@ macro_rules! check_signatures {
 }
 
 pub(super) fn check_signature(
-    version: Version,
+    version: TlsVersion,
     message: &[u8],
     certificate: &Certificate,
     signed: &DigitallySignedStruct,
@@ -62,7 +67,7 @@ pub(super) fn check_signature(
     let offered = HANDSHAKE_SCHEMES.iter().find(|(number, _)| *number == signed.scheme);
     let scheme = offered
         .map(|(_, scheme)| *scheme)
-        .filter(|scheme| version == Version::Tls12 || certificate.key.suits_tls13(*scheme))
+        .filter(|scheme| version == TlsVersion::Tls12 || certificate.key.suits_tls13(*scheme))
         .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
     if !certificate.key.has_signed(scheme, message, signed.signature()) {
         return Err(CertificateError::BadSignature.into());
@@ -71,7 +76,7 @@ pub(super) fn check_signature(
 }
 
 /// Parses the certificates sent after the leaf, without duplicates. As in Go, a malformed one is an error even if it is unneeded.
-fn parse_all(sent: &[CertificateDer<'_>]) -> Result<Vec<Certificate>, Violation> {
+fn parse_all(sent: &[CertificateDer<'_>]) -> Result<Vec<Certificate>, CertificateViolation> {
     let mut seen: BTreeSet<&[u8]> = BTreeSet::new();
     sent.iter().filter(|der| seen.insert(der)).map(|der| Certificate::parse(der)).collect()
 }
@@ -84,13 +89,13 @@ pub fn check_client(
     leaf: &CertificateDer<'_>,
     sent: &[CertificateDer<'_>],
     trusted: &[CertificateDer<'_>],
-) -> Result<Names, Failure> {
+) -> Result<CertificateNames, TlsFailure> {
     let check = || {
         let verifier = ClientVerifier::new(Some(parse_all(trusted)?.into()), Rules::default());
         verifier.verify_client_cert(leaf, sent, UnixTime::now())?;
-        Ok(Names::of(&Certificate::parse(leaf)?))
+        Ok(CertificateNames::of(&Certificate::parse(leaf)?))
     };
-    check().map_err(Failure)
+    check().map_err(TlsFailure)
 }
 
 #[derive(Debug)]
@@ -185,7 +190,7 @@ impl ServerCertVerifier for ServerVerifier {
         let leaf = Certificate::parse(end_entity)?;
         let sent = parse_all(intermediates)?;
         chain::verify(&leaf, &sent, trusted, Purpose::Server, now)?;
-        let names = Names::of(&leaf);
+        let names = CertificateNames::of(&leaf);
         let check = |name: &ServerName<'_>| match names.include(&name.to_str()) {
             true => Ok(()),
             false => Err(CertificateError::NotValidForNameContext {

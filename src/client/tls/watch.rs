@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
-use super::error::{Cause, Error, Flaw, Warning};
-use super::identity::Identity;
-use super::period::{OutOfDate, Time};
+use super::error::{Error, Flaw, TlsFileCause, Warning};
+use super::identity::TlsIdentity;
+use super::period::{CertificateTime, OutOfDate};
 
 /// Interval between checks for changed TLS files.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -21,22 +21,22 @@ const INTERVAL: Duration = Duration::from_secs(1);
 type Stamp = Option<[u64; 6]>;
 
 /// The TLS identities whose files this process watches, each with its purpose, such as "client".
-static WATCHED: Mutex<Vec<(&str, Weak<Identity>)>> = Mutex::new(Vec::new());
+static WATCHED: Mutex<Vec<(&str, Weak<TlsIdentity>)>> = Mutex::new(Vec::new());
 
 /// When the certificate in a file expires.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Expiry {
+pub struct CertificateExpiry {
     pub purpose: &'static str,
     pub path: PathBuf,
-    pub time: Time,
+    pub time: CertificateTime,
 }
 
 /// When each watched certificate file expires. A file is listed once for each purpose that it serves, such as "client".
-pub fn expiries() -> Vec<Expiry> {
+pub fn expiries() -> Vec<CertificateExpiry> {
     let mut all = Vec::new();
     for (purpose, identity) in &*WATCHED.lock().unwrap_or_else(PoisonError::into_inner) {
         let files = identity.upgrade().map(|identity| identity.expiries()).unwrap_or_default();
-        all.extend(files.into_iter().map(|(path, time)| Expiry { purpose, path, time }));
+        all.extend(files.into_iter().map(|(path, time)| CertificateExpiry { purpose, path, time }));
     }
     all.sort();
     all.dedup_by(|one, other| (one.purpose, &one.path) == (other.purpose, &other.path));
@@ -44,7 +44,7 @@ pub fn expiries() -> Vec<Expiry> {
 }
 
 /// Reloads the TLS files of `identity` when they change, until it is dropped. `purpose`, such as "client", labels log messages.
-pub fn watch(identity: &Arc<Identity>, purpose: &'static str) {
+pub fn watch(identity: &Arc<TlsIdentity>, purpose: &'static str) {
     if identity.settings().files().next().is_none() {
         return;
     }
@@ -52,7 +52,7 @@ pub fn watch(identity: &Arc<Identity>, purpose: &'static str) {
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .push((purpose, Arc::downgrade(identity)));
-    let mut watched = Watched::new(identity, purpose);
+    let mut watched = WatchedIdentity::new(identity, purpose);
     watched.warn(identity);
     let spawned = urd_base::thread::spawn("urd-certs", move || {
         loop {
@@ -67,28 +67,28 @@ pub fn watch(identity: &Arc<Identity>, purpose: &'static str) {
     }
 }
 
-pub(super) struct Watched {
-    identity: Weak<Identity>,
+pub(super) struct WatchedIdentity {
+    identity: Weak<TlsIdentity>,
     purpose: &'static str,
     /// Metadata of the TLS files when they were last loaded or refused. A change causes a reload.
     settled: Vec<Stamp>,
     /// Metadata of the TLS files, if they failed to load at the last check.
     failed: Option<Vec<Stamp>>,
     /// When to reload files that were refused because their certificate was not valid yet.
-    retry_at: Option<Time>,
+    retry_at: Option<CertificateTime>,
     /// The warnings that have been logged, so that they are not repeated.
     warned: Vec<Warning>,
 }
 
-impl Watched {
-    pub(super) fn new(identity: &Arc<Identity>, purpose: &'static str) -> Self {
+impl WatchedIdentity {
+    pub(super) fn new(identity: &Arc<TlsIdentity>, purpose: &'static str) -> Self {
         let settled = stamps(identity);
         let identity = Arc::downgrade(identity);
         Self { identity, purpose, settled, failed: None, retry_at: None, warned: Vec::new() }
     }
 
     /// Logs each new warning about the TLS files, for example that a certificate has expired while in use.
-    fn warn(&mut self, identity: &Identity) {
+    fn warn(&mut self, identity: &TlsIdentity) {
         let purpose = self.purpose;
         let warnings = identity.warnings();
         for warning in warnings.iter().filter(|warning| !self.warned.contains(warning)) {
@@ -97,13 +97,13 @@ impl Watched {
         self.warned = warnings;
     }
 
-    /// Reloads the TLS files if they have changed. Returns false once their `Identity` was dropped and needs no more checks.
+    /// Reloads the TLS files if they have changed. Returns false once their `TlsIdentity` was dropped and needs no more checks.
     pub(super) fn check(&mut self) -> bool {
         let Some(identity) = self.identity.upgrade() else { return false };
         self.warn(&identity);
         // Read the TLS files' metadata before their content, so that the next check detects a change in between.
         let stamps = stamps(&identity);
-        let is_due = self.retry_at.take_if(|time| Time::now() >= *time).is_some();
+        let is_due = self.retry_at.take_if(|time| CertificateTime::now() >= *time).is_some();
         let failed = self.failed.take();
         if stamps == self.settled && !is_due {
             return true;
@@ -118,7 +118,7 @@ impl Watched {
             Err(_) if failed.as_ref() != Some(&stamps) => self.failed = Some(stamps),
             Err(error) => {
                 tracing::warn!(purpose, %error, "cannot use the changed certificates; the old ones stay in use");
-                if let Error::File { cause: Cause::Flawed(flaw), .. } = error
+                if let Error::File { cause: TlsFileCause::Flawed(flaw), .. } = error
                     && let Flaw::OutOfDate(OutOfDate::NotYetValid(time)) = flaw
                 {
                     self.retry_at = Some(time);
@@ -130,7 +130,7 @@ impl Watched {
     }
 }
 
-fn stamps(identity: &Identity) -> Vec<Stamp> {
+fn stamps(identity: &TlsIdentity) -> Vec<Stamp> {
     let files = identity.settings().files();
     files
         .map(|path| {

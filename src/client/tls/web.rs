@@ -19,13 +19,13 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
-use urd_base::tls::Version;
+use urd_base::tls::TlsVersion;
 
 use super::certificate::Certificate;
 use super::chain;
 use super::constraints::Name;
 use super::extensions::Purpose;
-use super::names::Names;
+use super::names::CertificateNames;
 use super::signature::HANDSHAKE_SCHEMES;
 use super::verifier::check_signature;
 
@@ -72,7 +72,7 @@ impl WebVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let mut leaf = Certificate::parse_with_any_serial(leaf)?;
-        let names = Names::of(&leaf);
+        let names = CertificateNames::of(&leaf);
         if names.dns.is_empty() && names.addresses.is_empty() {
             // The common name becomes an alternative name before the chain is checked, so that name constraints hold for it.
             let address = leaf.common_name.parse::<IpAddr>();
@@ -82,7 +82,7 @@ impl WebVerifier {
         let sent: Vec<_> =
             sent.iter().filter_map(|der| Certificate::parse_with_any_serial(der).ok()).collect();
         chain::verify(&leaf, &sent, &self.trusted, Purpose::Server, now)?;
-        let names = Names::of(&leaf);
+        let names = CertificateNames::of(&leaf);
         if !names.include(&host.to_str()) {
             let expected = host.to_owned();
             let presented = names.hosts();
@@ -118,7 +118,7 @@ impl ServerCertVerifier for WebVerifier {
         let algorithms = &self.provider.signature_verification_algorithms;
         verify_tls12_signature(message, certificate, signature, algorithms).or_else(|_| {
             check_signature(
-                Version::Tls12,
+                TlsVersion::Tls12,
                 message,
                 &Certificate::parse_with_any_serial(certificate)?,
                 signature,
@@ -135,7 +135,7 @@ impl ServerCertVerifier for WebVerifier {
         let algorithms = &self.provider.signature_verification_algorithms;
         verify_tls13_signature(message, certificate, signature, algorithms).or_else(|_| {
             check_signature(
-                Version::Tls13,
+                TlsVersion::Tls13,
                 message,
                 &Certificate::parse_with_any_serial(certificate)?,
                 signature,

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::table::etcds_flags;
 use crate::flag::{Flag, Support};
-use crate::gates::{Effect, GATES};
+use crate::gates::{GATES, GateEffect};
 use crate::table::FLAGS;
 
 const COMMAND: &str = "URD_WRITE_DOCS=1 cargo test --workspace --lib config::tests::compatibility";
@@ -38,8 +38,8 @@ fn meaning(flag: &Flag) -> String {
 
 fn gates() -> String {
     let rows = GATES.iter().map(|(gate, _, effect)| match effect {
-        Effect::Used(help) => format!("| `{gate}` | {help} |\n"),
-        Effect::Fixed(_, why) => format!("| `{gate}` | *no effect:* {why} |\n"),
+        GateEffect::Used(help) => format!("| `{gate}` | {help} |\n"),
+        GateEffect::Fixed(_, why) => format!("| `{gate}` | *no effect:* {why} |\n"),
     });
     format!("| gate | here |\n|---|---|\n{}", rows.collect::<String>())
 }

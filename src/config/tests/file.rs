@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{file, run};
-use crate::{Config, Failure};
+use crate::{Config, ConfigFailure};
 
 /// Loads a configuration file.
 #[track_caller]
@@ -353,7 +353,7 @@ fn errors_about_several_keys_contain_all_lines() {
 #[test]
 fn a_missing_file_is_an_error() {
     let failure = super::failure("--config-file /nonexistent/urd.yml", &[]);
-    assert!(matches!(failure, Failure::FileUnreadable { .. }));
+    assert!(matches!(failure, ConfigFailure::FileUnreadable { .. }));
     let text = failure.to_string();
     assert!(text.starts_with("read the configuration file /nonexistent/urd.yml: "), "{text}");
 }

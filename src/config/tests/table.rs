@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{Loaded, failure, load, run};
-use crate::flag::{Flag, Kind, Support};
+use super::{LoadedCommand, failure, load, run};
+use crate::flag::{Flag, FlagKind, Support};
 use crate::names::find;
 use crate::table::{FLAGS, OURS};
 
@@ -181,7 +181,7 @@ fn every_flag_has_a_variable() {
 
 #[test]
 fn help_lists_every_flag_once_with_its_default() {
-    let Ok(Loaded::Help(help)) = load("--help", &[]) else { panic!("no help") };
+    let Ok(LoadedCommand::Help(help)) = load("--help", &[]) else { panic!("no help") };
     for flag in FLAGS {
         let heading = format!("  --{}", flag.name);
         let is_heading = |line: &&str| {
@@ -203,16 +203,16 @@ fn help_lists_every_flag_once_with_its_default() {
 /// Returns a valid value that is not harmless.
 fn sample(flag: &Flag) -> String {
     let candidates: &[&str] = match flag.kind {
-        Kind::Bool => &["true", "false"],
-        Kind::Unsigned | Kind::Milliseconds => &["7"],
-        Kind::Integer => &["7"],
-        Kind::Duration => &["7s"],
-        Kind::Days => &["7d"],
-        Kind::Text | Kind::List | Kind::Ignored => &["word"],
-        Kind::Level => &["debug"],
-        Kind::Gates => &["CompactHashCheck=true"],
-        Kind::Urls => &["http://127.0.0.1:7"],
-        Kind::Choice(words) | Kind::Choices(words) => words,
+        FlagKind::Bool => &["true", "false"],
+        FlagKind::Unsigned | FlagKind::Milliseconds => &["7"],
+        FlagKind::Integer => &["7"],
+        FlagKind::Duration => &["7s"],
+        FlagKind::Days => &["7d"],
+        FlagKind::Text | FlagKind::List | FlagKind::Ignored => &["word"],
+        FlagKind::Level => &["debug"],
+        FlagKind::Gates => &["CompactHashCheck=true"],
+        FlagKind::Urls => &["http://127.0.0.1:7"],
+        FlagKind::Choice(words) | FlagKind::Choices(words) => words,
     };
     let value = candidates.iter().find(|value| !flag.harmless.contains(value));
     (*value.unwrap_or_else(|| panic!("--{} has only harmless values", flag.name))).to_owned()

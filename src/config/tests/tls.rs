@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use urd_base::tls::{self, Version};
+use urd_base::tls::{self, TlsVersion};
 
 use super::{check_refusals, failure, run};
 use crate::tests::file;
@@ -55,7 +55,7 @@ listen-client-urls: https://localhost:2379
     assert_eq!(tls.client.allowed_common_names, ["a", "b"]);
     assert!(!tls.client_auto && tls.peer_auto && tls.peer.skip_client_san_verification);
     assert!(tls.client.skip_client_san_verification);
-    assert_eq!(tls.peer.max_version, Version::Tls12);
+    assert_eq!(tls.peer.max_version, TlsVersion::Tls12);
     let suites: Vec<_> = tls.client.cipher_suites.iter().map(|suite| suite.name()).collect();
     assert_eq!(suites, ["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]);
     let is_warned_of = |part| warnings.iter().any(|text| text.contains(part));
@@ -179,7 +179,7 @@ fn tls_versions_and_cipher_suites_must_match() {
 #[test]
 fn without_a_supported_cipher_suite_only_tls_1_3_is_used() {
     let (config, warnings) = run("--cipher-suites TLS_RSA_WITH_AES_128_CBC_SHA", &[]);
-    assert_eq!(config.tls.peer.min_version, urd_base::tls::Version::Tls13);
+    assert_eq!(config.tls.peer.min_version, urd_base::tls::TlsVersion::Tls13);
     assert!(warnings.iter().any(|it| it.contains("only TLS 1.3")), "{warnings:?}");
 }
 

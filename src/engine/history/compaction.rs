@@ -11,7 +11,7 @@ use super::{DeadRecords, History, HistoryPart};
 use crate::blob::Checked;
 use crate::change::ChangeId;
 use crate::cpu::yield_cpu;
-use crate::sizes::Sizes;
+use crate::sizes::EngineSizes;
 
 /// While old key versions are marked as dead, the one that is this many further on is prefetched into the CPU's cache.
 const SLOTS_AHEAD: usize = 8;
@@ -37,7 +37,7 @@ pub(crate) struct CompactionResult {
 }
 
 impl Compaction {
-    pub(crate) fn new(history: &mut History, target: u64, sizes: &Sizes) -> Self {
+    pub(crate) fn new(history: &mut History, target: u64, sizes: &EngineSizes) -> Self {
         assert!(target >= history.compacted_before, "invariant: a revision is compacted once");
         history.seal(sizes);
         history.freeze();

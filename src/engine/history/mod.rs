@@ -10,16 +10,16 @@ mod segment;
 use std::sync::Arc;
 
 pub(crate) use self::compaction::{Compaction, CompactionResult};
-pub use self::replaced::Replaced;
+pub use self::replaced::ReplacedVersions;
 pub(crate) use self::rewrite::{Rewrite, worth_rewriting};
-pub use self::segment::Change;
+pub use self::segment::HistoryChange;
 use self::segment::{ENTRY_BYTES, FOOTER_BYTES};
 use self::segment::{PendingRecords, SPAN_MAX};
 pub(crate) use self::segment::{Records, SLOT_BYTES, Segment, cost};
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
 use crate::damage::insist;
-use crate::sizes::Sizes;
+use crate::sizes::EngineSizes;
 
 /// The records of a segment that compactions have removed (dead records). They take space until the segment is rewritten.
 #[derive(Clone, Default)]
@@ -135,7 +135,7 @@ impl History {
 
     /// Appends a put or a deletion to the history, and returns the bytes that its record takes in memory.
     #[inline]
-    pub(crate) fn push(&mut self, change: &Change<'_>, sizes: &Sizes) -> u64 {
+    pub(crate) fn push(&mut self, change: &HistoryChange<'_>, sizes: &EngineSizes) -> u64 {
         let id = change.id;
         assert!(self.last() < Some(id), "invariant: {id:?} is after {:?}", self.last());
         assert!(id.revision >= self.compacted_before, "invariant: {id:?} is after the compaction");
@@ -151,7 +151,7 @@ impl History {
     }
 
     /// Moves the buffered records into a new segment in memory, joined with the newest segments that are not much larger.
-    pub(crate) fn seal(&mut self, sizes: &Sizes) {
+    pub(crate) fn seal(&mut self, sizes: &EngineSizes) {
         if self.pending.data.is_empty() {
             return;
         }
@@ -269,20 +269,20 @@ impl History {
         if change.id == id { Some(record) } else { None }
     }
 
-    pub(crate) fn changes(&self, from: ChangeId) -> Changes<'_> {
+    pub(crate) fn changes(&self, from: ChangeId) -> HistoryCursor<'_> {
         let (number, index) = insist(self.locate(from));
-        Changes { history: self, number, index }
+        HistoryCursor { history: self, number, index }
     }
 }
 
 /// Iterates over the changes that no compaction has removed, in the order of their ids.
-pub struct Changes<'a> {
+pub struct HistoryCursor<'a> {
     history: &'a History,
     number: usize,
     index: usize,
 }
 
-impl<'a> Changes<'a> {
+impl<'a> HistoryCursor<'a> {
     /// Skips compacted records, and returns the records of the segment that has the next change. `None` at the history's end.
     #[inline]
     fn find(&mut self) -> Option<Records<'a>> {
@@ -306,11 +306,11 @@ impl<'a> Changes<'a> {
     }
 }
 
-impl<'a> Iterator for Changes<'a> {
-    type Item = Change<'a>;
+impl<'a> Iterator for HistoryCursor<'a> {
+    type Item = HistoryChange<'a>;
 
     #[inline]
-    fn next(&mut self) -> Option<Change<'a>> {
+    fn next(&mut self) -> Option<HistoryChange<'a>> {
         let records = self.find()?;
         self.index += 1;
         Some(insist(records.read_next(self.index - 1)).0)

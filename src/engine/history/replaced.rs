@@ -1,6 +1,6 @@
 //! Finds the old versions that later changes have replaced, without the index: each change names the version before it.
 
-use super::{Changes, History};
+use super::{History, HistoryCursor};
 use crate::change::ChangeId;
 use crate::damage::insist;
 
@@ -12,7 +12,7 @@ const CHANGE_BYTES: usize = 128;
 /// The set of key versions up to revision `versions_until` that were overwritten or deleted up to revision `changes_until`. It
 /// takes a bit for each record of the history, and is valid for one snapshot only.
 #[derive(Debug)]
-pub struct Replaced {
+pub struct ReplacedVersions {
     versions_until: u64,
     changes_until: u64,
     /// The change at which `collect` resumes its scan of the history. `None` once the scan is complete.
@@ -21,7 +21,7 @@ pub struct Replaced {
     segments: Vec<Vec<u64>>,
 }
 
-impl Replaced {
+impl ReplacedVersions {
     /// An empty set of replaced key versions, which `collect` fills. `changes_until` must not be before the compacted revision.
     pub fn new(versions_until: u64, changes_until: u64) -> Self {
         let next = Some(ChangeId::default());
@@ -69,9 +69,10 @@ impl Replaced {
         bits[index / 64] |= 1 << (index % 64);
     }
 
-    /// Skips the next of `changes` only if its version was replaced later, and then returns true. Call [`Changes::peek`] first.
+    /// Skips the next of `changes` only if its version was replaced later, and then returns true. Call [`HistoryCursor::peek`]
+    /// first.
     #[inline]
-    pub fn skip(&self, changes: &mut Changes<'_>) -> bool {
+    pub fn skip(&self, changes: &mut HistoryCursor<'_>) -> bool {
         assert!(self.next.is_none(), "invariant: all versions are collected");
         let word = self.segments.get(changes.number).and_then(|bits| bits.get(changes.index / 64));
         let is_replaced = word.is_some_and(|word| word >> (changes.index % 64) & 1 != 0);

@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::HistoryPart;
 use super::segment::{SPAN_MAX, Slots};
 use crate::blob::Checked;
-use crate::sizes::Sizes;
+use crate::sizes::EngineSizes;
 
 pub(crate) struct Rewrite {
     pub(crate) inputs: Vec<HistoryPart>,
@@ -24,7 +24,7 @@ impl Rewrite {
     }
 
     /// How many leading segments of `parts` fit into one history file. At least one, unless `parts` is empty.
-    pub(crate) fn fitting(parts: &[HistoryPart], sizes: &Sizes) -> usize {
+    pub(crate) fn fitting(parts: &[HistoryPart], sizes: &EngineSizes) -> usize {
         let mut bytes = 0;
         let fit = parts.iter().take_while(|part| {
             bytes += part.live_bytes();
@@ -66,7 +66,7 @@ impl Rewrite {
 /// segment's size, which bounds write amplification.
 pub(crate) fn worth_rewriting(
     parts: &[HistoryPart],
-    sizes: &Sizes,
+    sizes: &EngineSizes,
     is_sparse: impl Fn(&HistoryPart) -> bool,
 ) -> Option<Range<usize>> {
     let is_small = |part: &HistoryPart| part.live_bytes() <= sizes.file_segment_bytes / 8;

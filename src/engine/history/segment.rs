@@ -22,7 +22,7 @@ const HAS_PREVIOUS: u64 = 2;
 
 /// One change of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Change<'a> {
+pub struct HistoryChange<'a> {
     pub id: ChangeId,
     pub key: &'a [u8],
     /// False for a deletion, whose `head` and `value` are empty.
@@ -34,7 +34,7 @@ pub struct Change<'a> {
     pub value: &'a [u8],
 }
 
-impl<'a> Change<'a> {
+impl<'a> HistoryChange<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         let begin = out.len();
         out.extend_from_slice(&[0; 4]);
@@ -129,17 +129,17 @@ impl<'a> Records<'a> {
 
     /// Verifies the checksum of record `index`, and returns the decoded change and the record's bytes.
     #[inline]
-    pub(crate) fn read(&self, index: usize) -> Checked<(Change<'a>, &'a [u8])> {
+    pub(crate) fn read(&self, index: usize) -> Checked<(HistoryChange<'a>, &'a [u8])> {
         let id = self.id(index)?;
         let range = self.range(index)?;
         let record = self.data.get(range.clone()).unwrap_or_default();
-        let change = Change::decode(id, record).map(|change| (change, record));
+        let change = HistoryChange::decode(id, record).map(|change| (change, record));
         change.ok_or_else(|| self.damage(range.start, "the checksum of the record is wrong"))
     }
 
     /// Returns record `index` as (decoded change, verified bytes), and starts read-ahead of the following records.
     #[inline]
-    pub(crate) fn read_next(&self, index: usize) -> Checked<(Change<'a>, &'a [u8])> {
+    pub(crate) fn read_next(&self, index: usize) -> Checked<(HistoryChange<'a>, &'a [u8])> {
         if let Some(file) = self.file {
             let record = self.range(index)?;
             let slot = self.data.len() + index * SLOT_BYTES;
@@ -305,7 +305,7 @@ pub(crate) struct PendingRecords {
 impl PendingRecords {
     /// Encodes a change into the history's write buffer, and returns the encoded length in bytes.
     #[inline]
-    pub(crate) fn push(&mut self, change: &Change<'_>) -> usize {
+    pub(crate) fn push(&mut self, change: &HistoryChange<'_>) -> usize {
         let begin = self.data.len();
         change.encode(&mut self.data);
         self.slots.push(change.id, self.data.len() - begin);

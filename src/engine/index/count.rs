@@ -6,7 +6,7 @@ use crate::run::{KeyBounds, Run, WeightSum};
 
 /// The progress of a resumable count of keys. All its steps must read the same snapshot.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Count {
+pub struct CountProgress {
     /// Number of index runs whose keys are completely counted. The next call of `count_some` skips them.
     runs: usize,
     /// The offset in a partly counted index run at which the next call of `count_some` continues.
@@ -18,7 +18,7 @@ impl Index {
     /// Continues a count of the live keys in `from..to`. Returns `None` if it pauses after reading `budget` index entries.
     pub(crate) fn count_some(
         &self,
-        count: &mut Count,
+        count: &mut CountProgress,
         from: &[u8],
         to: Option<&[u8]>,
         until: ChangeId,
@@ -34,9 +34,9 @@ impl Index {
             if !sum.add_run(run, bounds) {
                 let is_complete = sum.done > run.footer.root;
                 *count = if is_complete {
-                    Count { runs: number + 1, done: 0, sum: sum.sum }
+                    CountProgress { runs: number + 1, done: 0, sum: sum.sum }
                 } else {
-                    Count { runs: number, done: sum.done, sum: sum.sum }
+                    CountProgress { runs: number, done: sum.done, sum: sum.sum }
                 };
                 return None;
             }
@@ -49,7 +49,8 @@ impl Index {
     /// The number of keys in `from..to` that exist after the newest change. A `to` of `None` means no upper bound.
     pub(crate) fn count(&self, from: &[u8], to: Option<&[u8]>) -> u64 {
         let mut budget = usize::MAX;
-        let count = self.count_some(&mut Count::default(), from, to, ChangeId::MAX, &mut budget);
+        let count =
+            self.count_some(&mut CountProgress::default(), from, to, ChangeId::MAX, &mut budget);
         count.expect("invariant: the budget is unbounded")
     }
 

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use crate::change::ChangeId;
 use crate::run::filter::KeyHash;
-use crate::run::{Entry, Residence, Run, descend, newest_entries};
+use crate::run::{IndexEntry, Residence, Run, descend, newest_entries};
 
 /// The newest index entries of some keys, looked up in advance. A later write of such a key searches only the changes since then.
-pub struct Found {
+pub struct CachedLookUps {
     pub(super) lineage: Arc<()>,
     /// These cached look-ups may lack the changes from this revision on, so the index must still be searched for those.
     pub(super) since: u64,
@@ -34,16 +34,16 @@ pub(super) struct CachedEntry<'a> {
     /// Runs with changes from this revision on may have a newer entry.
     pub(super) since: u64,
     /// The key's newest entry at the look-up. `None` if it had no entry.
-    pub(super) entry: Option<Entry<'a>>,
+    pub(super) entry: Option<IndexEntry<'a>>,
 }
 
-impl fmt::Debug for Found {
+impl fmt::Debug for CachedLookUps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Found").field("since", &self.since).finish_non_exhaustive()
     }
 }
 
-impl Found {
+impl CachedLookUps {
     /// The cached result of looking up `key`. `None` if it was not looked up.
     #[inline]
     pub(super) fn get(&self, key: &[u8], hash: KeyHash) -> Option<CachedEntry<'_>> {
@@ -53,7 +53,8 @@ impl Found {
             return None;
         }
         let payload = &self.bytes[found.key.end..found.end];
-        let entry = |(id, is_live, was_live)| Entry { key: own, id, is_live, was_live, payload };
+        let entry =
+            |(id, is_live, was_live)| IndexEntry { key: own, id, is_live, was_live, payload };
         Some(CachedEntry { since: self.since, entry: found.entry.map(entry) })
     }
 

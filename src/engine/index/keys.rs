@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use super::Index;
 use crate::change::ChangeId;
-use crate::run::{Entry, Run, RunCursor};
+use crate::run::{IndexEntry, Run, RunCursor};
 
 /// After this many deleted keys in a row, `next_live` skips further ones by binary search, which is then faster than iterating.
 const DEAD_BEFORE_COUNT: usize = 512;
@@ -17,7 +17,7 @@ pub enum Direction {
 
 /// Iterates over the keys of all index runs in order, each with its newest entry as of the change `until`. Keys that were deleted
 /// or not yet created then are yielded too, so that the work of each `next` is bounded.
-pub struct Keys<'a> {
+pub struct KeyCursor<'a> {
     index: &'a Index,
     until: ChangeId,
     direction: Direction,
@@ -29,7 +29,7 @@ pub struct Keys<'a> {
     last_run: Option<&'a Run>,
 }
 
-impl<'a> Keys<'a> {
+impl<'a> KeyCursor<'a> {
     fn new(index: &'a Index, until: ChangeId, direction: Direction) -> Self {
         let runs = index.runs.iter().filter(|run| run.footer.oldest <= until.revision);
         let mut cursors = Vec::with_capacity(index.runs.len() + 1);
@@ -66,7 +66,7 @@ impl<'a> Keys<'a> {
     /// Inserts the cursor of index run `number` into `order`, sorted by its key. For equal keys, the newer run is read first.
     #[inline(always)]
     fn enqueue(&mut self, number: usize) {
-        let Some(Entry { key, .. }) = self.cursors[number].entry else { return };
+        let Some(IndexEntry { key, .. }) = self.cursors[number].entry else { return };
         let mut position = self.order.len();
         self.order.push((key, number));
         while position > 0 {
@@ -90,7 +90,7 @@ impl<'a> Keys<'a> {
     }
 
     /// The next key before `end` that exists now. Long stretches of deleted keys are skipped by a binary search.
-    pub fn next_live(&mut self, end: Option<&[u8]>) -> Option<Entry<'a>> {
+    pub fn next_live(&mut self, end: Option<&[u8]>) -> Option<IndexEntry<'a>> {
         assert!(
             self.until == ChangeId::MAX && self.direction == Direction::Ascending,
             "invariant: only an ascending walk of the newest keys skips deleted ones"
@@ -113,8 +113,8 @@ impl<'a> Keys<'a> {
     }
 }
 
-impl<'a> Iterator for Keys<'a> {
-    type Item = (&'a [u8], Option<Entry<'a>>);
+impl<'a> Iterator for KeyCursor<'a> {
+    type Item = (&'a [u8], Option<IndexEntry<'a>>);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
@@ -147,14 +147,14 @@ impl<'a> Iterator for Keys<'a> {
 }
 
 /// Iterates in ascending key order over the records of the engine's tables, which hold data such as leases and users.
-pub struct Cursor<'a> {
-    keys: Keys<'a>,
+pub struct TableCursor<'a> {
+    keys: KeyCursor<'a>,
     end: Option<Vec<u8>>,
 }
 
-impl<'a> Cursor<'a> {
+impl<'a> TableCursor<'a> {
     pub(crate) fn new(index: &'a Index, from: &[u8], end: Option<Vec<u8>>) -> Self {
-        Self { keys: Keys::from(index, from, ChangeId::MAX), end }
+        Self { keys: KeyCursor::from(index, from, ChangeId::MAX), end }
     }
 
     /// Continues with the first record at or after `key`.
@@ -163,7 +163,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-impl<'a> Iterator for Cursor<'a> {
+impl<'a> Iterator for TableCursor<'a> {
     type Item = (&'a [u8], &'a [u8]);
 
     #[inline]

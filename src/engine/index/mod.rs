@@ -9,14 +9,14 @@ mod writer;
 
 use std::sync::Arc;
 
-pub use self::count::Count;
+pub use self::count::CountProgress;
 use self::found::CachedEntry;
-pub use self::found::Found;
-pub use self::keys::{Cursor, Direction, Keys};
+pub use self::found::CachedLookUps;
+pub use self::keys::{Direction, KeyCursor, TableCursor};
 pub(crate) use self::writer::{MemoryMerges, tier};
 use crate::change::ChangeId;
 use crate::run::filter::KeyHash;
-use crate::run::{Entry, Residence, Run, RunNode};
+use crate::run::{IndexEntry, Residence, Run, RunNode};
 
 /// The compacted revision for merging tables without history, such as leases: each key keeps only its newest entry.
 pub(crate) const ALL_COMPACTED: u64 = u64::MAX;
@@ -31,7 +31,7 @@ pub(crate) struct Index {
     pub(crate) live: u64,
     /// Identifies this index and its snapshots by pointer equality, so that key look-ups made in another index are not reused.
     lineage: Arc<()>,
-    pub(crate) found: Option<Found>,
+    pub(crate) found: Option<CachedLookUps>,
 }
 
 impl Index {
@@ -40,13 +40,13 @@ impl Index {
         &self,
         keys: impl Iterator<Item = &'a [u8]>,
         from: Residence,
-    ) -> Found {
-        Found::new(&self.runs, &self.lineage, keys, from)
+    ) -> CachedLookUps {
+        CachedLookUps::new(&self.runs, &self.lineage, keys, from)
     }
 
     /// Caches `found`, key look-ups that were done in advance. Discards them if they are from another index, or older than the
     /// revision `compacted_before`: a key may have been deleted since, and a merge may have dropped its tombstone.
-    pub(crate) fn cache_look_ups(&mut self, found: Found, compacted_before: u64) {
+    pub(crate) fn cache_look_ups(&mut self, found: CachedLookUps, compacted_before: u64) {
         let is_valid =
             Arc::ptr_eq(&found.lineage, &self.lineage) && compacted_before <= found.since;
         self.found = if is_valid { Some(found) } else { None };
@@ -92,7 +92,7 @@ impl Index {
 
     /// Returns (the newest entry of `key` at or before the change `until`, if any; the key's position in the write buffer).
     #[inline]
-    pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> (Option<Entry<'_>>, usize) {
+    pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> (Option<IndexEntry<'_>>, usize) {
         let position = self.position_of(key, until);
         let entry = match self.pending().get(position) {
             Some(entry) if entry.key == key => Some(entry),
@@ -103,7 +103,7 @@ impl Index {
 
     /// The newest entry of `key` in the runs, at or before the change `until`. A cached look-up spares the search of older runs.
     #[inline]
-    fn find_in_runs(&self, key: &[u8], until: ChangeId) -> Option<Entry<'_>> {
+    fn find_in_runs(&self, key: &[u8], until: ChangeId) -> Option<IndexEntry<'_>> {
         let hash = KeyHash::of(key);
         let cached = match &self.found {
             Some(found) if until == ChangeId::MAX => found.get(key, hash).unwrap_or_default(),

@@ -9,10 +9,10 @@ use super::Index;
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::insist;
-use crate::run::{Entry, Merge, Run};
-use crate::sizes::Sizes;
+use crate::run::{IndexEntry, Merge, Run};
+use crate::sizes::EngineSizes;
 
-/// The write buffer becomes a run at this size, even with fewer than [`Sizes::buffer_entries`] entries.
+/// The write buffer becomes a run at this size, even with fewer than [`EngineSizes::buffer_entries`] entries.
 const PENDING_BYTES_MAX: usize = 1 << 20;
 /// Bytes that each incremental merge of index runs reads per byte added to the index.
 const PACE: usize = 4;
@@ -57,7 +57,7 @@ impl MemoryMerges {
 impl Index {
     /// Adds an entry to the write buffer, at the position from [`Index::find`].
     #[inline]
-    pub(crate) fn insert(&mut self, position: usize, entry: &Entry<'_>) {
+    pub(crate) fn insert(&mut self, position: usize, entry: &IndexEntry<'_>) {
         debug_assert_eq!(
             position,
             self.position_of(entry.key, ChangeId::MAX),
@@ -71,13 +71,18 @@ impl Index {
     }
 
     #[inline]
-    pub(crate) fn is_buffer_full(&self, sizes: &Sizes) -> bool {
+    pub(crate) fn is_buffer_full(&self, sizes: &EngineSizes) -> bool {
         self.slots.len() >= sizes.buffer_entries || self.cells.len() >= PENDING_BYTES_MAX
     }
 
     /// Turns the index's write buffer into a sorted run, and advances the unfinished merges of runs. Of a key's changes before
     /// the revision `compacted_before`, a merge keeps at most the newest.
-    pub(crate) fn seal(&mut self, merges: &mut MemoryMerges, compacted_before: u64, sizes: &Sizes) {
+    pub(crate) fn seal(
+        &mut self,
+        merges: &mut MemoryMerges,
+        compacted_before: u64,
+        sizes: &EngineSizes,
+    ) {
         if self.slots.is_empty() {
             return;
         }

@@ -2,7 +2,7 @@
 
 use super::filter::{self, KeyHash};
 use super::node::{BRANCH_BYTES, NodeBuilder, common_bytes};
-use super::{Child, Entry, Footer};
+use super::{Child, Footer, IndexEntry};
 use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
 use crate::map::load_ahead;
@@ -57,7 +57,7 @@ impl RunBuilder {
 
     /// Adds the next entry, and appends complete nodes to `out`. `cell` is the encoded entry, if the caller already has it.
     #[inline(always)]
-    pub(super) fn push(&mut self, entry: &Entry<'_>, cell: Option<&[u8]>, out: &mut Vec<u8>) {
+    pub(super) fn push(&mut self, entry: &IndexEntry<'_>, cell: Option<&[u8]>, out: &mut Vec<u8>) {
         let Level { node, sums } = &mut self.levels[0];
         let footer = &mut self.footer;
         let revision = entry.id.revision;
@@ -117,7 +117,7 @@ impl RunBuilder {
         let mut payload = Vec::with_capacity(32);
         let through = total.through.cast_unsigned();
         put_numbers(&mut payload, &[self.footer.end, through, sums.oldest, sums.newest]);
-        let separator = Entry { is_live: false, was_live: false, payload: &payload, ..first };
+        let separator = IndexEntry { is_live: false, was_live: false, payload: &payload, ..first };
         parent.node.push(&separator, None);
         self.footer.end += own.node.bytes() as u64;
         own.node.finish(level > 0, out);

@@ -1,6 +1,6 @@
 //! Reads the entries of a run in their order.
 
-use super::{Entry, Run, RunNode};
+use super::{IndexEntry, Run, RunNode};
 use crate::change::ChangeId;
 
 /// The cursor steps over at most this many entries of one key. For more, a seek from the root is cheaper.
@@ -14,7 +14,7 @@ pub(crate) struct RunCursor<'a> {
     /// The byte offset, in the run, of the node that follows the cursor's current leaf.
     next: usize,
     /// The index entry at the cursor. `None` before the first seek, and at the end of the run.
-    pub(crate) entry: Option<Entry<'a>>,
+    pub(crate) entry: Option<IndexEntry<'a>>,
 }
 
 impl<'a> RunCursor<'a> {
@@ -108,7 +108,7 @@ impl<'a> RunCursor<'a> {
 impl Run {
     /// This run's newest entry of `key` at or before the change `until`. `None` if the run has no such entry.
     #[inline]
-    pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> Option<Entry<'_>> {
+    pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> Option<IndexEntry<'_>> {
         let mut cursor = RunCursor::new(self);
         cursor.seek(key, until);
         cursor.entry.filter(|entry| entry.key == key)

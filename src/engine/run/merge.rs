@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::build::RunBuilder;
-use super::{Entry, Run, RunNode, filter, total_bytes, total_entries};
+use super::{IndexEntry, Run, RunNode, filter, total_bytes, total_entries};
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
 
@@ -28,7 +28,7 @@ struct Scan<'a> {
     next: usize,
     index: usize,
     /// This input run's next index entry to merge, decoded and as encoded bytes. `None` at the end of the run.
-    cell: Option<(Entry<'a>, &'a [u8])>,
+    cell: Option<(IndexEntry<'a>, &'a [u8])>,
 }
 
 impl<'a> Scan<'a> {
@@ -128,7 +128,7 @@ impl<'a> Order<'a> {
     /// often supplies the next key many times in a row, and then each insertion takes one comparison.
     #[inline(always)]
     fn insert(&mut self, scans: &[Scan<'a>], number: usize) {
-        let Some((Entry { key, .. }, _)) = scans[number].cell else { return };
+        let Some((IndexEntry { key, .. }, _)) = scans[number].cell else { return };
         let mut position = self.0.len();
         self.0.push((key, number));
         while let Some(before) = position.checked_sub(1)
@@ -141,7 +141,7 @@ impl<'a> Order<'a> {
 
     /// Takes the next entry in merge order from its input run: (entry, its encoded bytes). `None` once all inputs are read.
     #[inline(always)]
-    fn take(&mut self, scans: &mut [Scan<'a>]) -> Checked<Option<(Entry<'a>, &'a [u8])>> {
+    fn take(&mut self, scans: &mut [Scan<'a>]) -> Checked<Option<(IndexEntry<'a>, &'a [u8])>> {
         let Some((_, number)) = self.0.pop() else { return Ok(None) };
         let cell = scans[number].cell;
         scans[number].step()?;
@@ -203,7 +203,7 @@ impl Run {
             out.clear();
             Ok(offset)
         };
-        let mut last: Option<Entry<'_>> = None;
+        let mut last: Option<IndexEntry<'_>> = None;
         while let Some((entry, _)) = scan.cell {
             let is_next = last.is_none_or(|last| last.order(entry.key, entry.id).is_lt());
             if !is_next || entry.id >= ChangeId::first_of(1 << 63) {

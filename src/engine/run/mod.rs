@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub(crate) use self::cursor::RunCursor;
 use self::filter::KeyHash;
 pub(crate) use self::merge::Merge;
-pub use self::node::Entry;
+pub use self::node::IndexEntry;
 pub(crate) use self::node::RunNode;
 pub use self::prefetch::Residence;
 pub(crate) use self::prefetch::{descend, newest_entries};
@@ -181,7 +181,7 @@ impl Run {
     pub(crate) fn last_where(
         &self,
         mut count: impl FnMut(&RunNode<'_>) -> usize,
-    ) -> Option<Entry<'_>> {
+    ) -> Option<IndexEntry<'_>> {
         self.last_below(self.footer.root as usize, &mut count)
     }
 
@@ -189,7 +189,7 @@ impl Run {
         &self,
         offset: usize,
         count: &mut impl FnMut(&RunNode<'_>) -> usize,
-    ) -> Option<Entry<'_>> {
+    ) -> Option<IndexEntry<'_>> {
         let (node, _) = self.node(offset);
         let mut accepted = (0..count(&node)).rev();
         if !node.is_branch() {

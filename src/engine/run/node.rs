@@ -22,7 +22,7 @@ const WAS_LIVE: u64 = 2;
 
 /// One change of a key, as the index has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry<'a> {
+pub struct IndexEntry<'a> {
     pub key: &'a [u8],
     pub id: ChangeId,
     /// Whether the key exists after this change: false for a deletion.
@@ -33,7 +33,7 @@ pub struct Entry<'a> {
     pub payload: &'a [u8],
 }
 
-impl<'a> Entry<'a> {
+impl<'a> IndexEntry<'a> {
     /// How much this entry changes the number of live keys.
     pub(crate) fn weight(&self) -> i64 {
         i64::from(self.is_live) - i64::from(self.was_live)
@@ -121,20 +121,20 @@ impl<'a> RunNode<'a> {
 
     /// Decodes the node's entry `index`, and returns it with its encoded bytes. `None` if it is malformed.
     #[inline(always)]
-    pub(super) fn try_cell(&self, index: usize) -> Option<(Entry<'a>, &'a [u8])> {
+    pub(super) fn try_cell(&self, index: usize) -> Option<(IndexEntry<'a>, &'a [u8])> {
         let bytes = self.cells.get(self.offset(index)..)?;
         let mut rest = ByteReader(bytes);
-        Some((Entry::decode(&mut rest)?, &bytes[..bytes.len() - rest.0.len()]))
+        Some((IndexEntry::decode(&mut rest)?, &bytes[..bytes.len() - rest.0.len()]))
     }
 
     #[inline(always)]
-    pub(crate) fn entry(&self, index: usize) -> Entry<'a> {
+    pub(crate) fn entry(&self, index: usize) -> IndexEntry<'a> {
         self.try_cell(index).unwrap_or_else(|| self.damaged()).0
     }
 
     /// The node's entry `index`. `None` after its last entry.
     #[inline(always)]
-    pub(crate) fn get(&self, index: usize) -> Option<Entry<'a>> {
+    pub(crate) fn get(&self, index: usize) -> Option<IndexEntry<'a>> {
         if index < self.len() { Some(self.entry(index)) } else { None }
     }
 
@@ -235,7 +235,7 @@ pub(super) struct NodeBuilder {
 impl NodeBuilder {
     /// Adds an entry. `cell` is the encoded entry, if the caller already has it.
     #[inline(always)]
-    pub(super) fn push(&mut self, entry: &Entry<'_>, cell: Option<&[u8]>) {
+    pub(super) fn push(&mut self, entry: &IndexEntry<'_>, cell: Option<&[u8]>) {
         self.offsets.push(self.cells.len().try_into().expect("invariant: a node is small"));
         match cell {
             Some(cell) => self.cells.extend_from_slice(cell),
@@ -257,8 +257,8 @@ impl NodeBuilder {
         self.cells.resize(self.cells.len() + bytes - self.bytes(), 0);
     }
 
-    pub(super) fn entry(&self, index: usize) -> Entry<'_> {
-        let cell = Entry::decode(&mut ByteReader(&self.cells[self.offsets[index] as usize..]));
+    pub(super) fn entry(&self, index: usize) -> IndexEntry<'_> {
+        let cell = IndexEntry::decode(&mut ByteReader(&self.cells[self.offsets[index] as usize..]));
         cell.expect("invariant: the cell was encoded here")
     }
 
@@ -299,7 +299,10 @@ mod tests {
         let mut builder = NodeBuilder::default();
         let mut bytes = vec![0; 3];
         let id = ChangeId::default();
-        builder.push(&Entry { key: b"k", id, is_live: true, was_live: false, payload: b"" }, None);
+        builder.push(
+            &IndexEntry { key: b"k", id, is_live: true, was_live: false, payload: b"" },
+            None,
+        );
         builder.finish(false, &mut bytes);
         // The length of the key.
         bytes[3 + HEADER_BYTES + SLOT_BYTES + 1] ^= 64;

@@ -11,7 +11,7 @@ use urd_wal::disk::ring;
 use super::build::leaf_end;
 use super::filter::KeyHash;
 use super::node::BRANCH_BYTES;
-use super::{Child, Entry, Run, RunNode};
+use super::{Child, IndexEntry, Run, RunNode};
 use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
 use crate::map::{DirectRead, load_ahead};
@@ -109,7 +109,7 @@ impl<'r> Descent<'r, '_> {
 
     /// The looked-up key's newest index entry, if it has one. `copy` has the pages of its leaf, if `O_DIRECT` has read them.
     #[inline]
-    fn entry<'c>(&self, copy: Option<&'c [u8]>) -> Option<Entry<'c>>
+    fn entry<'c>(&self, copy: Option<&'c [u8]>) -> Option<IndexEntry<'c>>
     where
         'r: 'c,
     {
@@ -176,7 +176,7 @@ pub(crate) fn descend<'r, 'k>(
 pub(crate) fn newest_entries(
     descents: &[Descent<'_, '_>],
     from: Residence,
-    mut take: impl FnMut(&[u8], Option<Entry<'_>>),
+    mut take: impl FnMut(&[u8], Option<IndexEntry<'_>>),
 ) {
     if from != Residence::DiskUncached {
         for descent in descents {

@@ -14,7 +14,7 @@ use crate::choice::NextJob::{self, Checkpoint, CommitDefragmentation, Idle, Wait
 use crate::choice::choose;
 use crate::output::FileRole;
 use crate::plan::{Defragmentation, JobPlan, RunningJob};
-use crate::{ChangeId, Engine, Kind, Reader, Wanted};
+use crate::{AllowedJobs, ChangeId, Engine, EngineReader, JobKind};
 
 /// One fact about the engine's jobs, or about what its caller allows.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +25,7 @@ enum Given {
     CompactionIsNext,
     FoundIdle,
     Defragmenting(Defragmentation),
-    Runs(Kind),
+    Runs(JobKind),
     /// A merge of this many of the oldest runs of keys is under way.
     MergingKeys(usize),
 }
@@ -34,7 +34,7 @@ const FLUSH: Given = Defragmenting(Defragmentation::Flush { after: 0 });
 const COPY: Given = Defragmenting(Defragmentation::Copy { before: u64::MAX });
 const COMMIT: Given = Defragmenting(Defragmentation::Commit { after: 0 });
 
-fn running(kind: Kind) -> RunningJob {
+fn running(kind: JobKind) -> RunningJob {
     let is_canceled = Arc::default();
     RunningJob {
         number: 0,
@@ -46,10 +46,10 @@ fn running(kind: Kind) -> RunningJob {
     }
 }
 
-fn check(data: &Reader, table: &[(&[Given], NextJob)]) {
+fn check(data: &EngineReader, table: &[(&[Given], NextJob)]) {
     for (facts, expected) in table {
         let mut plan = JobPlan::default();
-        let mut allowed = Wanted::default();
+        let mut allowed = AllowedJobs::default();
         for fact in *facts {
             match *fact {
                 CheckpointDue => allowed.checkpoint = true,
@@ -64,7 +64,7 @@ fn check(data: &Reader, table: &[(&[Given], NextJob)]) {
                     plan.running.push(RunningJob {
                         runs,
                         role: FileRole::Keys,
-                        ..running(Kind::Merge)
+                        ..running(JobKind::Merge)
                     });
                 }
             }
@@ -81,12 +81,16 @@ fn engine_with(files: &[&str], compacted: Option<u64>) -> Engine {
     for keys in files {
         for key in keys.as_bytes().chunks(1) {
             revision += 1;
-            let (point, _) = engine.place(key);
+            let (point, _) = engine.look_up_for_write(key);
             engine.put(point, ChangeId::first_of(revision), key, b"", b"value");
         }
-        block_on(engine.settle(&disk, Wanted { checkpoint: true, ..Wanted::default() })).unwrap();
+        block_on(
+            engine.run_all_jobs(&disk, AllowedJobs { checkpoint: true, ..AllowedJobs::default() }),
+        )
+        .unwrap();
     }
-    block_on(engine.settle(&disk, Wanted { compacted, ..Wanted::default() })).unwrap();
+    block_on(engine.run_all_jobs(&disk, AllowedJobs { compacted, ..AllowedJobs::default() }))
+        .unwrap();
     engine
 }
 
@@ -107,11 +111,11 @@ fn checkpoints_and_compactions_alternate_and_exclude_each_other() {
         (&[CompactUntil(2)], Wait),
         (&[CheckpointDue, CompactUntil(3)], Checkpoint),
         (&[CheckpointDue, CompactUntil(3), CompactionIsNext], compact(3)),
-        (&[CheckpointDue, CompactUntil(3), Runs(Kind::Checkpoint)], Wait),
-        (&[CheckpointDue, CompactUntil(3), Runs(Kind::Compaction)], Wait),
-        (&[CompactUntil(3), Runs(Kind::Merge)], compact(3)),
-        (&[CompactUntil(3), Runs(Kind::Rewrite)], Wait),
-        (&[CheckpointDue, CompactUntil(3), CompactionIsNext, Runs(Kind::Rewrite)], Checkpoint),
+        (&[CheckpointDue, CompactUntil(3), Runs(JobKind::Checkpoint)], Wait),
+        (&[CheckpointDue, CompactUntil(3), Runs(JobKind::Compaction)], Wait),
+        (&[CompactUntil(3), Runs(JobKind::Merge)], compact(3)),
+        (&[CompactUntil(3), Runs(JobKind::Rewrite)], Wait),
+        (&[CheckpointDue, CompactUntil(3), CompactionIsNext, Runs(JobKind::Rewrite)], Checkpoint),
         (&[CheckpointDue, FoundIdle], Checkpoint),
     ];
     check(&engine_with(&["abc"], Some(2)), table);
@@ -123,11 +127,11 @@ fn a_defragmentation_begins_and_ends_with_a_checkpoint() {
         (&[MergesAllowed], Idle),
         (&[FLUSH], Checkpoint),
         (&[FLUSH, CompactUntil(1)], compact(1)),
-        (&[FLUSH, CompactUntil(1), Runs(Kind::Rewrite)], Wait),
+        (&[FLUSH, CompactUntil(1), Runs(JobKind::Rewrite)], Wait),
         (&[COPY], Wait),
         (&[COPY, MergesAllowed], CommitDefragmentation),
-        (&[COPY, MergesAllowed, Runs(Kind::Merge)], Idle),
-        (&[COPY, MergesAllowed, Runs(Kind::Compaction)], Wait),
+        (&[COPY, MergesAllowed, Runs(JobKind::Merge)], Idle),
+        (&[COPY, MergesAllowed, Runs(JobKind::Compaction)], Wait),
         (&[COMMIT], Checkpoint),
     ];
     check(&engine_with(&["abc"], None), table);
@@ -140,11 +144,11 @@ fn four_similar_files_are_merged_and_then_rewritten() {
         (&[MergesAllowed], merge_keys(0..4)),
         (&[MergesAllowed, FoundIdle], Wait),
         (&[MergesAllowed, CheckpointDue], Checkpoint),
-        (&[MergesAllowed, Runs(Kind::Checkpoint)], merge_keys(0..4)),
-        (&[MergesAllowed, Runs(Kind::Compaction)], merge_keys(0..4)),
+        (&[MergesAllowed, Runs(JobKind::Checkpoint)], merge_keys(0..4)),
+        (&[MergesAllowed, Runs(JobKind::Compaction)], merge_keys(0..4)),
         (&[MergesAllowed, MergingKeys(1)], NextJob::Rewrite { segments: 0..4 }),
-        (&[MergesAllowed, MergingKeys(4), Runs(Kind::Rewrite)], Idle),
-        (&[MergesAllowed, MergingKeys(4), Runs(Kind::Compaction)], Wait),
+        (&[MergesAllowed, MergingKeys(4), Runs(JobKind::Rewrite)], Idle),
+        (&[MergesAllowed, MergingKeys(4), Runs(JobKind::Compaction)], Wait),
     ];
     check(&engine_with(&["a", "b", "c", "d"], None), table);
 }
@@ -153,8 +157,8 @@ fn four_similar_files_are_merged_and_then_rewritten() {
 fn much_garbage_is_freed_once_the_compaction_is_complete() {
     let table: &[(&[Given], NextJob)] = &[
         (&[MergesAllowed], merge_keys(0..1)),
-        (&[MergesAllowed, Runs(Kind::Compaction)], Wait),
-        (&[MergesAllowed, CompactUntil(9), Runs(Kind::Checkpoint)], Wait),
+        (&[MergesAllowed, Runs(JobKind::Compaction)], Wait),
+        (&[MergesAllowed, CompactUntil(9), Runs(JobKind::Checkpoint)], Wait),
         (&[MergesAllowed, MergingKeys(1)], NextJob::Rewrite { segments: 0..1 }),
     ];
     check(&engine_with(&["aaaaaaaa"], Some(8)), table);

@@ -9,12 +9,12 @@ use urd_wal::disk::memory::{MemoryDisk, Survival};
 use super::model::{Model, transfer};
 use super::{open_small, small_engine};
 use crate::blob::Sealer;
-use crate::{Engine, Export, Failure, Import, Kind, Wanted};
+use crate::{AllowedJobs, Engine, EngineError, EngineExport, EngineImport, JobKind};
 
 const KEYS: usize = 30;
 
 /// Changes data and runs jobs until the power is cut. Returns the data of the last durable checkpoint and of the one under way.
-fn until_crash(disk: &MemoryDisk, rounds: usize) -> ([Model; 2], Vec<Kind>) {
+fn until_crash(disk: &MemoryDisk, rounds: usize) -> ([Model; 2], Vec<JobKind>) {
     let mut engine = small_engine();
     let mut model = Model::default();
     let mut random = Rng::with_seed(7);
@@ -27,7 +27,7 @@ fn until_crash(disk: &MemoryDisk, rounds: usize) -> ([Model; 2], Vec<Kind>) {
         if round % 3 == 2 {
             model.compacted = Some(model.revision - 5);
         }
-        let mut wanted = Wanted { checkpoint: true, compacted: model.compacted, merges: true };
+        let mut wanted = AllowedJobs { checkpoint: true, compacted: model.compacted, merges: true };
         while let Some(job) = engine.next_job(wanted) {
             let kind = job.kind();
             let Some(done) = block_on(poll_once(job.run(disk))) else {
@@ -35,7 +35,7 @@ fn until_crash(disk: &MemoryDisk, rounds: usize) -> ([Model; 2], Vec<Kind>) {
             };
             engine.finish(done).unwrap();
             kinds.push(kind);
-            if kind == Kind::Checkpoint {
+            if kind == JobKind::Checkpoint {
                 durable = model.clone();
                 wanted.checkpoint = false;
             }
@@ -55,7 +55,11 @@ fn has_either(engine: &Engine, models: &[Model]) -> bool {
 fn a_power_cut_at_any_step_leaves_a_checkpoint() {
     let whole = MemoryDisk::new(512);
     let (_, kinds) = until_crash(&whole, 9);
-    assert!([Kind::Compaction, Kind::Merge, Kind::Rewrite].iter().all(|kind| kinds.contains(kind)));
+    assert!(
+        [JobKind::Compaction, JobKind::Merge, JobKind::Rewrite]
+            .iter()
+            .all(|kind| kinds.contains(kind))
+    );
     for step in 0..whole.operations() {
         let disk = MemoryDisk::new(512);
         disk.crash_at(step);
@@ -89,10 +93,10 @@ fn a_power_cut_in_a_transfer_leaves_the_old_data_or_the_new() {
     let snapshot = open_small(&source).unwrap().snapshot();
     for step in 0.. {
         let disk = target.copy();
-        let mut export = Export::new(&snapshot);
+        let mut export = EngineExport::new(&snapshot);
         disk.crash_at(step);
         let installed = block_on(poll_once(async {
-            let mut import = Import::begin(disk.clone()).await.unwrap();
+            let mut import = EngineImport::begin(disk.clone()).await.unwrap();
             while let Some(chunk) = export.next_chunk().unwrap() {
                 import = import.write(&chunk).await.unwrap();
             }
@@ -120,9 +124,9 @@ fn a_full_disk_loses_nothing() {
         model.compacted = Some(model.revision);
         let used: usize = disk.names().iter().map(|name| disk.bytes(name).len()).sum();
         disk.set_capacity(if round == 59 { u64::MAX } else { used as u64 + random.u64(..60_000) });
-        let wanted = Wanted { checkpoint: true, compacted: model.compacted, merges: true };
-        match block_on(engine.settle(&disk, wanted)) {
-            Err(Failure::Full { .. }) => refused += 1,
+        let wanted = AllowedJobs { checkpoint: true, compacted: model.compacted, merges: true };
+        match block_on(engine.run_all_jobs(&disk, wanted)) {
+            Err(EngineError::Full { .. }) => refused += 1,
             settled => settled.unwrap(),
         }
         model.compare(&engine, random, KEYS);
@@ -141,11 +145,11 @@ fn a_checkpoint_that_meets_a_full_disk_leaves_no_files() {
         model.change(&mut engine, random, KEYS);
     }
     let before = disk.names();
-    let wanted = Wanted { checkpoint: true, ..Wanted::default() };
+    let wanted = AllowedJobs { checkpoint: true, ..AllowedJobs::default() };
     for pages in 0.. {
         disk.set_capacity(pages * 4096);
-        match block_on(engine.settle(&disk, wanted)) {
-            Err(Failure::Full { .. }) => assert_eq!(disk.names(), before, "with {pages} pages"),
+        match block_on(engine.run_all_jobs(&disk, wanted)) {
+            Err(EngineError::Full { .. }) => assert_eq!(disk.names(), before, "with {pages} pages"),
             settled => {
                 settled.unwrap();
                 assert!(pages > 2, "no attempt has failed after its first file");
@@ -170,12 +174,14 @@ fn a_flipped_bit_is_found_and_never_copied() {
         damaged.corrupt(name, random.usize(..body as usize), 1 << random.u8(..8));
         let Ok(mut engine) = open_small(&damaged) else { continue };
         assert!(engine.check().unwrap_err().file == *name);
-        let mut export = Export::new(&engine.snapshot());
+        let mut export = EngineExport::new(&engine.snapshot());
         assert!(std::iter::from_fn(|| export.next_chunk().transpose()).any(|chunk| chunk.is_err()));
         engine.set_defragmenting(true);
-        let wanted = Wanted { checkpoint: false, compacted: model.compacted, merges: true };
+        let wanted = AllowedJobs { checkpoint: false, compacted: model.compacted, merges: true };
         // The jobs fail, or skip the damaged bytes, or leave them where they are.
-        if block_on(engine.settle(&damaged, wanted)).is_ok() && engine.publish().check().is_ok() {
+        if block_on(engine.run_all_jobs(&damaged, wanted)).is_ok()
+            && engine.publish().check().is_ok()
+        {
             model.compare(&engine, random, KEYS);
         }
     }
@@ -187,8 +193,11 @@ fn a_value_that_was_read_before_is_verified_again() {
     let disk = urd_wal::disk::plain::PlainDisk::open(directory.path()).unwrap();
     let mut engine = small_engine();
     let id = crate::ChangeId::first_of(2);
-    engine.put(engine.place(b"key").0, id, b"key", b"", b"a value");
-    block_on(engine.settle(&disk, Wanted { checkpoint: true, ..Wanted::default() })).unwrap();
+    engine.put(engine.look_up_for_write(b"key").0, id, b"key", b"", b"a value");
+    block_on(
+        engine.run_all_jobs(&disk, AllowedJobs { checkpoint: true, ..AllowedJobs::default() }),
+    )
+    .unwrap();
     assert_eq!(engine.change(id).unwrap().value, b"a value");
     let path = directory.path().join("0000000000000000.history");
     let file = std::fs::File::options().write(true).open(path).unwrap();
@@ -221,8 +230,8 @@ fn data_that_pass_the_check_can_be_read_and_merged() {
         if engine.check().is_ok() {
             engine.set_defragmenting(true);
             let wanted =
-                Wanted { checkpoint: false, compacted: Some(model.revision), merges: true };
-            block_on(engine.settle(&forged, wanted)).unwrap();
+                AllowedJobs { checkpoint: false, compacted: Some(model.revision), merges: true };
+            block_on(engine.run_all_jobs(&forged, wanted)).unwrap();
             transfer(&engine.publish(), &MemoryDisk::new(512));
         }
     }

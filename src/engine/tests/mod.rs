@@ -8,12 +8,12 @@ mod shapes;
 use futures_lite::future::block_on;
 use urd_wal::disk::Disk;
 
-use crate::{Engine, Failure, Sizes};
+use crate::{Engine, EngineError, EngineSizes};
 
 fn small_engine() -> Engine {
-    Engine::new().with_sizes(Sizes::SMALL)
+    Engine::new().with_sizes(EngineSizes::SMALL)
 }
 
-fn open_small(disk: &impl Disk) -> Result<Engine, Failure> {
-    Ok(block_on(crate::open(disk))?.with_sizes(Sizes::SMALL))
+fn open_small(disk: &impl Disk) -> Result<Engine, EngineError> {
+    Ok(block_on(crate::open(disk))?.with_sizes(EngineSizes::SMALL))
 }

@@ -8,8 +8,8 @@ use urd_wal::disk::Disk;
 use urd_wal::disk::memory::MemoryDisk;
 
 use crate::{
-    ChangeId, Count, Engine, Export, Import, Job, Reader, Replaced, Residence, Sizes, Snapshot,
-    Wanted,
+    AllowedJobs, ChangeId, CountProgress, Engine, EngineExport, EngineImport, EngineJob,
+    EngineReader, EngineSizes, EngineSnapshot, ReplacedVersions, Residence,
 };
 
 /// `None` for a deletion.
@@ -59,7 +59,7 @@ impl Model {
             let id = ChangeId { revision: self.revision, sub };
             let key = key(random, keys);
             let versions = self.keys.entry(key.clone()).or_default();
-            let (point, newest) = engine.place(&key);
+            let (point, newest) = engine.look_up_for_write(&key);
             let expected = versions.last().filter(|(_, value)| value.is_some());
             assert_eq!(newest.map(|entry| entry.id), expected.map(|(id, _)| *id));
             if versions
@@ -85,7 +85,7 @@ impl Model {
         live.collect()
     }
 
-    pub(super) fn compare(&self, reader: &Reader, random: &mut Rng, keys: usize) {
+    pub(super) fn compare(&self, reader: &EngineReader, random: &mut Rng, keys: usize) {
         let revision = random.u64(self.compacted.unwrap_or(0)..=self.revision);
         let within = ChangeId { revision: revision + 1, sub: random.u32(..12) };
         for until in [ChangeId::MAX, ChangeId::last_of(revision), within] {
@@ -121,13 +121,13 @@ impl Model {
         self.compare_replaced(reader, kept, random.u64(..=revision), revision);
     }
 
-    fn compare_replaced(&self, reader: &Reader, mut kept: Vec<ChangeId>, old: u64, new: u64) {
+    fn compare_replaced(&self, reader: &EngineReader, mut kept: Vec<ChangeId>, old: u64, new: u64) {
         let pairs = self.keys.values().flat_map(|versions| versions.windows(2));
         let pairs = pairs.filter(|it| it[0].1.is_some() && it[0].0.revision <= old);
         let expected: BTreeSet<_> =
             pairs.filter(|it| it[1].0.revision <= new).map(|it| it[0].0).collect();
         kept.retain(|id| !expected.contains(id));
-        let mut replaced = Replaced::new(old, new);
+        let mut replaced = ReplacedVersions::new(old, new);
         while !reader.collect_replaced(&mut replaced, &mut 20_000) {}
         let mut changes = reader.changes(ChangeId::default());
         let mut left = Vec::new();
@@ -139,14 +139,14 @@ impl Model {
         assert_eq!(left, kept);
     }
 
-    fn compare_keys(&self, reader: &Reader, until: ChangeId, from: &[u8], to: &[u8]) {
+    fn compare_keys(&self, reader: &EngineReader, until: ChangeId, from: &[u8], to: &[u8]) {
         let live = self.live(until);
         for (key, id, value) in &live {
             let entry = reader.find(key, until).unwrap();
             assert_eq!((entry.id, entry.is_live, entry.payload), (*id, true, head(value)));
             assert_eq!(reader.change(*id).map(|it| (it.key, it.value)), Some((*key, *value)));
         }
-        let ids = |keys: crate::Keys<'_>| -> Vec<ChangeId> {
+        let ids = |keys: crate::KeyCursor<'_>| -> Vec<ChangeId> {
             keys.filter_map(|(_, entry)| entry).filter(|it| it.is_live).map(|it| it.id).collect()
         };
         let select = |is_in: &dyn Fn(&[u8]) -> bool| -> Vec<ChangeId> {
@@ -158,7 +158,7 @@ impl Model {
             before.reverse();
             assert_eq!(before, select(&|key| to.is_none_or(|to| key < to)));
             let expected = select(&|key| key >= from && to.is_none_or(|to| key < to));
-            let mut count = Count::default();
+            let mut count = CountProgress::default();
             let steps =
                 std::iter::repeat_with(|| reader.count_at(&mut count, from, to, until, &mut 1));
             assert_eq!(steps.take(100_000).flatten().next(), Some(expected.len() as u64));
@@ -167,10 +167,10 @@ impl Model {
 }
 
 /// Copies `snapshot` to `disk`, and opens it there with the same sizes.
-pub(super) fn transfer(snapshot: &Snapshot, disk: &MemoryDisk) -> Engine {
+pub(super) fn transfer(snapshot: &EngineSnapshot, disk: &MemoryDisk) -> Engine {
     block_on(async {
-        let mut export = Export::new(snapshot).in_chunks_of(8192);
-        let mut import = Import::begin(disk.clone()).await.unwrap();
+        let mut export = EngineExport::new(snapshot).in_chunks_of(8192);
+        let mut import = EngineImport::begin(disk.clone()).await.unwrap();
         while let Some(chunk) = export.next_chunk().unwrap() {
             import = import.write(&chunk).await.unwrap();
         }
@@ -178,19 +178,19 @@ pub(super) fn transfer(snapshot: &Snapshot, disk: &MemoryDisk) -> Engine {
     })
 }
 
-fn finish(engine: &mut Engine, job: Job, disk: &impl Disk) {
+fn finish(engine: &mut Engine, job: EngineJob, disk: &impl Disk) {
     let done = block_on(job.run(disk));
     engine.finish(done).unwrap();
 }
 
-fn finish_all(engine: &mut Engine, jobs: &mut Vec<Job>, disk: &impl Disk) {
+fn finish_all(engine: &mut Engine, jobs: &mut Vec<EngineJob>, disk: &impl Disk) {
     for job in jobs.drain(..) {
         finish(engine, job, disk);
     }
 }
 
 /// The first engine has the first of `sizes`. Each restart goes on to the next, and so reads what other sizes have written.
-fn run(seed: u64, sizes: &[Sizes]) {
+fn run(seed: u64, sizes: &[EngineSizes]) {
     let mut sizes = sizes.iter().copied().cycle();
     let mut random = Rng::with_seed(seed);
     let disk = MemoryDisk::new(512);
@@ -208,7 +208,7 @@ fn run(seed: u64, sizes: &[Sizes]) {
             40..80 => {
                 let checkpoint = random.u8(..4) == 0;
                 let compacted = model.compacted;
-                jobs.extend(engine.next_job(Wanted { checkpoint, compacted, merges: true }));
+                jobs.extend(engine.next_job(AllowedJobs { checkpoint, compacted, merges: true }));
             }
             80..120 if !jobs.is_empty() => {
                 finish(&mut engine, jobs.swap_remove(random.usize(..jobs.len())), &disk)
@@ -241,8 +241,10 @@ fn run(seed: u64, sizes: &[Sizes]) {
             140..143 => earlier = engine.publish(),
             150..190 => {
                 let some: Vec<_> = (0..40).map(|_| key(random, keys)).collect();
-                let reader: &Reader = [&*earlier, &*held.0, &*engine][random.usize(..3)];
-                engine.adopt(reader.look_up(some.iter().map(Vec::as_slice), Residence::Memory));
+                let reader: &EngineReader = [&*earlier, &*held.0, &*engine][random.usize(..3)];
+                engine.cache_look_ups(
+                    reader.look_up(some.iter().map(Vec::as_slice), Residence::Memory),
+                );
             }
             _ => {}
         }
@@ -256,8 +258,8 @@ fn run(seed: u64, sizes: &[Sizes]) {
 /// Defragments `engine`, and checks that no garbage is left on the disk.
 fn check_defragmentation(engine: &mut Engine, model: &Model, disk: &MemoryDisk) {
     engine.set_defragmenting(true);
-    let wanted = Wanted { checkpoint: false, compacted: model.compacted, merges: true };
-    block_on(engine.settle(disk, wanted)).unwrap();
+    let wanted = AllowedJobs { checkpoint: false, compacted: model.compacted, merges: true };
+    block_on(engine.run_all_jobs(disk, wanted)).unwrap();
     let statistics = engine.statistics();
     assert!(!engine.is_defragmenting() && engine.compacted() == model.compacted);
     assert_eq!((statistics.obsolete_bytes, disk.names().len() as u64), (0, statistics.files + 1));
@@ -276,13 +278,13 @@ fn the_engine_agrees_with_a_map() {
     let seeds = std::env::var("URD_SEEDS").map_or(12, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
         println!("seed {seed}");
-        run(seed, &[Sizes::SMALL]);
+        run(seed, &[EngineSizes::SMALL]);
     }
 }
 
 #[test]
 fn the_data_do_not_depend_on_the_sizes() {
-    let smallest = Sizes {
+    let smallest = EngineSizes {
         buffer_entries: 1,
         merge_at_once_bytes: 0,
         merge_step_bytes: 0,
@@ -292,6 +294,6 @@ fn the_data_do_not_depend_on_the_sizes() {
         write_bytes: 4096,
         steps_per_cancel_check: 1,
     };
-    run(1, &[smallest, Sizes::PRODUCTION, Sizes::SMALL]);
-    run(2, &[Sizes::PRODUCTION, smallest]);
+    run(1, &[smallest, EngineSizes::PRODUCTION, EngineSizes::SMALL]);
+    run(2, &[EngineSizes::PRODUCTION, smallest]);
 }

@@ -4,7 +4,7 @@ use futures_lite::future::block_on;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::{open_small, small_engine};
-use crate::{ChangeId, Count, Engine, Residence, Sizes, Wanted};
+use crate::{AllowedJobs, ChangeId, CountProgress, Engine, EngineSizes, Residence};
 
 fn key(number: u64) -> Vec<u8> {
     format!("/registry/pods/{number:08}").into()
@@ -14,7 +14,7 @@ fn key(number: u64) -> Vec<u8> {
 fn write(engine: &mut Engine, revision: &mut u64, key: &[u8], value: Option<&[u8]>) {
     *revision += 1;
     let id = ChangeId::first_of(*revision);
-    let (point, _) = engine.place(key);
+    let (point, _) = engine.look_up_for_write(key);
     match value {
         Some(value) => engine.put(point, id, key, b"head", value),
         None => engine.delete(point, id, key),
@@ -23,8 +23,8 @@ fn write(engine: &mut Engine, revision: &mut u64, key: &[u8], value: Option<&[u8
 
 fn defragment(engine: &mut Engine) {
     engine.set_defragmenting(true);
-    let wanted = Wanted { merges: true, ..Wanted::default() };
-    block_on(engine.settle(&MemoryDisk::new(512), wanted)).unwrap();
+    let wanted = AllowedJobs { merges: true, ..AllowedJobs::default() };
+    block_on(engine.run_all_jobs(&MemoryDisk::new(512), wanted)).unwrap();
     engine.publish().check().unwrap();
 }
 
@@ -46,7 +46,7 @@ fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
         assert!(live.eq((0..keys).filter(is_kept).map(key)));
         for (until, expected) in [(5000, 4900), (keys, 11_800), (keys + 999, 10_900), (revision, 3)]
         {
-            let mut count = Count::default();
+            let mut count = CountProgress::default();
             let from = key(100);
             let to = key(11_900);
             let until = ChangeId::last_of(until);
@@ -69,7 +69,7 @@ fn a_count_at_an_old_revision_does_not_read_updates() {
     }
     defragment(&mut engine);
     let until = ChangeId::last_of(2 * keys);
-    let count = engine.count_at(&mut Count::default(), &key(10), None, until, &mut 200);
+    let count = engine.count_at(&mut CountProgress::default(), &key(10), None, until, &mut 200);
     assert_eq!(count, Some(keys - 10));
 }
 
@@ -111,7 +111,7 @@ fn a_hundred_keys_with_a_long_common_prefix_make_three_levels_of_branches() {
 #[test]
 #[should_panic(expected = "invariant: a write has whole pages")]
 fn sizes_out_of_bounds_are_refused() {
-    Engine::new().set_sizes(Sizes { write_bytes: 5000, ..Sizes::SMALL });
+    Engine::new().set_sizes(EngineSizes { write_bytes: 5000, ..EngineSizes::SMALL });
 }
 
 #[test]
@@ -124,15 +124,15 @@ fn an_earlier_look_up_does_not_bring_back_a_key_whose_deletion_is_gone() {
         write(&mut engine, &mut revision, b"a", None);
         write(&mut engine, &mut revision, b"b", Some(b"2"));
         if is_adopted_first {
-            engine.adopt(found.take().unwrap());
+            engine.cache_look_ups(found.take().unwrap());
         }
         engine.set_defragmenting(true);
-        let wanted = Wanted { checkpoint: false, compacted: Some(revision), merges: true };
-        block_on(engine.settle(&MemoryDisk::new(512), wanted)).unwrap();
+        let wanted = AllowedJobs { checkpoint: false, compacted: Some(revision), merges: true };
+        block_on(engine.run_all_jobs(&MemoryDisk::new(512), wanted)).unwrap();
         if let Some(found) = found {
-            engine.adopt(found);
+            engine.cache_look_ups(found);
         }
-        assert_eq!(engine.place(b"a").1, None);
+        assert_eq!(engine.look_up_for_write(b"a").1, None);
     }
 }
 
@@ -146,14 +146,18 @@ fn a_checkpoint_whose_keys_are_all_gone_opens_again_and_again() {
         engine.publish();
     }
     for (checkpoint, compacted) in [(false, Some(revision + 1)), (true, None)] {
-        block_on(engine.settle(&disk, Wanted { checkpoint, compacted, merges: false })).unwrap();
+        block_on(engine.run_all_jobs(&disk, AllowedJobs { checkpoint, compacted, merges: false }))
+            .unwrap();
     }
     let has_keys = || disk.names().iter().any(|name| name.contains(".keys"));
     assert!(has_keys(), "the run without entries is written");
     for _ in 0..2 {
         engine = open_small(&disk).unwrap();
     }
-    block_on(engine.settle(&disk, Wanted { checkpoint: true, ..Wanted::default() })).unwrap();
+    block_on(
+        engine.run_all_jobs(&disk, AllowedJobs { checkpoint: true, ..AllowedJobs::default() }),
+    )
+    .unwrap();
     assert!(!has_keys() && open_small(&disk).unwrap().live_keys() == 0);
 }
 
@@ -170,7 +174,10 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
     for number in (0..30_000).step_by(2) {
         write(&mut engine, &mut revision, &key(number), Some(b""));
     }
-    block_on(engine.settle(&disk, Wanted { checkpoint: true, ..Wanted::default() })).unwrap();
+    block_on(
+        engine.run_all_jobs(&disk, AllowedJobs { checkpoint: true, ..AllowedJobs::default() }),
+    )
+    .unwrap();
     drop(engine);
     for first in [0, 1, 998] {
         let mut engine = open_small(&disk).unwrap();
@@ -182,9 +189,11 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
         let numbers = (first..30_000).step_by(333);
         let keys: Vec<_> = numbers.clone().map(key).collect();
         urd_wal::disk::ring::enable();
-        engine.adopt(engine.look_up(keys.iter().map(Vec::as_slice), Residence::DiskUncached));
+        engine.cache_look_ups(
+            engine.look_up(keys.iter().map(Vec::as_slice), Residence::DiskUncached),
+        );
         for (number, key) in numbers.zip(&keys) {
-            let found = engine.place(key).1.map(|entry| entry.id.revision);
+            let found = engine.look_up_for_write(key).1.map(|entry| entry.id.revision);
             let expected = if number % 2 == 0 { Some(number / 2 + 1) } else { None };
             assert_eq!(found, expected, "{number}");
         }

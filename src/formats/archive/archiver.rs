@@ -11,14 +11,16 @@ use urd_base::limits::{ARCHIVE_QUEUE_BYTES_MAX, ARCHIVE_RETRY_MAX, ARCHIVE_RETRY
 use urd_base::{queue, random};
 use urd_store::View;
 
-use super::bucket::{self, Address, Recipients};
-use super::directory::{Directory, OpenError};
-use super::file::Owner;
-use super::piece::Piece;
-use super::queue::{Needed, Queue};
-use super::status::Status;
-use super::time::Time;
-use super::uploader::{Role, Seen, Settings, Sizes, Storage, Uploader};
+use super::bucket::{self, BucketAddress, Recipients};
+use super::directory::{ArchiveDirectory, OpenArchiveError};
+use super::file::ArchiveOwner;
+use super::piece::ArchiveFile;
+use super::queue::{ArchiveQueue, Needed};
+use super::status::ArchiveStatus;
+use super::time::UtcTime;
+use super::uploader::{
+    ArchiveStorage, Uploader, UploaderInput, UploaderRole, UploaderSettings, UploaderSizes,
+};
 
 /// How long a shutdown waits until the last entries are archived.
 const ARCHIVE_END_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,17 +30,17 @@ const REST_MAX: Duration = Duration::from_millis(50);
 const LAST_BASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Where a member archives.
-pub enum Destination {
+pub enum ArchiveDestination {
     /// `--archive-dir`, and the result of the first attempt to open it.
-    Directory(PathBuf, Result<Directory, OpenError>),
+    Directory(PathBuf, Result<ArchiveDirectory, OpenArchiveError>),
     /// `--archive-url` and `--archive-recipient`.
-    Bucket(Address, Recipients),
+    Bucket(BucketAddress, Recipients),
 }
 
 /// How a member archives.
 #[derive(Clone, Debug)]
-pub struct Options {
-    pub owner: Owner,
+pub struct ArchiveOptions {
+    pub owner: ArchiveOwner,
     /// `--archive-interval`: how often the archiver completes a file of raft entries. A crash loses at most one interval of them.
     pub interval: Duration,
     /// `--archive-retention`: how far back restores must reach. Zero keeps all files.
@@ -49,56 +51,56 @@ pub struct Options {
 }
 
 pub struct Archiver {
-    queue: Queue,
+    queue: ArchiveQueue,
     /// A channel that is closed when the archiver's thread has ended.
     ended: Receiver<()>,
 }
 
 /// The state of the archiver's thread.
 struct Work {
-    options: Options,
-    settings: Settings,
-    status: Arc<Status>,
-    queue: Queue,
-    state: Box<dyn Fn() -> (View, Role) + Send>,
+    options: ArchiveOptions,
+    settings: UploaderSettings,
+    status: Arc<ArchiveStatus>,
+    queue: ArchiveQueue,
+    state: Box<dyn Fn() -> (View, UploaderRole) + Send>,
 }
 
 impl Archiver {
     /// Starts the archiver's thread. `begin` runs first on that thread. `state` returns the newest published view, and the
     /// member's role as of that view.
     pub fn start(
-        destination: Destination,
-        options: Options,
-        status: Arc<Status>,
+        destination: ArchiveDestination,
+        options: ArchiveOptions,
+        status: Arc<ArchiveStatus>,
         begin: impl FnOnce() + Send + 'static,
-        state: impl Fn() -> (View, Role) + Send + 'static,
-    ) -> io::Result<(Self, Queue)> {
+        state: impl Fn() -> (View, UploaderRole) + Send + 'static,
+    ) -> io::Result<(Self, ArchiveQueue)> {
         let progress = fs::read_to_string(&options.progress).unwrap_or_default();
-        let settings = Settings {
+        let settings = UploaderSettings {
             interval: options.interval,
             retention: options.retention,
             cluster: options.owner.cluster,
             // A leader without a quorum steps down within two election timeouts.
             patience: 2 * options.election_timeout + Duration::from_secs(1),
-            progress: Piece::parse(progress.trim_end()),
+            progress: ArchiveFile::parse(progress.trim_end()),
             seed: random::unpredictable()?,
-            sizes: Sizes::default(),
+            sizes: UploaderSizes::default(),
         };
         // Set `needed` before the raft log is opened, so that the start queues the entries from there on.
         let needed = Needed::default();
         needed.set(Some(Uploader::needed_at_start(settings.progress.as_ref())));
-        status.start(Time::now());
+        status.start(UtcTime::now());
         let (ends, ended) = mpsc::channel();
         let shared = needed.clone();
         let records =
-            queue::Queue::start("urd-archive", ARCHIVE_QUEUE_BYTES_MAX, move |records| {
+            queue::WriterQueue::start("urd-archive", ARCHIVE_QUEUE_BYTES_MAX, move |records| {
                 // The thread drops this sender when it ends, which wakes `Archiver::end`.
                 let _ends: mpsc::Sender<()> = ends;
                 begin();
-                let queue = Queue { records, needed: shared };
+                let queue = ArchiveQueue { records, needed: shared };
                 Work { options, settings, status, queue, state: Box::new(state) }.run(destination);
             })?;
-        let queue = Queue { records, needed };
+        let queue = ArchiveQueue { records, needed };
         Ok((Self { queue: queue.clone(), ended }, queue))
     }
 
@@ -112,11 +114,11 @@ impl Archiver {
 }
 
 impl Work {
-    fn run(mut self, destination: Destination) {
+    fn run(mut self, destination: ArchiveDestination) {
         let mut recorded = self.settings.progress;
-        let storage: Box<dyn Storage> = match destination {
-            Destination::Bucket(address, recipients) => bucket::storage(address, recipients),
-            Destination::Directory(path, opened) => {
+        let storage: Box<dyn ArchiveStorage> = match destination {
+            ArchiveDestination::Bucket(address, recipients) => bucket::storage(address, recipients),
+            ArchiveDestination::Directory(path, opened) => {
                 let Some(directory) = self.open(&path, opened) else { return };
                 self.settings.progress = recorded.or(directory.own_numbered);
                 Box::new(directory)
@@ -129,7 +131,13 @@ impl Work {
             let is_ending = self.queue.records.is_ending();
             // Get the view before emptying the queue, so that no entry up to the view's applied index is left in it.
             let (view, role) = (self.state)();
-            let seen = Seen { view, role, time: Time::now(), now: started.elapsed(), is_ending };
+            let seen = UploaderInput {
+                view,
+                role,
+                time: UtcTime::now(),
+                now: started.elapsed(),
+                is_ending,
+            };
             let entries = self.queue.take();
             let is_busy = !entries.is_empty();
             let has_base = uploader.step(&seen, entries);
@@ -156,7 +164,7 @@ impl Work {
 
     /// Updates the file with the progress, which has `recorded`. A failure is ignored: at worst, the member begins a new series
     /// after a restart.
-    fn record(&self, progress: Option<Piece>, recorded: &mut Option<Piece>) {
+    fn record(&self, progress: Option<ArchiveFile>, recorded: &mut Option<ArchiveFile>) {
         match progress {
             _ if progress == *recorded => return,
             Some(progress) => fs::write(&self.options.progress, progress.name() + "\n").ok(),
@@ -169,7 +177,11 @@ impl Work {
 
     /// Retries opening the archive's directory: a full or missing disk must not keep the member from starting. Returns `None` if
     /// the archiver is stopped first.
-    fn open(&self, path: &Path, mut opened: Result<Directory, OpenError>) -> Option<Directory> {
+    fn open(
+        &self,
+        path: &Path,
+        mut opened: Result<ArchiveDirectory, OpenArchiveError>,
+    ) -> Option<ArchiveDirectory> {
         loop {
             let error = match opened {
                 Ok(directory) => return Some(directory),
@@ -184,7 +196,7 @@ impl Work {
             self.queue
                 .pause((3 * self.options.interval).clamp(ARCHIVE_RETRY_MIN, ARCHIVE_RETRY_MAX));
             drop(self.queue.take());
-            opened = Directory::open(path, self.options.owner);
+            opened = ArchiveDirectory::open(path, self.options.owner);
         }
     }
 }

@@ -5,10 +5,12 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-pub use super::link::Link;
-pub use super::piece::{Descent, Kind, Moment, Piece, SeriesId, Standing, UNNAMED};
+pub use super::link::EntryLink;
+pub use super::piece::{
+    ArchiveFile, ArchiveFileKind, Descent, Moment, SeriesId, Standing, UNNAMED,
+};
 use super::series::order;
-pub use super::series::{NotArchived, Series, Span, Target};
+pub use super::series::{NotArchived, RestorableSpan, RestoreTarget, Series};
 
 /// The complete files of an archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,13 +21,13 @@ impl Catalogue {
     pub fn read(directory: &Path) -> io::Result<Self> {
         let mut pieces = Vec::new();
         for entry in fs::read_dir(directory)? {
-            pieces.extend(entry?.file_name().to_str().and_then(Piece::parse));
+            pieces.extend(entry?.file_name().to_str().and_then(ArchiveFile::parse));
         }
         Ok(pieces.into_iter().collect())
     }
 
     /// Adds a file, unless the catalogue has it.
-    pub fn add(&mut self, piece: Piece) {
+    pub fn add(&mut self, piece: ArchiveFile) {
         let series = self.0.entry(piece.series).or_insert(Series { pieces: Vec::new() });
         if let Err(place) = series.pieces.binary_search_by_key(&order(&piece), order) {
             series.pieces.insert(place, piece);
@@ -33,7 +35,7 @@ impl Catalogue {
     }
 
     /// Removes the files of the series `id` for which `is_kept` is false.
-    pub(super) fn retain(&mut self, id: SeriesId, is_kept: impl FnMut(&Piece) -> bool) {
+    pub(super) fn retain(&mut self, id: SeriesId, is_kept: impl FnMut(&ArchiveFile) -> bool) {
         let Some(series) = self.0.get_mut(&id) else { return };
         series.pieces.retain(is_kept);
         if series.pieces.is_empty() {
@@ -52,18 +54,18 @@ impl Catalogue {
         all
     }
 
-    pub fn pieces(&self) -> impl Iterator<Item = &Piece> {
+    pub fn pieces(&self) -> impl Iterator<Item = &ArchiveFile> {
         self.0.values().flat_map(Series::pieces)
     }
 
     /// The ranges of history that can be restored, series by series.
-    pub fn spans(&self) -> Vec<Span> {
+    pub fn spans(&self) -> Vec<RestorableSpan> {
         self.series().into_iter().flat_map(Series::spans).collect()
     }
 }
 
-impl FromIterator<Piece> for Catalogue {
-    fn from_iter<T: IntoIterator<Item = Piece>>(pieces: T) -> Self {
+impl FromIterator<ArchiveFile> for Catalogue {
+    fn from_iter<T: IntoIterator<Item = ArchiveFile>>(pieces: T) -> Self {
         let mut pieces = Vec::from_iter(pieces);
         pieces.sort_unstable_by_key(order);
         let mut catalogue = Self::default();

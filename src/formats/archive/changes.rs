@@ -6,24 +6,24 @@
 use std::ops::{ControlFlow, RangeInclusive};
 
 use urd_base::ids::Revision;
-use urd_store::{Store, Version};
+use urd_store::{Store, StoredVersion};
 use urd_wal::disk::Disk;
 
-use super::Source;
-use super::catalogue::{Moment, Span, Target};
+use super::ArchiveSource;
+use super::catalogue::{Moment, RestorableSpan, RestoreTarget};
 use super::restore::{RestoreError, Restored};
-use super::time::Time;
+use super::time::UtcTime;
 
 /// Selects the changes to list: those within both a range of revisions and a range of times.
 #[derive(Clone, Debug)]
-pub struct Window {
+pub struct ChangeWindow {
     pub revisions: RangeInclusive<Revision>,
-    pub times: RangeInclusive<Time>,
+    pub times: RangeInclusive<UtcTime>,
 }
 
-impl Window {
+impl ChangeWindow {
     /// Whether `span`, a gapless part of the archive, may have changes within the revisions and times that are to be listed.
-    pub fn overlaps(&self, span: &Span) -> bool {
+    pub fn overlaps(&self, span: &RestorableSpan) -> bool {
         let begin = span.begin();
         let end = span.end();
         begin.revision < end.revision.min(*self.revisions.end())
@@ -40,17 +40,17 @@ impl Window {
 /// Replays `span`, a gapless range of the archive, and calls `each` for every key change in `window`. If `each` returns `Break`,
 /// stops and returns that value. `scratch` is an empty directory with space for the restored store.
 pub async fn for_each_change<D: Disk, B>(
-    archive: &Source,
-    span: &Span,
-    window: &Window,
+    archive: &ArchiveSource,
+    span: &RestorableSpan,
+    window: &ChangeWindow,
     scratch: D,
-    mut each: impl FnMut(Time, Version<'_>) -> ControlFlow<B>,
+    mut each: impl FnMut(UtcTime, StoredVersion<'_>) -> ControlFlow<B>,
 ) -> Result<Option<B>, RestoreError> {
     let (base, logs) = span.files_from(|base| window.begins_after(base));
     let mut restored = Restored::of_base(archive, &base, scratch).await?;
     let mut before = restored.store.revision();
     let mut broken = None;
-    let mut applied = |store: &Store, time: Time| {
+    let mut applied = |store: &Store, time: UtcTime| {
         let first = Revision(before.0 + 1).max(*window.revisions.start());
         before = store.revision();
         if window.times.contains(&time) {
@@ -59,7 +59,7 @@ pub async fn for_each_change<D: Disk, B>(
         }
         broken.is_none() && time <= *window.times.end()
     };
-    let target = Target::Revision(*window.revisions.end());
+    let target = RestoreTarget::Revision(*window.revisions.end());
     for log in &logs {
         if !restored.apply_log(archive, log, target, &mut applied).await? {
             break;

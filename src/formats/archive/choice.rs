@@ -9,13 +9,13 @@
 //! part of it that ends with the file of that link.
 
 use super::catalogue::Catalogue;
-use super::link::Link;
-use super::piece::{Piece, SeriesId, Standing, UNNAMED};
-use super::series::{NotArchived, Series, Span, Target};
+use super::link::EntryLink;
+use super::piece::{ArchiveFile, SeriesId, Standing, UNNAMED};
+use super::series::{NotArchived, RestorableSpan, RestoreTarget, Series};
 
 /// The series that a restore takes.
 #[derive(Clone, Debug)]
-pub struct Choice<'a> {
+pub struct SeriesChoice<'a> {
     pub series: Series,
     /// The series that it descends from, oldest first. They have the moments before its first base.
     pub ancestors: Vec<&'a Series>,
@@ -24,7 +24,10 @@ pub struct Choice<'a> {
 }
 
 /// Chooses among the series that `name` names, or among all.
-pub fn choose<'a>(catalogue: &'a Catalogue, name: Option<&str>) -> Result<Choice<'a>, NotArchived> {
+pub fn choose<'a>(
+    catalogue: &'a Catalogue,
+    name: Option<&str>,
+) -> Result<SeriesChoice<'a>, NotArchived> {
     let all = catalogue.series();
     if all.is_empty() {
         return Err(NotArchived::Nothing);
@@ -51,16 +54,16 @@ pub fn choose<'a>(catalogue: &'a Catalogue, name: Option<&str>) -> Result<Choice
         None => chosen.clone(),
     };
     let skipped = named.iter().filter_map(|other| why_skipped(other, chosen, &ancestors)).collect();
-    Ok(Choice { series, ancestors, skipped })
+    Ok(SeriesChoice { series, ancestors, skipped })
 }
 
 /// Splits `TIMELINE-NUMBER-LINK` before its link. Other names have none.
-fn split_link(name: &str) -> (&str, Option<Link>) {
+fn split_link(name: &str) -> (&str, Option<EntryLink>) {
     if let Some((series, link)) = name.rsplit_once('-')
         && series.contains('-')
         && let Ok(link) = u64::from_str_radix(link, 16)
     {
-        return (series, Some(Link(link)));
+        return (series, Some(EntryLink(link)));
     }
     (name, None)
 }
@@ -180,20 +183,20 @@ pub(super) fn needs_name(reason: String, series: &[&Series]) -> NotArchived {
     NotArchived::NeedsName { reason, timelines: series.iter().map(|it| describe(it)).collect() }
 }
 
-impl Choice<'_> {
+impl SeriesChoice<'_> {
     /// The files that restore `target`: a base snapshot, and the logs after it. `last` is the archive's newest file as of the
     /// member's shutdown.
     pub fn plan(
         &self,
-        target: Target,
-        last: Option<Piece>,
-    ) -> Result<(Piece, Vec<Piece>), NotArchived> {
+        target: RestoreTarget,
+        last: Option<ArchiveFile>,
+    ) -> Result<(ArchiveFile, Vec<ArchiveFile>), NotArchived> {
         let is_before = |series: &Series| {
             let begin = series.pieces().first().map(|oldest| oldest.end).unwrap_or_default();
             match target {
-                Target::Newest => false,
-                Target::Revision(revision) => revision < begin.revision,
-                Target::Time(time) => time < begin.time,
+                RestoreTarget::Newest => false,
+                RestoreTarget::Revision(revision) => revision < begin.revision,
+                RestoreTarget::Time(time) => time < begin.time,
             }
         };
         let mut series = &self.series;
@@ -204,7 +207,7 @@ impl Choice<'_> {
         }
         // An ancestor has no state for a time after its end: the cluster may have had others until the next series began.
         let is_ancestor = series.id() != self.series.id();
-        if let Target::Time(time) = target
+        if let RestoreTarget::Time(time) = target
             && is_ancestor
             && time > series.newest().end.time
         {
@@ -220,7 +223,7 @@ impl Choice<'_> {
     }
 
     /// The spans of the ancestors and of the series, oldest first, without those that a rival has passed.
-    pub fn spans(&self) -> Vec<Span> {
+    pub fn spans(&self) -> Vec<RestorableSpan> {
         let mut all = Vec::new();
         for series in self.ancestors.iter().copied().chain([&self.series]) {
             let mut spans = series.spans();

@@ -13,10 +13,10 @@ use urd_base::ownership;
 use urd_wal::disk::make_directory;
 
 use super::catalogue::Catalogue;
-use super::file::{Error, Owner};
-use super::output::Draft;
-use super::piece::{Piece, SeriesId};
-use super::uploader::{Scope, Storage, Transfer};
+use super::file::{ArchiveOwner, Error};
+use super::output::DraftFile;
+use super::piece::{ArchiveFile, SeriesId};
+use super::uploader::{ArchiveStorage, FileTransfer, ListingScope};
 use super::{last, output};
 
 const LOCK: &str = "archive.lock";
@@ -26,7 +26,7 @@ const OWNER_FORMAT: u32 = 1;
 
 /// Why a member cannot archive to a directory.
 #[derive(Debug, Error)]
-pub enum OpenError {
+pub enum OpenArchiveError {
     /// Another process uses the directory.
     #[error("archive directory {} is in use by another member: give each member its own --archive-dir", _0.display())]
     InUse(PathBuf),
@@ -36,7 +36,7 @@ pub enum OpenError {
          --archive-dir for it",
         directory.display(), theirs.member, theirs.cluster, own.member, own.cluster
     )]
-    OtherOwner { directory: PathBuf, theirs: Owner, own: Owner },
+    OtherOwner { directory: PathBuf, theirs: ArchiveOwner, own: ArchiveOwner },
     /// An I/O error in the directory, or an unreadable `owner.json`.
     #[error("{_0}{}", ownership::explain(_1, _0))]
     Unusable(#[source] Error, PathBuf),
@@ -52,23 +52,25 @@ struct Record {
 
 /// A directory that this process archives to.
 #[derive(Debug)]
-pub struct Directory {
+pub struct ArchiveDirectory {
     path: PathBuf,
     /// The newest numbered file, if this member wrote to the directory last.
-    pub(super) own_numbered: Option<Piece>,
+    pub(super) own_numbered: Option<ArchiveFile>,
     /// The open file `archive.lock`. Dropping it unlocks the directory.
     _lock: File,
 }
 
-impl Directory {
+impl ArchiveDirectory {
     /// Creates the directory if necessary, locks it, and removes incomplete files of a crash.
-    pub fn open(path: &Path, owner: Owner) -> Result<Self, OpenError> {
+    pub fn open(path: &Path, owner: ArchiveOwner) -> Result<Self, OpenArchiveError> {
         let unusable = |action| {
-            move |source| OpenError::Unusable(Error::io(action, path)(source), path.to_owned())
+            move |source| {
+                OpenArchiveError::Unusable(Error::io(action, path)(source), path.to_owned())
+            }
         };
         make_directory(path).map_err(unusable("make the archive directory"))?;
         let former =
-            read_owner(path).map_err(|error| OpenError::Unusable(error, path.to_owned()))?;
+            read_owner(path).map_err(|error| OpenArchiveError::Unusable(error, path.to_owned()))?;
         let lock = path.join(LOCK);
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(lock);
         let lock = lock.map_err(unusable("open the lock file in"))?;
@@ -77,9 +79,9 @@ impl Directory {
                 let directory = path.to_owned();
                 return Err(match former {
                     Some(theirs) if theirs != owner => {
-                        OpenError::OtherOwner { directory, theirs, own: owner }
+                        OpenArchiveError::OtherOwner { directory, theirs, own: owner }
                     }
-                    _ => OpenError::InUse(directory),
+                    _ => OpenArchiveError::InUse(directory),
                 });
             }
             locked => locked.map_err(|errno| unusable("lock")(errno.into()))?,
@@ -97,14 +99,14 @@ impl Directory {
         Ok(Self { path: path.to_owned(), own_numbered, _lock: lock })
     }
 
-    fn read(&self, scope: Scope) -> io::Result<Vec<(Piece, u64)>> {
+    fn read(&self, scope: ListingScope) -> io::Result<Vec<(ArchiveFile, u64)>> {
         let (prefix, bound) = scope.names();
         let mut listed = Vec::new();
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;
             let name = entry.file_name();
             let name = name.to_str().filter(|name| name.starts_with(&prefix) && **name > *bound);
-            let Some(piece) = name.and_then(Piece::parse) else { continue };
+            let Some(piece) = name.and_then(ArchiveFile::parse) else { continue };
             match entry.metadata() {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 metadata => listed.push((piece, metadata?.len())),
@@ -114,7 +116,7 @@ impl Directory {
     }
 }
 
-impl Storage for Directory {
+impl ArchiveStorage for ArchiveDirectory {
     fn is_shared(&self) -> bool {
         false
     }
@@ -123,21 +125,21 @@ impl Storage for Directory {
         0
     }
 
-    fn list(&mut self, scope: Scope) -> Result<Vec<(Piece, u64)>, Error> {
+    fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, Error> {
         self.read(scope).map_err(Error::io("list", &self.path))
     }
 
-    fn put(&mut self, piece: &Piece, bytes: &[u8]) -> Result<u64, Error> {
-        let mut draft = Draft::begin(&self.path, *piece, 0)?;
+    fn put(&mut self, piece: &ArchiveFile, bytes: &[u8]) -> Result<u64, Error> {
+        let mut draft = DraftFile::begin(&self.path, *piece, 0)?;
         draft.write(bytes)?;
         draft.finish()
     }
 
-    fn begin(&mut self, piece: &Piece, bytes: u64) -> Result<Box<dyn Transfer>, Error> {
-        Ok(Box::new(Draft::begin(&self.path, *piece, bytes)?))
+    fn begin(&mut self, piece: &ArchiveFile, bytes: u64) -> Result<Box<dyn FileTransfer>, Error> {
+        Ok(Box::new(DraftFile::begin(&self.path, *piece, bytes)?))
     }
 
-    fn remove(&mut self, piece: &Piece) -> Result<(), Error> {
+    fn remove(&mut self, piece: &ArchiveFile) -> Result<(), Error> {
         let path = self.path.join(piece.name());
         match fs::remove_file(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -146,14 +148,14 @@ impl Storage for Directory {
     }
 
     /// Stores the name of `newest` in the file `last`, so that a restore notices missing files.
-    fn close(&mut self, newest: &Piece) {
+    fn close(&mut self, newest: &ArchiveFile) {
         if let Err(error) = last::write(&self.path, newest) {
             tracing::warn!("cannot record the newest file of the archive: {error}");
         }
     }
 }
 
-fn read_owner(directory: &Path) -> Result<Option<Owner>, Error> {
+fn read_owner(directory: &Path) -> Result<Option<ArchiveOwner>, Error> {
     let path = directory.join(OWNER);
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
@@ -167,10 +169,10 @@ fn read_owner(directory: &Path) -> Result<Option<Owner>, Error> {
     }
     let cluster = ClusterId(record.cluster_id);
     let member = MemberId(record.member_id);
-    Ok(Some(Owner { cluster, member }))
+    Ok(Some(ArchiveOwner { cluster, member }))
 }
 
-fn write_owner(directory: &Path, owner: Owner) -> io::Result<()> {
+fn write_owner(directory: &Path, owner: ArchiveOwner) -> io::Result<()> {
     let cluster_id = owner.cluster.0;
     let member_id = owner.member.0;
     let record = Record { format: OWNER_FORMAT, cluster_id, member_id };
@@ -186,21 +188,21 @@ fn write_owner(directory: &Path, owner: Owner) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn owner(member: u64) -> Owner {
-        Owner { cluster: ClusterId(7), member: MemberId(member) }
+    fn owner(member: u64) -> ArchiveOwner {
+        ArchiveOwner { cluster: ClusterId(7), member: MemberId(member) }
     }
 
     #[test]
     fn a_directory_has_one_member_at_a_time() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a/b");
-        let opened = Directory::open(&path, owner(1)).unwrap();
-        assert!(matches!(Directory::open(&path, owner(1)), Err(OpenError::InUse(_))));
-        let error = Directory::open(&path, owner(2)).unwrap_err();
-        assert!(matches!(error, OpenError::OtherOwner { .. }));
+        let opened = ArchiveDirectory::open(&path, owner(1)).unwrap();
+        assert!(matches!(ArchiveDirectory::open(&path, owner(1)), Err(OpenArchiveError::InUse(_))));
+        let error = ArchiveDirectory::open(&path, owner(2)).unwrap_err();
+        assert!(matches!(error, OpenArchiveError::OtherOwner { .. }));
         assert!(error.to_string().contains("belongs to member 1 of cluster 7"), "{error}");
         drop(opened);
-        Directory::open(&path, owner(2)).unwrap();
+        ArchiveDirectory::open(&path, owner(2)).unwrap();
     }
 
     #[test]
@@ -209,7 +211,7 @@ mod tests {
         for name in ["log.new", "base.new", "notes.new", "notes"] {
             fs::write(directory.path().join(name), "text").unwrap();
         }
-        Directory::open(directory.path(), owner(1)).unwrap();
+        ArchiveDirectory::open(directory.path(), owner(1)).unwrap();
         let exists = |name: &str| directory.path().join(name).exists();
         assert!(!exists("log.new") && !exists("base.new"));
         assert!(exists("notes.new") && exists("notes"));
@@ -220,12 +222,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         for (content, expected) in [("", "damaged"), ("{\"format\":1}", "damaged")] {
             fs::write(directory.path().join(OWNER), content).unwrap();
-            let error = Directory::open(directory.path(), owner(1)).unwrap_err().to_string();
+            let error = ArchiveDirectory::open(directory.path(), owner(1)).unwrap_err().to_string();
             assert!(error.contains(expected) && error.contains(OWNER), "{error}");
         }
         let newer = r#"{"format":2,"cluster_id":1,"member_id":1}"#;
         fs::write(directory.path().join(OWNER), newer).unwrap();
-        let error = Directory::open(directory.path(), owner(1)).unwrap_err().to_string();
+        let error = ArchiveDirectory::open(directory.path(), owner(1)).unwrap_err().to_string();
         assert!(error.contains("archive format 2"), "{error}");
     }
 }

@@ -24,8 +24,8 @@ use urd_base::ids::{ClusterId, Index, MemberId, Revision, Term};
 use urd_base::limits::NUMBER_MAX;
 use urd_base::version::NEWER;
 
-use super::piece::{Kind, Moment, Piece};
-use super::time::Time;
+use super::piece::{ArchiveFile, ArchiveFileKind, Moment};
+use super::time::UtcTime;
 
 const MAGIC: [u8; 8] = *b"urd-arch";
 const END_MAGIC: [u8; 8] = *b"urd-aend";
@@ -81,7 +81,7 @@ impl Error {
 
 /// The member that an archive belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Owner {
+pub struct ArchiveOwner {
     pub cluster: ClusterId,
     pub member: MemberId,
 }
@@ -91,7 +91,7 @@ pub(super) const UNKNOWN: Revision = Revision(0);
 
 /// An applied raft entry, as the archive's log files store it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct ArchivedEntry {
     /// The raft entry's index, and the store's revision and the clock time just after the entry was applied.
     pub moment: Moment,
     pub term: Term,
@@ -115,19 +115,19 @@ fn short_number(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(*bytes.expect("invariant: offsets lie in the part"))
 }
 
-fn kind_number(kind: Kind) -> u32 {
+fn kind_number(kind: ArchiveFileKind) -> u32 {
     match kind {
-        Kind::Log => 1,
-        Kind::Base => 2,
+        ArchiveFileKind::Log => 1,
+        ArchiveFileKind::Base => 2,
     }
 }
 
 /// The number that ties a file's head to its name.
-fn tag(piece: &Piece) -> u64 {
+fn tag(piece: &ArchiveFile) -> u64 {
     if piece.is_numbered() { piece.number } else { piece.link.0 }
 }
 
-pub(super) fn encode_head(owner: Owner, piece: &Piece) -> [u8; HEAD_BYTES] {
+pub(super) fn encode_head(owner: ArchiveOwner, piece: &ArchiveFile) -> [u8; HEAD_BYTES] {
     let mut head = [0; HEAD_BYTES];
     head[..8].copy_from_slice(&MAGIC);
     head[8..12].copy_from_slice(&FORMAT.to_le_bytes());
@@ -141,9 +141,9 @@ pub(super) fn encode_head(owner: Owner, piece: &Piece) -> [u8; HEAD_BYTES] {
 /// Checks that an archive file's header matches the file's name. Returns the cluster id and the member id in it.
 pub(super) fn decode_head(
     head: &[u8; HEAD_BYTES],
-    piece: &Piece,
+    piece: &ArchiveFile,
     file: &Path,
-) -> Result<Owner, Error> {
+) -> Result<ArchiveOwner, Error> {
     if head[..8] != MAGIC {
         return Err(Error::damaged(file, "it does not begin as a file of an archive"));
     }
@@ -158,10 +158,10 @@ pub(super) fn decode_head(
     if found != (kind_number(piece.kind), tag(piece), piece.first) {
         return Err(Error::damaged(file, "its head does not fit its name"));
     }
-    Ok(Owner { cluster: ClusterId(number(head, 16)), member: MemberId(number(head, 24)) })
+    Ok(ArchiveOwner { cluster: ClusterId(number(head, 16)), member: MemberId(number(head, 24)) })
 }
 
-pub(super) fn encode_record(record: &Record) -> [u8; RECORD_HEAD_BYTES] {
+pub(super) fn encode_record(record: &ArchivedEntry) -> [u8; RECORD_HEAD_BYTES] {
     let mut head = [0; RECORD_HEAD_BYTES];
     let length = u32::try_from(record.batch.len()).expect("invariant: an entry is a few MiB long");
     head[..4].copy_from_slice(&length.to_le_bytes());
@@ -188,7 +188,7 @@ fn read_moment(bytes: &[u8], at: usize) -> Option<(Moment, Term)> {
     let index = number(bytes, at);
     let term = number(bytes, at + 8);
     let revision = number(bytes, at + 16);
-    let time = Time(number(bytes, at + 24));
+    let time = UtcTime(number(bytes, at + 24));
     if index.max(term).max(revision) > NUMBER_MAX {
         return None;
     }
@@ -202,12 +202,15 @@ pub(super) fn record_bytes(head: &[u8; RECORD_HEAD_BYTES]) -> u32 {
 }
 
 /// Decodes a record from its head and its batch. `None` if it is damaged.
-pub(super) fn decode_record(head: &[u8; RECORD_HEAD_BYTES], batch: Vec<u8>) -> Option<Record> {
+pub(super) fn decode_record(
+    head: &[u8; RECORD_HEAD_BYTES],
+    batch: Vec<u8>,
+) -> Option<ArchivedEntry> {
     let (moment, term) = read_moment(head, 8)?;
     if short_number(head, 4) != record_crc(head, &batch) {
         return None;
     }
-    Some(Record { moment, term, batch: batch.into() })
+    Some(ArchivedEntry { moment, term, batch: batch.into() })
 }
 
 /// Encodes a log file's trailer: the record count, and the last record's index, term, revision and time.

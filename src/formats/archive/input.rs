@@ -7,10 +7,10 @@ use urd_base::ids::{Index, Term};
 use urd_base::limits::MIB;
 
 use super::file::{
-    END_BYTES, Error, HEAD_BYTES, Owner, Record, decode_end, decode_head, decode_record,
-    record_bytes,
+    ArchiveOwner, ArchivedEntry, END_BYTES, Error, HEAD_BYTES, decode_end, decode_head,
+    decode_record, record_bytes,
 };
-use super::piece::{Moment, Piece};
+use super::piece::{ArchiveFile, Moment};
 
 /// The content of an archive file, on disk or in an S3 bucket.
 pub(super) trait Input: Read + Seek {}
@@ -18,20 +18,20 @@ pub(super) trait Input: Read + Seek {}
 impl<T: Read + Seek> Input for T {}
 
 /// Reads a finished archive file (a base snapshot or a log) from its first byte on.
-pub(super) struct Reader {
+pub(super) struct ArchiveReader {
     path: PathBuf,
     file: BufReader<Box<dyn Input>>,
     /// Bytes of the archive file that are not read yet.
     left: u64,
 }
 
-impl Reader {
+impl ArchiveReader {
     /// Checks the header of an archive file. Returns a reader of the rest, and the cluster and member ids in the header.
     pub(super) fn open(
         path: PathBuf,
         mut file: Box<dyn Input>,
-        piece: &Piece,
-    ) -> Result<(Self, Owner), Error> {
+        piece: &ArchiveFile,
+    ) -> Result<(Self, ArchiveOwner), Error> {
         let left = file.seek(SeekFrom::End(0)).and_then(|bytes| file.rewind().map(|()| bytes));
         let left = left.map_err(|error| Error::reading(&path, error))?;
         let mut source = Self { path, file: BufReader::with_capacity(MIB, file), left };
@@ -88,7 +88,7 @@ impl Reader {
 
 /// Reads the raft entries of an archived log file, one by one.
 pub(super) struct LogReader {
-    pub(super) source: Reader,
+    pub(super) source: ArchiveReader,
     next: Index,
     records: u64,
     /// Raft index, revision, time and term of the last entry in the archived log file, from the file's trailer.
@@ -100,9 +100,9 @@ impl LogReader {
     pub(super) fn open(
         path: PathBuf,
         file: Box<dyn Input>,
-        piece: &Piece,
-    ) -> Result<(Self, Owner), Error> {
-        let (mut source, owner) = Reader::open(path, file, piece)?;
+        piece: &ArchiveFile,
+    ) -> Result<(Self, ArchiveOwner), Error> {
+        let (mut source, owner) = ArchiveReader::open(path, file, piece)?;
         source.consume(END_BYTES as u64)?;
         let mut end = [0; END_BYTES];
         let place = SeekFrom::End(-(END_BYTES as i64));
@@ -120,7 +120,7 @@ impl LogReader {
     }
 
     /// The next raft entry of the archived log file; `None` after the last one.
-    pub(super) fn next_record(&mut self) -> Result<Option<Record>, Error> {
+    pub(super) fn next_record(&mut self) -> Result<Option<ArchivedEntry>, Error> {
         if self.records == 0 {
             return match (self.source.left, self.next.0) {
                 (0, next) if next == self.end.0.index.0 + 1 => Ok(None),

@@ -7,12 +7,12 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
-use super::piece::Piece;
+use super::piece::ArchiveFile;
 
 const LAST: &str = "last";
 
 /// Durably records in the file `last` that `piece` is the archive's newest file. `piece` must be durable already.
-pub(super) fn write(directory: &Path, piece: &Piece) -> io::Result<()> {
+pub(super) fn write(directory: &Path, piece: &ArchiveFile) -> io::Result<()> {
     let mut file = File::create(directory.join(LAST))?;
     file.write_all(format!("{}\n", piece.name()).as_bytes())?;
     file.sync_all()?;
@@ -27,6 +27,6 @@ pub(super) fn remove(directory: &Path) -> io::Result<()> {
 }
 
 /// The newest file of the archive, as the file `last` records it. `None` if `last` is missing or incomplete.
-pub(super) fn read(directory: &Path) -> Option<Piece> {
-    Piece::parse(fs::read_to_string(directory.join(LAST)).ok()?.trim_end())
+pub(super) fn read(directory: &Path) -> Option<ArchiveFile> {
+    ArchiveFile::parse(fs::read_to_string(directory.join(LAST)).ok()?.trim_end())
 }

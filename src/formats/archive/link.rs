@@ -16,9 +16,9 @@ use urd_base::random::SplitMix64;
 const MADE_UP: u64 = 1;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Link(pub u64);
+pub struct EntryLink(pub u64);
 
-impl Link {
+impl EntryLink {
     /// A random link, for a base whose last entry the member no longer has in its log.
     pub(super) fn made_up(random: u64) -> Self {
         Self(random | MADE_UP)
@@ -41,7 +41,7 @@ impl Link {
 }
 
 /// Writes 16 hexadecimal digits.
-impl fmt::Display for Link {
+impl fmt::Display for EntryLink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }

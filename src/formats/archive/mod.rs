@@ -3,7 +3,7 @@
 //!
 //! - `queue` passes entries from the log shard to the thread of [`Archiver`], where the [`uploader`] decides what to write.
 //!   Without an archive this costs one branch for each entry.
-//! - The uploader writes to a [`Directory`], or to a [`bucket`] that a whole cluster shares (`--archive-url`). [`Source`] reads
+//! - The uploader writes to a [`ArchiveDirectory`], or to a [`bucket`] that a whole cluster shares (`--archive-url`). [`ArchiveSource`] reads
 //!   both.
 //! - `piece` defines the names of the files, and `file` their bytes. `output` and `input` write and read them.
 //! - An archive may have the data of several clusters and timelines. [`catalogue`] groups the files into `series`, whose names
@@ -41,10 +41,10 @@ pub mod uploader;
 #[cfg(test)]
 mod tests;
 
-pub use archiver::{Archiver, Destination, Options};
-pub use directory::{Directory, OpenError};
-pub use file::{Error, Owner};
-pub use queue::Queue;
-pub use source::Source;
-pub use status::Status;
-pub use time::Time;
+pub use archiver::{ArchiveDestination, ArchiveOptions, Archiver};
+pub use directory::{ArchiveDirectory, OpenArchiveError};
+pub use file::{ArchiveOwner, Error};
+pub use queue::ArchiveQueue;
+pub use source::ArchiveSource;
+pub use status::ArchiveStatus;
+pub use time::UtcTime;

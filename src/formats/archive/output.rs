@@ -10,8 +10,8 @@ use rustix::io::Errno;
 use urd_base::limits::MIB;
 
 use super::file::Error;
-use super::piece::{Kind, Piece};
-use super::uploader::{Sent, Transfer};
+use super::piece::{ArchiveFile, ArchiveFileKind};
+use super::uploader::{FileTransfer, TransferProgress};
 
 /// The suffix of incomplete files.
 const DRAFT: &str = ".new";
@@ -21,9 +21,9 @@ const BASE_DRAFT: &str = "base";
 const FLUSH_BYTES: u64 = 4 * MIB as u64;
 
 /// A file that is being written. It gets its name when it is complete. If it is dropped before, it is removed.
-pub(super) struct Draft {
+pub(super) struct DraftFile {
     directory: PathBuf,
-    piece: Piece,
+    piece: ArchiveFile,
     path: PathBuf,
     file: BufWriter<File>,
     bytes: u64,
@@ -31,10 +31,10 @@ pub(super) struct Draft {
     is_named: bool,
 }
 
-impl Draft {
+impl DraftFile {
     /// Begins a file in `directory`, and preallocates `bytes` where the file system can do that.
-    pub(super) fn begin(directory: &Path, piece: Piece, bytes: u64) -> Result<Self, Error> {
-        let name = if piece.kind == Kind::Base { BASE_DRAFT } else { LOG_DRAFT };
+    pub(super) fn begin(directory: &Path, piece: ArchiveFile, bytes: u64) -> Result<Self, Error> {
+        let name = if piece.kind == ArchiveFileKind::Base { BASE_DRAFT } else { LOG_DRAFT };
         let path = directory.join(format!("{name}{DRAFT}"));
         // Only the file's owner may read it, because the archive contains password hashes.
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
@@ -91,10 +91,14 @@ impl Draft {
     }
 }
 
-impl Transfer for Draft {
-    fn send(&mut self, part: &[u8], is_last: bool) -> Result<Sent, Error> {
+impl FileTransfer for DraftFile {
+    fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, Error> {
         self.write(part)?;
-        if is_last { self.finish().map(Sent::Whole) } else { Ok(Sent::Part) }
+        if is_last {
+            self.finish().map(TransferProgress::Whole)
+        } else {
+            Ok(TransferProgress::Part)
+        }
     }
 
     /// After a failed write or sync, the content of the file is not known.
@@ -103,7 +107,7 @@ impl Transfer for Draft {
     }
 }
 
-impl Drop for Draft {
+impl Drop for DraftFile {
     fn drop(&mut self) {
         if !self.is_named {
             // An error is ignored: the member's next start removes incomplete files.

@@ -7,7 +7,7 @@
 //! END     index-revision-time-term-link              after the last entry
 //! ```
 //!
-//! The fields of [`Piece`] explain each part. Releases up to 0.2.0 wrote *numbered* names, which are still read:
+//! The fields of [`ArchiveFile`] explain each part. Releases up to 0.2.0 wrote *numbered* names, which are still read:
 //!
 //! ```text
 //! 0001-000000012346-000000012399-000000005054-20260301T120010.000Z.log
@@ -19,12 +19,12 @@
 use std::fmt;
 use std::str::Split;
 
-use urd_base::history::{History, Origin, Timeline};
+use urd_base::history::{ClusterHistory, Origin, Timeline};
 use urd_base::ids::{Index, Revision, Term};
 use urd_base::limits::NUMBER_MAX;
 
-use super::link::Link;
-use super::time::Time;
+use super::link::EntryLink;
+use super::time::UtcTime;
 
 const BASE: &str = "base";
 const LOG: &str = "log";
@@ -34,7 +34,7 @@ pub const UNNAMED: Timeline = Timeline(1);
 
 /// The kind of an archive file: a log of entries, or a base (a snapshot).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum ArchiveFileKind {
     #[default]
     Log,
     /// A snapshot of the whole store after a raft entry.
@@ -47,7 +47,7 @@ pub struct Moment {
     pub index: Index,
     pub revision: Revision,
     /// When the member that wrote the archive applied the raft entry `index`.
-    pub time: Time,
+    pub time: UtcTime,
 }
 
 /// Names a series: files of one timeline, each added by a member that had applied the entries of the files before it.
@@ -66,9 +66,9 @@ impl SeriesId {
     pub const NUMBERED: Self = Self { origin: Origin(0), timeline: Timeline(0), number: 0 };
 
     /// The series `number` of data with this history.
-    pub fn of(history: Option<&History>, number: u32) -> Self {
+    pub fn of(history: Option<&ClusterHistory>, number: u32) -> Self {
         match history {
-            Some(History { origin, timeline, .. }) if *timeline != Timeline::PENDING => {
+            Some(ClusterHistory { origin, timeline, .. }) if *timeline != Timeline::PENDING => {
                 Self { origin: *origin, timeline: *timeline, number }
             }
             _ => Self { origin: Origin(0), timeline: UNNAMED, number },
@@ -140,16 +140,16 @@ pub struct Descent {
     /// The number of another series whose last entry the first member of this series had applied, or 0.
     pub follows: u32,
     /// When the series began.
-    pub since: Time,
+    pub since: UtcTime,
 }
 
 /// A file of an archive, as its name describes it. A numbered name has only `number`, `kind`, `first` and `end`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Piece {
+pub struct ArchiveFile {
     pub series: SeriesId,
     /// In a numbered name, the file's branch of history, from 1. Otherwise 0.
     pub number: u64,
-    pub kind: Kind,
+    pub kind: ArchiveFileKind,
     /// Index of a log's first entry. For a base after a gap, the first entry that is missing; for other bases, `end.index`.
     pub first: Index,
     /// Index, revision and time of the file's last entry.
@@ -157,9 +157,9 @@ pub struct Piece {
     /// The term of the last entry.
     pub term: Term,
     /// The link of the last entry.
-    pub link: Link,
+    pub link: EntryLink,
     /// The link of the file that this one continues. A base has one only after a gap; otherwise it is 0.
-    pub before: Link,
+    pub before: EntryLink,
     /// A checksum of the public keys for which the file is encrypted, or 0 if it is not encrypted.
     pub keys: u32,
     pub standing: Standing,
@@ -167,7 +167,7 @@ pub struct Piece {
     pub descent: Descent,
 }
 
-impl Piece {
+impl ArchiveFile {
     pub fn is_numbered(&self) -> bool {
         self.series == SeriesId::NUMBERED
     }
@@ -178,7 +178,7 @@ impl Piece {
         let revision = self.end.revision.0;
         let time = self.end.time.compact();
         if self.is_numbered() {
-            let kind = if self.kind == Kind::Base { BASE } else { LOG };
+            let kind = if self.kind == ArchiveFileKind::Base { BASE } else { LOG };
             return format!(
                 "{number:04}-{:012}-{:012}-{revision:012}-{time}.{kind}",
                 first.0, index.0
@@ -188,8 +188,8 @@ impl Piece {
         let bound = series.bound(index);
         let common = format!("{bound}-{revision}-{time}-{term}-{link}-{first}-{keys:x}-{standing}");
         match self.kind {
-            Kind::Log => format!("{common}-{before}.{LOG}"),
-            Kind::Base => {
+            ArchiveFileKind::Log => format!("{common}-{before}.{LOG}"),
+            ArchiveFileKind::Base => {
                 let Descent { parent, branch, follows, since } = self.descent;
                 let parent = parent.map_or(0, |parent| parent.0);
                 format!(
@@ -204,8 +204,8 @@ impl Piece {
     pub fn parse(name: &str) -> Option<Self> {
         let (stem, kind) = name.rsplit_once('.')?;
         let kind = match kind {
-            BASE => Kind::Base,
-            LOG => Kind::Log,
+            BASE => ArchiveFileKind::Base,
+            LOG => ArchiveFileKind::Log,
             _ => return None,
         };
         let fields = || Fields(stem.split('-'));
@@ -234,8 +234,8 @@ impl Fields<'_> {
         self.hexadecimal()?.try_into().ok()
     }
 
-    fn time(&mut self) -> Option<Time> {
-        Time::parse_compact(self.0.next()?)
+    fn time(&mut self) -> Option<UtcTime> {
+        UtcTime::parse_compact(self.0.next()?)
     }
 
     fn moment(&mut self) -> Option<Moment> {
@@ -244,29 +244,29 @@ impl Fields<'_> {
         Some(Moment { index, revision, time: self.time()? })
     }
 
-    fn numbered(mut self, kind: Kind) -> Option<Piece> {
+    fn numbered(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
         let number = self.decimal()?;
         let first = Index(self.decimal()?);
         let end = self.moment()?;
-        if kind != Kind::Log && first != end.index {
+        if kind != ArchiveFileKind::Log && first != end.index {
             return None;
         }
-        Some(Piece { number, kind, first, end, ..Piece::default() })
+        Some(ArchiveFile { number, kind, first, end, ..ArchiveFile::default() })
     }
 
-    fn linked(mut self, kind: Kind) -> Option<Piece> {
+    fn linked(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
         let origin = Origin(self.hexadecimal()?);
         let timeline = Timeline::unless_zero(self.hexadecimal()?)?;
         let series = SeriesId { origin, timeline, number: self.short()? };
-        let mut piece = Piece { series, kind, end: self.moment()?, ..Piece::default() };
+        let mut piece = ArchiveFile { series, kind, end: self.moment()?, ..ArchiveFile::default() };
         piece.term = Term(self.decimal()?);
-        piece.link = Link(self.hexadecimal()?);
+        piece.link = EntryLink(self.hexadecimal()?);
         piece.first = Index(self.decimal()?);
         piece.keys = self.short()?;
         let letter = self.0.next()?;
         piece.standing = Standing::ALL.into_iter().find(|it| it.letter() == letter)?;
-        piece.before = Link(self.hexadecimal()?);
-        if kind == Kind::Base {
+        piece.before = EntryLink(self.hexadecimal()?);
+        if kind == ArchiveFileKind::Base {
             piece.descent.parent = Timeline::unless_zero(self.hexadecimal()?);
             piece.descent.branch = Index(self.decimal()?);
             piece.descent.follows = self.short()?;

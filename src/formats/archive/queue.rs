@@ -12,8 +12,8 @@ use urd_base::queue;
 
 use super::file::UNKNOWN;
 use super::piece::Moment;
-use super::time::Time;
-use super::uploader::Applied;
+use super::time::UtcTime;
+use super::uploader::AppliedRecord;
 
 /// Once this many bytes are queued, the archiver takes them without waiting for the end of its pause.
 const ARCHIVE_QUEUE_WAKE_BYTES: usize = 4 << 20;
@@ -22,8 +22,8 @@ const ENTRY_BYTES: usize = 128;
 
 /// The queue that carries applied entries from the log shard to the archiver. Clones share it.
 #[derive(Clone)]
-pub struct Queue {
-    pub(super) records: Arc<queue::Queue<Applied>>,
+pub struct ArchiveQueue {
+    pub(super) records: Arc<queue::WriterQueue<AppliedRecord>>,
     pub(super) needed: Needed,
 }
 
@@ -42,7 +42,7 @@ impl Needed {
     }
 }
 
-impl Queue {
+impl ArchiveQueue {
     /// The first entry that the raft log must keep, so that a crash leaves no gap in the archive. `None` if it need keep none.
     pub fn needed(&self) -> Option<Index> {
         self.needed.get()
@@ -60,13 +60,13 @@ impl Queue {
     ) {
         let bytes = batch.len() + ENTRY_BYTES;
         let revision = revision.unwrap_or(UNKNOWN);
-        let moment = Moment { index, revision, time: Time::now() };
-        let entry = Applied::new(moment, term, proposal, batch);
+        let moment = Moment { index, revision, time: UtcTime::now() };
+        let entry = AppliedRecord::new(moment, term, proposal, batch);
         self.records.push(bytes, |records| records.push(entry));
     }
 
     /// Takes all queued entries.
-    pub(super) fn take(&self) -> Vec<Applied> {
+    pub(super) fn take(&self) -> Vec<AppliedRecord> {
         let mut records = Vec::new();
         self.records.take(&mut records);
         self.records.release(records.iter().map(|it| it.record.batch.len() + ENTRY_BYTES).sum());

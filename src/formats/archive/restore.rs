@@ -1,20 +1,20 @@
 //! Restores a store from an archive: imports a base into a new directory, and applies the entries that follow it.
 
 use thiserror::Error;
-use urd_base::history::{History, Origin};
+use urd_base::history::{ClusterHistory, Origin};
 use urd_base::ids::Revision;
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::mirror::{self, Finish, Mirror, Phase, Release, SetPhase, Settled, Step};
-use urd_store::storage::{Failure, Import};
-use urd_store::{Fault, Store};
+use urd_store::storage::{EngineError, SnapshotImport};
+use urd_store::{Store, StoreFault};
 use urd_wal::disk::Disk;
 
-use super::catalogue::{Kind, Moment, NotArchived, Piece, Target, UNNAMED};
+use super::catalogue::{ArchiveFile, ArchiveFileKind, Moment, NotArchived, RestoreTarget, UNNAMED};
 use super::choice::choose;
-use super::file::{self, Owner, Record, UNKNOWN};
-use super::input::{LogReader, Reader};
-use super::time::Time;
-use super::{Source, link, output};
+use super::file::{self, ArchiveOwner, ArchivedEntry, UNKNOWN};
+use super::input::{ArchiveReader, LogReader};
+use super::time::UtcTime;
+use super::{ArchiveSource, link, output};
 
 /// Why nothing was restored.
 #[derive(Debug, Error)]
@@ -26,14 +26,14 @@ pub enum RestoreError {
     File(#[from] file::Error),
     /// The base snapshot is damaged, or the files of the restored store cannot be written.
     #[error(transparent)]
-    Storage(#[from] Failure),
+    Storage(#[from] EngineError),
     #[error("the base is not one of a store: {0}")]
-    Store(#[from] Fault),
+    Store(#[from] StoreFault),
     /// The requested state is incomplete, because a migration was still copying the data.
     #[error(
         "at {0} the cluster was copying the data of an etcd, and did not have all of them: choose a later revision or time"
     )]
-    Migrating(Time),
+    Migrating(UtcTime),
 }
 
 pub struct Restored<D: Disk> {
@@ -43,17 +43,20 @@ pub struct Restored<D: Disk> {
     disk: D,
     pub moment: Moment,
     /// The cluster that wrote the archive.
-    pub owner: Owner,
+    pub owner: ArchiveOwner,
 }
 
 /// The files that restore `target`: a base snapshot, and the logs after it.
-pub fn plan(archive: &Source, target: Target) -> Result<(Piece, Vec<Piece>), RestoreError> {
+pub fn plan(
+    archive: &ArchiveSource,
+    target: RestoreTarget,
+) -> Result<(ArchiveFile, Vec<ArchiveFile>), RestoreError> {
     Ok(archive.choice()?.plan(target, archive.last())?)
 }
 
 /// Checks that the archive has all files needed to restore its newest state. If it is a local directory, also checks that no file
 /// is truncated. Does not verify the files' contents.
-pub fn check_files(archive: &Source) -> Result<(), RestoreError> {
+pub fn check_files(archive: &ArchiveSource) -> Result<(), RestoreError> {
     if archive.directory().is_some() {
         check_lengths(archive)?;
     }
@@ -64,27 +67,27 @@ pub fn check_files(archive: &Source) -> Result<(), RestoreError> {
     // completed just now, so list the archive again before failing.
     match (check_newest(archive), archive.directory()) {
         (Err(_), Some(directory)) if output::has_base_draft(directory) => Ok(()),
-        (Err(_), Some(directory)) => {
-            check_newest(&Source::open(directory, None)?.with_timeline(archive.timeline.clone()))
-        }
+        (Err(_), Some(directory)) => check_newest(
+            &ArchiveSource::open(directory, None)?.with_timeline(archive.timeline.clone()),
+        ),
         (checked, _) => checked,
     }
 }
 
 /// Several candidates are no fault of the files.
-fn check_newest(archive: &Source) -> Result<(), RestoreError> {
+fn check_newest(archive: &ArchiveSource) -> Result<(), RestoreError> {
     if archive.timeline.is_none() && choose(archive.catalogue(), None).is_err() {
         return Ok(());
     }
-    plan(archive, Target::Newest).map(drop)
+    plan(archive, RestoreTarget::Newest).map(drop)
 }
 
-fn check_lengths(archive: &Source) -> Result<(), RestoreError> {
+fn check_lengths(archive: &ArchiveSource) -> Result<(), RestoreError> {
     for piece in archive.catalogue().pieces() {
         let checked = archive.read(piece).and_then(|(path, file)| match piece.kind {
-            Kind::Log => LogReader::open(path, file, piece).map(drop),
-            Kind::Base => {
-                Reader::open(path, file, piece).and_then(|(mut base, _)| base.skip_chunks())
+            ArchiveFileKind::Log => LogReader::open(path, file, piece).map(drop),
+            ArchiveFileKind::Base => {
+                ArchiveReader::open(path, file, piece).and_then(|(mut base, _)| base.skip_chunks())
             }
         });
         match checked {
@@ -100,15 +103,15 @@ fn check_lengths(archive: &Source) -> Result<(), RestoreError> {
 /// Restores the store as of `target` into the empty directory `disk`, as the first state of a new timeline. The caller must write
 /// a checkpoint to make it durable.
 pub async fn restore<D: Disk>(
-    archive: &Source,
-    target: Target,
+    archive: &ArchiveSource,
+    target: RestoreTarget,
     disk: D,
 ) -> Result<Restored<D>, RestoreError> {
     let mut restored = replay(archive, target, disk).await?;
     if restored.store.members().history().is_none() {
         // All members that are restored from this cluster's archives must get the same origin.
         let origin = Origin::from_random(link::hash([restored.owner.cluster.0]));
-        restored.store.restore_history(&History::new(origin, UNNAMED));
+        restored.store.restore_history(&ClusterHistory::new(origin, UNNAMED));
     }
     restored.store.branch_off();
     restored.end_migration()?;
@@ -118,8 +121,8 @@ pub async fn restore<D: Disk>(
 
 /// Builds in the empty directory `disk` exactly the store that the cluster had at `target`.
 pub async fn replay<D: Disk>(
-    archive: &Source,
-    target: Target,
+    archive: &ArchiveSource,
+    target: RestoreTarget,
     disk: D,
 ) -> Result<Restored<D>, RestoreError> {
     let (base, logs) = plan(archive, target)?;
@@ -136,15 +139,15 @@ pub async fn replay<D: Disk>(
 impl<D: Disk> Restored<D> {
     /// Begins a restore: imports the archive's base snapshot `base` into the empty directory `disk`.
     pub(super) async fn of_base(
-        archive: &Source,
-        base: &Piece,
+        archive: &ArchiveSource,
+        base: &ArchiveFile,
         disk: D,
     ) -> Result<Self, RestoreError> {
         let (path, file) = archive.read(base)?;
-        let (mut reader, owner) = Reader::open(path, file, base)?;
-        let mut import = Import::new(disk.clone());
-        let named = |reader: &Reader, failure| match failure {
-            Failure::Refused(what) => RestoreError::File(reader.damaged(what)),
+        let (mut reader, owner) = ArchiveReader::open(path, file, base)?;
+        let mut import = SnapshotImport::new(disk.clone());
+        let named = |reader: &ArchiveReader, failure| match failure {
+            EngineError::Refused(what) => RestoreError::File(reader.damaged(what)),
             failure => failure.into(),
         };
         while let Some(chunk) = reader.next_chunk()? {
@@ -162,10 +165,10 @@ impl<D: Disk> Restored<D> {
     /// once the target is reached or `goes_on` returns false.
     pub(super) async fn apply_log(
         &mut self,
-        archive: &Source,
-        log: &Piece,
-        target: Target,
-        goes_on: &mut impl FnMut(&Store, Time) -> bool,
+        archive: &ArchiveSource,
+        log: &ArchiveFile,
+        target: RestoreTarget,
+        goes_on: &mut impl FnMut(&Store, UtcTime) -> bool,
     ) -> Result<bool, RestoreError> {
         let (path, file) = archive.read(log)?;
         let (mut reader, owner) = LogReader::open(path, file, log)?;
@@ -176,12 +179,12 @@ impl<D: Disk> Restored<D> {
             if record.moment.index <= self.store.applied() {
                 continue;
             }
-            if matches!(target, Target::Time(time) if record.moment.time > time) {
+            if matches!(target, RestoreTarget::Time(time) if record.moment.time > time) {
                 return Ok(false);
             }
             let until = match target {
-                Target::Revision(revision) => revision,
-                Target::Newest | Target::Time(_) => Revision(i64::MAX),
+                RestoreTarget::Revision(revision) => revision,
+                RestoreTarget::Newest | RestoreTarget::Time(_) => Revision(i64::MAX),
             };
             let is_done = self.apply(&record, until).map_err(|what| reader.source.damaged(what))?;
             if !goes_on(&self.store, record.moment.time) || is_done {
@@ -195,8 +198,8 @@ impl<D: Disk> Restored<D> {
     }
 
     /// Replays an archived entry's requests, but stops at revision `until`. Returns true if that revision is reached.
-    fn apply(&mut self, record: &Record, until: Revision) -> Result<bool, String> {
-        let Record { moment, term, batch } = record;
+    fn apply(&mut self, record: &ArchivedEntry, until: Revision) -> Result<bool, String> {
+        let ArchivedEntry { moment, term, batch } = record;
         let index = moment.index;
         if index != self.store.applied().next() || *term < self.store.term() {
             return Err(format!("entry {index} of term {term} does not follow the one before"));

@@ -1,7 +1,7 @@
 //! The files of one series, and the moments that can be restored from them.
 //!
-//! A [`Span`] is a base with the logs that follow it without a gap: each moment in it can be restored. A log follows a file only
-//! if it names that file's link. So a span never mixes the entries of two clusters, even if both have uploaded at once.
+//! A [`RestorableSpan`] is a base with the logs that follow it without a gap: each moment in it can be restored. A log follows a
+//! file only if it names that file's link. So a span never mixes the entries of two clusters, even if both have uploaded at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -9,31 +9,31 @@ use std::fmt::Display;
 use thiserror::Error;
 use urd_base::ids::{Index, Revision};
 
-use super::link::Link;
-use super::piece::{Descent, Kind, Moment, Piece, SeriesId, Standing};
-use super::time::Time;
+use super::link::EntryLink;
+use super::piece::{ArchiveFile, ArchiveFileKind, Descent, Moment, SeriesId, Standing};
+use super::time::UtcTime;
 
 /// The point in the store's history that a restore must reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum RestoreTarget {
     /// The state after the newest archived entry.
     Newest,
     /// Restore the store as it was when it first reached this revision.
     Revision(Revision),
     /// The state after the last entry that was applied until this time.
-    Time(Time),
+    Time(UtcTime),
 }
 
 /// A range of history that can be restored at any entry: a base snapshot, and the files that follow it without a gap.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Span {
+pub struct RestorableSpan {
     /// The base snapshots in this gapless part of the archive, oldest first; at least one.
-    pub(super) bases: Vec<Piece>,
+    pub(super) bases: Vec<ArchiveFile>,
     /// The log files in this gapless part of the archive, oldest first.
-    pub(super) logs: Vec<Piece>,
+    pub(super) logs: Vec<ArchiveFile>,
 }
 
-impl Span {
+impl RestorableSpan {
     pub fn begin(&self) -> Moment {
         self.base().end
     }
@@ -43,21 +43,24 @@ impl Span {
     }
 
     /// The file that has the last raft entry of this gapless part of the archive.
-    pub fn newest(&self) -> Piece {
+    pub fn newest(&self) -> ArchiveFile {
         let base = *self.bases.last().expect("invariant: a span has a base");
         self.logs.last().copied().filter(|log| log.end.index > base.end.index).unwrap_or(base)
     }
 
-    fn base(&self) -> Piece {
+    fn base(&self) -> ArchiveFile {
         *self.bases.first().expect("invariant: a span has a base")
     }
 
-    pub(super) fn logs_after(&self, base: &Piece) -> &[Piece] {
+    pub(super) fn logs_after(&self, base: &ArchiveFile) -> &[ArchiveFile] {
         self.logs.split_at(self.logs.partition_point(|log| log.end.index <= base.end.index)).1
     }
 
     /// The newest base snapshot that satisfies `is_before`, or else the oldest one, and the log files after it.
-    pub(super) fn files_from(&self, is_before: impl Fn(Moment) -> bool) -> (Piece, Vec<Piece>) {
+    pub(super) fn files_from(
+        &self,
+        is_before: impl Fn(Moment) -> bool,
+    ) -> (ArchiveFile, Vec<ArchiveFile>) {
         let base = self.bases.iter().rev().find(|base| is_before(base.end));
         let base = base.copied().unwrap_or(self.base());
         (base, self.logs_after(&base).to_vec())
@@ -78,7 +81,7 @@ pub enum NotArchived {
          --to-revision={}",
         newest.end.revision, newest.name(), reached.revision, reached.time, reached.index, reached.revision
     )]
-    Incomplete { reached: Moment, newest: Box<Piece> },
+    Incomplete { reached: Moment, newest: Box<ArchiveFile> },
     /// The requested revision is outside of all ranges that can be restored.
     #[error("revision {revision} is not in the archive, which has revisions {}", list(spans))]
     Revision {
@@ -89,9 +92,9 @@ pub enum NotArchived {
     /// The requested time is outside of all ranges that can be restored.
     #[error("the state of {time} is not in the archive, which has times {}", list(spans))]
     Time {
-        time: Time,
+        time: UtcTime,
         /// First and last time of each range that can be restored.
-        spans: Vec<(Time, Time)>,
+        spans: Vec<(UtcTime, UtcTime)>,
     },
     /// The user must name a timeline. `timelines` describes each one that comes into question.
     #[error(
@@ -107,28 +110,29 @@ fn list(spans: &[(impl Display, impl Display)]) -> String {
 }
 
 /// The state after an entry, which files end with and logs begin with.
-type Node = (Index, Link);
+type Node = (Index, EntryLink);
 
-fn end_of(piece: &Piece) -> Node {
+fn end_of(piece: &ArchiveFile) -> Node {
     (piece.end.index, piece.link)
 }
 
-fn begin_of(log: &Piece) -> Node {
+fn begin_of(log: &ArchiveFile) -> Node {
     (Index(log.first.0.saturating_sub(1)), log.before)
 }
 
 /// The sort key of files. A log sorts before a base snapshot that ends with the same entry.
-pub(super) type Order = (u64, Index, Kind, Time, Link, Index, Link, u32, Standing);
+pub(super) type FileOrder =
+    (u64, Index, ArchiveFileKind, UtcTime, EntryLink, Index, EntryLink, u32, Standing);
 
-pub(super) fn order(piece: &Piece) -> Order {
-    let Piece { number, kind, first, end, link, before, keys, standing, .. } = *piece;
+pub(super) fn order(piece: &ArchiveFile) -> FileOrder {
+    let ArchiveFile { number, kind, first, end, link, before, keys, standing, .. } = *piece;
     (number, end.index, kind, end.time, link, first, before, keys, standing)
 }
 
 /// The complete files of a series, ordered by their last entries. There is at least one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Series {
-    pub(super) pieces: Vec<Piece>,
+    pub(super) pieces: Vec<ArchiveFile>,
 }
 
 impl Series {
@@ -136,29 +140,30 @@ impl Series {
         self.newest().series
     }
 
-    pub fn pieces(&self) -> &[Piece] {
+    pub fn pieces(&self) -> &[ArchiveFile] {
         &self.pieces
     }
 
     /// The file with the last entry, whether it can be restored or not.
-    pub fn newest(&self) -> &Piece {
+    pub fn newest(&self) -> &ArchiveFile {
         self.pieces.last().expect("invariant: a series has a file")
     }
 
     /// Where the series comes from. `None` if it has no base, or numbered names.
     pub fn descent(&self) -> Option<Descent> {
-        let base = self.pieces.iter().find(|it| it.kind == Kind::Base && !it.is_numbered());
+        let base =
+            self.pieces.iter().find(|it| it.kind == ArchiveFileKind::Base && !it.is_numbered());
         base.map(|base| base.descent)
     }
 
     /// When the series began, as far as its files show.
-    pub fn since(&self) -> Time {
+    pub fn since(&self) -> UtcTime {
         let oldest = self.pieces.first().map(|oldest| oldest.end.time);
         self.descent().map(|descent| descent.since).or(oldest).unwrap_or_default()
     }
 
     /// The ranges of history that can be restored, ordered by their ends.
-    pub fn spans(&self) -> Vec<Span> {
+    pub fn spans(&self) -> Vec<RestorableSpan> {
         if self.newest().is_numbered() {
             return self.numbered_spans();
         }
@@ -170,20 +175,20 @@ impl Series {
     }
 
     /// The part of the series that leads to the file with `link`. `None` if that file cannot be restored.
-    pub(super) fn up_to(&self, link: Link) -> Option<Self> {
+    pub(super) fn up_to(&self, link: EntryLink) -> Option<Self> {
         let end = end_of(self.pieces.iter().find(|piece| piece.link == link)?);
         let reached = Reached::of(&self.pieces);
         if !reached.has(end) {
             return None;
         }
-        let Span { bases, logs } = reached.span_to(end);
+        let RestorableSpan { bases, logs } = reached.span_to(end);
         let mut pieces = [bases, logs].concat();
         pieces.sort_unstable_by_key(order);
         Some(Self { pieces })
     }
 
     /// A file that goes past the end of `span` without continuing it. Two members have then uploaded at the same moment.
-    pub fn rival_of(&self, span: &Span) -> Option<&Piece> {
+    pub fn rival_of(&self, span: &RestorableSpan) -> Option<&ArchiveFile> {
         let end = span.newest();
         self.pieces.iter().rfind(|other| {
             other.link != end.link && (other.first..=other.end.index).contains(&end.end.index)
@@ -191,10 +196,10 @@ impl Series {
     }
 
     /// Numbered files have no links. Those with one number follow each other by their indexes.
-    fn numbered_spans(&self) -> Vec<Span> {
-        let mut spans: Vec<Span> = Vec::new();
+    fn numbered_spans(&self) -> Vec<RestorableSpan> {
+        let mut spans: Vec<RestorableSpan> = Vec::new();
         for (place, base) in self.pieces.iter().enumerate() {
-            if base.kind != Kind::Base {
+            if base.kind != ArchiveFileKind::Base {
                 continue;
             }
             if let Some(span) = spans.last_mut()
@@ -207,13 +212,13 @@ impl Series {
             let mut logs = Vec::new();
             let mut end = base.end.index;
             for log in self.pieces.iter().skip(place) {
-                let is_log = log.kind == Kind::Log && log.number == base.number;
+                let is_log = log.kind == ArchiveFileKind::Log && log.number == base.number;
                 if is_log && log.first <= end.next() && log.end.index > end {
                     end = log.end.index;
                     logs.push(*log);
                 }
             }
-            spans.push(Span { bases: vec![*base], logs });
+            spans.push(RestorableSpan { bases: vec![*base], logs });
         }
         spans
     }
@@ -222,26 +227,27 @@ impl Series {
     /// member's shutdown: if the series ends before it, files were lost.
     pub fn plan(
         &self,
-        target: Target,
-        last: Option<Piece>,
-    ) -> Result<(Piece, Vec<Piece>), NotArchived> {
+        target: RestoreTarget,
+        last: Option<ArchiveFile>,
+    ) -> Result<(ArchiveFile, Vec<ArchiveFile>), NotArchived> {
         let spans = self.spans();
         let Some(newest) = spans.last() else { return Err(NotArchived::Nothing) };
         // Look for a file that ends after the newest restorable entry: it proves that the archive has a gap.
         let reached = newest.end();
-        let is_later =
-            |piece: &Piece| (piece.number, piece.end.index) > (newest.base().number, reached.index);
+        let is_later = |piece: &ArchiveFile| {
+            (piece.number, piece.end.index) > (newest.base().number, reached.index)
+        };
         let later = [*self.newest()].into_iter().chain(last).filter(is_later).max_by_key(order);
         let complete = match later {
             Some(newest) => Err(NotArchived::Incomplete { reached, newest: Box::new(newest) }),
             None => Ok(()),
         };
         match target {
-            Target::Newest => complete.map(|()| newest.files_from(|_| true)),
-            Target::Revision(revision) => {
-                let bounds = |span: &Span| (span.begin().revision, span.end().revision);
+            RestoreTarget::Newest => complete.map(|()| newest.files_from(|_| true)),
+            RestoreTarget::Revision(revision) => {
+                let bounds = |span: &RestorableSpan| (span.begin().revision, span.end().revision);
                 let number = self.number_of(revision);
-                let is_in = |span: &&Span| {
+                let is_in = |span: &&RestorableSpan| {
                     Some(span.base().number) == number
                         && (bounds(span).0..=bounds(span).1).contains(&revision)
                 };
@@ -253,12 +259,12 @@ impl Series {
                 // `revision` may lack history that the store still had when it reached `revision`.
                 Ok(span.files_from(|base| base.revision < revision))
             }
-            Target::Time(time) => {
+            RestoreTarget::Time(time) => {
                 if time > reached.time {
                     complete?;
                 }
                 let span = spans.iter().rfind(|span| span.begin().time <= time);
-                let is_in = |span: &&Span| *span == newest || time <= span.end().time;
+                let is_in = |span: &&RestorableSpan| *span == newest || time <= span.end().time;
                 let span = span.filter(is_in).ok_or_else(|| NotArchived::Time {
                     time,
                     spans: spans.iter().map(|span| (span.begin().time, span.end().time)).collect(),
@@ -268,8 +274,8 @@ impl Series {
         }
     }
 
-    /// The highest [`Piece::number`] whose files span `revision`, even if some are missing: files with lower numbers have other
-    /// data at that revision.
+    /// The highest [`ArchiveFile::number`] whose files span `revision`, even if some are missing: files with lower numbers have
+    /// other data at that revision.
     fn number_of(&self, revision: Revision) -> Option<u64> {
         let mut numbers = self.pieces.chunk_by(|one, other| one.number == other.number);
         let found = numbers.rfind(|pieces| {
@@ -283,15 +289,15 @@ impl Series {
 /// The files that can be restored, by the states that they end with.
 #[derive(Default)]
 struct Reached<'a> {
-    bases: BTreeMap<Node, Vec<Piece>>,
-    logs: BTreeMap<Node, &'a Piece>,
+    bases: BTreeMap<Node, Vec<ArchiveFile>>,
+    logs: BTreeMap<Node, &'a ArchiveFile>,
 }
 
 impl<'a> Reached<'a> {
-    fn of(pieces: &'a [Piece]) -> Self {
+    fn of(pieces: &'a [ArchiveFile]) -> Self {
         let mut reached = Self::default();
         for piece in pieces {
-            if piece.kind == Kind::Base {
+            if piece.kind == ArchiveFileKind::Base {
                 reached.bases.entry(end_of(piece)).or_default().push(*piece);
             } else if reached.has(begin_of(piece)) {
                 reached.logs.insert(end_of(piece), piece);
@@ -305,8 +311,8 @@ impl<'a> Reached<'a> {
     }
 
     /// Follows the logs back from `node`, which must be reached.
-    fn span_to(&self, mut node: Node) -> Span {
-        let mut span = Span { bases: Vec::new(), logs: Vec::new() };
+    fn span_to(&self, mut node: Node) -> RestorableSpan {
+        let mut span = RestorableSpan { bases: Vec::new(), logs: Vec::new() };
         loop {
             span.bases.extend(self.bases.get(&node).into_iter().flatten().rev());
             let log = self.logs.get(&node).filter(|log| begin_of(log).0 < node.0);

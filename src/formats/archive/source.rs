@@ -6,29 +6,29 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::bucket::{Address, Listing, PrivateKey, read_identities};
-use super::catalogue::{Catalogue, NotArchived, Piece, Span, Standing};
-use super::choice::{Choice, choose, needs_name};
+use super::bucket::{BucketAddress, BucketListing, PrivateKey, read_identities};
+use super::catalogue::{ArchiveFile, Catalogue, NotArchived, RestorableSpan, Standing};
+use super::choice::{SeriesChoice, choose, needs_name};
 use super::file::Error;
 use super::input::Input;
 use super::last;
 
 /// An archive that is open for reading, with the files that it had when it was opened.
-pub struct Source {
+pub struct ArchiveSource {
     backend: Backend,
     /// The archive's newest file, as recorded at shutdown. `None` while the member runs, after a crash, and for object storage.
-    last: Option<Piece>,
+    last: Option<ArchiveFile>,
     /// The name of the timeline to read. `None` for the default.
     pub(super) timeline: Option<String>,
 }
 
 enum Backend {
     Directory(PathBuf, Catalogue),
-    Bucket(Box<Listing>, Vec<PrivateKey>),
-    Memory(Vec<(Piece, Bytes)>, Catalogue),
+    Bucket(Box<BucketListing>, Vec<PrivateKey>),
+    Memory(Vec<(ArchiveFile, Bytes)>, Catalogue),
 }
 
-impl Source {
+impl ArchiveSource {
     /// Whether `text` is meant as a URL, and not as a path.
     pub fn is_url(text: &str) -> bool {
         text.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/'))
@@ -39,7 +39,7 @@ impl Source {
         let identities = identity.map(read_identities).transpose()?.unwrap_or_default();
         if let Some(url) = place.to_str().filter(|text| Self::is_url(text)) {
             let invalid = |reason| Error::io("use", Path::new("the URL"))(io::Error::other(reason));
-            let listing = Listing::of(&Address::parse(url).map_err(invalid)?)?;
+            let listing = BucketListing::of(&BucketAddress::parse(url).map_err(invalid)?)?;
             return Ok(Self {
                 backend: Backend::Bucket(Box::new(listing), identities),
                 last: None,
@@ -54,7 +54,7 @@ impl Source {
     }
 
     /// An archive whose files are in memory.
-    pub fn in_memory(files: Vec<(Piece, Bytes)>) -> Self {
+    pub fn in_memory(files: Vec<(ArchiveFile, Bytes)>) -> Self {
         let catalogue = files.iter().map(|(piece, _)| *piece).collect();
         Self { backend: Backend::Memory(files, catalogue), last: None, timeline: None }
     }
@@ -66,7 +66,7 @@ impl Source {
     }
 
     /// The series that a restore takes.
-    pub fn choice(&self) -> Result<Choice<'_>, NotArchived> {
+    pub fn choice(&self) -> Result<SeriesChoice<'_>, NotArchived> {
         let catalogue = self.catalogue();
         let choice = choose(catalogue, self.timeline.as_deref())?;
         if let Some(last) = self.last()
@@ -82,12 +82,12 @@ impl Source {
     }
 
     /// The newest range that a restore can take. `None` if there is none, or if it needs the name of a timeline.
-    pub fn newest_span(&self) -> Option<Span> {
+    pub fn newest_span(&self) -> Option<RestorableSpan> {
         self.choice().ok()?.series.spans().pop()
     }
 
     /// The file that the newest state must reach. A name with a link asks for an earlier state.
-    pub(super) fn last(&self) -> Option<Piece> {
+    pub(super) fn last(&self) -> Option<ArchiveFile> {
         let has_link = self.timeline.as_ref().is_some_and(|name| name.split('-').count() > 2);
         if has_link { None } else { self.last }
     }
@@ -106,7 +106,7 @@ impl Source {
         }
     }
 
-    pub(super) fn read(&self, piece: &Piece) -> Result<(PathBuf, Box<dyn Input>), Error> {
+    pub(super) fn read(&self, piece: &ArchiveFile) -> Result<(PathBuf, Box<dyn Input>), Error> {
         match &self.backend {
             Backend::Directory(directory, _) => read_file(directory, piece),
             Backend::Bucket(listing, identities) => listing.open(piece, identities),
@@ -122,7 +122,7 @@ impl Source {
 }
 
 /// Opens the archive file `piece` in `directory`. Returns its path and its content.
-fn read_file(directory: &Path, piece: &Piece) -> Result<(PathBuf, Box<dyn Input>), Error> {
+fn read_file(directory: &Path, piece: &ArchiveFile) -> Result<(PathBuf, Box<dyn Input>), Error> {
     let path = directory.join(piece.name());
     let file = File::open(&path).map_err(Error::io("open", &path))?;
     Ok((path, Box::new(file)))

@@ -6,10 +6,10 @@ use std::time::Duration;
 use urd_base::ids::Index;
 
 use super::piece::Moment;
-use super::time::Time;
+use super::time::UtcTime;
 
 #[derive(Debug, Default)]
-pub struct Status {
+pub struct ArchiveStatus {
     /// Whether this member has an archive.
     pub is_on: AtomicBool,
     /// Whether the archiver currently fails to write.
@@ -32,8 +32,8 @@ pub struct Status {
     started: AtomicU64,
 }
 
-impl Status {
-    pub(super) fn start(&self, time: Time) {
+impl ArchiveStatus {
+    pub(super) fn start(&self, time: UtcTime) {
         self.started.store(time.0, Relaxed);
         self.covered.store(time.0, Relaxed);
     }
@@ -52,7 +52,7 @@ impl Status {
     }
 
     /// `applied` was the member's applied index at `time`. If that entry is archived, marks the archive as complete up to `time`.
-    pub(super) fn compare(&self, applied: Index, time: Time) {
+    pub(super) fn compare(&self, applied: Index, time: UtcTime) {
         if applied.0 <= self.index.load(Relaxed) {
             self.covered.fetch_max(time.0, Relaxed);
         }
@@ -60,6 +60,6 @@ impl Status {
 
     /// The time span of changes that a restore would lose now.
     pub fn age(&self) -> Duration {
-        Duration::from_millis(Time::now().0.saturating_sub(self.covered.load(Relaxed)))
+        Duration::from_millis(UtcTime::now().0.saturating_sub(self.covered.load(Relaxed)))
     }
 }

@@ -14,9 +14,9 @@ const LAST: u64 = 253_402_300_799_999;
 
 /// Milliseconds since 1970 in UTC, without leap seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Time(pub u64);
+pub struct UtcTime(pub u64);
 
-impl Time {
+impl UtcTime {
     pub fn now() -> Self {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
@@ -55,7 +55,7 @@ impl Time {
     }
 }
 
-impl fmt::Display for Time {
+impl fmt::Display for UtcTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text(FORMAT))
     }
@@ -74,27 +74,27 @@ mod tests {
             (1_772_366_400_123, "2026-03-01T12:00:00.123Z"),
             (4_107_542_400_000, "2100-03-01T00:00:00.000Z"),
         ] {
-            assert_eq!(Time(milliseconds).to_string(), text);
-            assert_eq!(Time::parse(text), Ok(Time(milliseconds)));
-            let compact = Time(milliseconds).compact();
-            assert_eq!(Time::parse_compact(&compact), Some(Time(milliseconds)), "{compact}");
+            assert_eq!(UtcTime(milliseconds).to_string(), text);
+            assert_eq!(UtcTime::parse(text), Ok(UtcTime(milliseconds)));
+            let compact = UtcTime(milliseconds).compact();
+            assert_eq!(UtcTime::parse_compact(&compact), Some(UtcTime(milliseconds)), "{compact}");
         }
         for day in 0..1_000 {
-            let time = Time(day * 100 * 86_400_000 + 1);
-            assert_eq!(Time::parse(&time.to_string()), Ok(time));
+            let time = UtcTime(day * 100 * 86_400_000 + 1);
+            assert_eq!(UtcTime::parse(&time.to_string()), Ok(time));
         }
     }
 
     #[test]
     fn forms_of_rfc_3339_are_read() {
-        let noon = Time(1_772_366_400_000);
+        let noon = UtcTime(1_772_366_400_000);
         for text in [
             "2026-03-01T12:00:00Z",
             "2026-03-01 12:00:00.0000001z",
             "2026-03-01T13:30:00+01:30",
             "2026-03-01t07:00:00-05:00",
         ] {
-            assert_eq!(Time::parse(text), Ok(noon), "{text}");
+            assert_eq!(UtcTime::parse(text), Ok(noon), "{text}");
         }
         for text in [
             "",
@@ -111,10 +111,10 @@ mod tests {
             "0000-01-01T00:00:00Z",
             "2026-03-01T12:00:0é",
         ] {
-            assert!(Time::parse(text).is_err(), "{text}");
+            assert!(UtcTime::parse(text).is_err(), "{text}");
         }
         for text in ["20260301T120000Z", "2026é301T12000.000Z", "20261301T120000.000Z", "T.Z"] {
-            assert_eq!(Time::parse_compact(text), None, "{text}");
+            assert_eq!(UtcTime::parse_compact(text), None, "{text}");
         }
     }
 }

@@ -10,7 +10,7 @@
 use urd_base::ids::Revision;
 use urd_engine::Engine;
 use urd_store::Store;
-use urd_store::load::{Contents, Loader, Orphans};
+use urd_store::load::{ImportedTables, Loader, Orphans};
 
 use super::bolt::read::Database;
 use super::buckets::{self, meta};
@@ -31,7 +31,7 @@ pub struct Conversion {
 
 /// Consecutive changes, copied from one state of a database.
 #[derive(Debug)]
-pub struct Piece {
+pub struct CopiedChanges {
     /// The keys and values of the bucket `key`, one after the other.
     bytes: Vec<u8>,
     /// The lengths of each key and its value.
@@ -47,13 +47,13 @@ pub struct Piece {
 
 /// Why a conversion cannot go on.
 #[derive(Debug)]
-pub enum Failure {
+pub enum ConversionFailure {
     /// A new conversion has to begin, with these orphans.
     Outdated(Orphans),
     Invalid(Error),
 }
 
-impl From<Error> for Failure {
+impl From<Error> for ConversionFailure {
     fn from(error: Error) -> Self {
         Self::Invalid(error)
     }
@@ -89,10 +89,10 @@ impl Conversion {
     }
 
     /// Copies the next changes: at least one, and otherwise about `bytes`.
-    pub fn read(&self, database: &Database, bytes: usize) -> Result<Piece, Error> {
+    pub fn read(&self, database: &Database, bytes: usize) -> Result<CopiedChanges, Error> {
         let position = restore::position(database, 0)?;
         let finished = restore::compaction(database, meta::FINISHED_COMPACTION)?;
-        let mut piece = Piece {
+        let mut piece = CopiedChanges {
             bytes: Vec::new(),
             lengths: Vec::new(),
             is_last: true,
@@ -118,12 +118,12 @@ impl Conversion {
     }
 
     /// Adds the piece that [`Conversion::read`] has returned last.
-    pub fn add(&mut self, piece: &Piece) -> Result<(), Failure> {
+    pub fn add(&mut self, piece: &CopiedChanges) -> Result<(), ConversionFailure> {
         let first_compacted = *self.first_compacted.get_or_insert(piece.compacted);
         let is_unchanged = piece.compacted == first_compacted && !piece.is_compacting;
         let is_intact = piece.compacted <= self.complete || is_unchanged;
         if !is_intact || piece.revision < self.complete {
-            return Err(Failure::Outdated(self.loader.orphans().clone()));
+            return Err(ConversionFailure::Outdated(self.loader.orphans().clone()));
         }
         self.compacted = piece.compacted;
         let mut rest = &piece.bytes[..];
@@ -143,12 +143,12 @@ impl Conversion {
     }
 
     /// Checks that each live key has its lease. `contents` must come from the same state of the database as the last piece.
-    pub fn check_leases(&self, contents: &Contents) -> Result<(), Failure> {
-        self.loader.find_orphans(contents).map_or(Ok(()), |it| Err(Failure::Outdated(it)))
+    pub fn check_leases(&self, contents: &ImportedTables) -> Result<(), ConversionFailure> {
+        self.loader.find_orphans(contents).map_or(Ok(()), |it| Err(ConversionFailure::Outdated(it)))
     }
 
     /// Adds the remaining changes and the small tables of a database that does not change any more.
-    pub fn finish(mut self, database: &Database) -> Result<Store, Failure> {
+    pub fn finish(mut self, database: &Database) -> Result<Store, ConversionFailure> {
         let piece = self.read(database, usize::MAX)?;
         self.add(&piece)?;
         let contents = restore::contents(database)?;

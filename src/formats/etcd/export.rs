@@ -1,7 +1,7 @@
 //! Exports a view of the store as an etcd snapshot: a database, followed by its SHA-256.
 //!
-//! Only one piece is in memory at a time. [`Plan`] computes the length of every leaf page, then [`Export`] makes the file
-//! from its first byte to its last.
+//! Only one piece is in memory at a time. [`ExportPlan`] computes the length of every leaf page, then [`EtcdExport`] makes the
+//! file from its first byte to its last.
 //!
 //! The file has everything that etcd's own snapshot has, except the cluster version: restored members agree on it again, and
 //! an etcd does not start with a version above its own. The bucket `urd` has the records of v2's keys, for which etcd's
@@ -16,7 +16,7 @@ use serde_json::json;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::AlarmType;
 use urd_store::lease::Lease;
-use urd_store::{Block, ChangePlace, Measure, Table, View};
+use urd_store::{ChangeBlock, ChangePlace, ExportedTable, HistoryMeasure, View};
 
 use super::bolt::write::{Bucket, ENTRIES_MAX, Layout, Leaf, LeafPage};
 use super::buckets::{self, ChangeKey};
@@ -36,7 +36,7 @@ const CHANGE_KEY_BYTES: u64 = 18;
 #[derive(Debug)]
 enum Source {
     Changes,
-    Table(Table),
+    Table(ExportedTable),
     /// The bbolt bucket's keys and values are given as a list, sorted by key.
     Listed(Vec<(Vec<u8>, Vec<u8>)>),
 }
@@ -52,7 +52,7 @@ struct Measured {
 /// The whole snapshot of `view`, in memory.
 pub fn to_bytes(view: View) -> BytesMut {
     let mut whole = BytesMut::new();
-    for piece in Plan::new(view).into_pieces() {
+    for piece in ExportPlan::new(view).into_pieces() {
         whole.extend_from_slice(&piece);
     }
     whole
@@ -60,9 +60,9 @@ pub fn to_bytes(view: View) -> BytesMut {
 
 /// The first phase of an export, which computes the length of each leaf page, and so of the snapshot.
 #[derive(Debug)]
-pub struct Plan {
+pub struct ExportPlan {
     view: View,
-    changes: Measure,
+    changes: HistoryMeasure,
     /// The snapshot's buckets, sorted by name.
     buckets: Vec<Measured>,
     /// Position in `buckets` of the first bbolt bucket for which the sizes of the leaf pages are not all computed yet.
@@ -71,7 +71,7 @@ pub struct Plan {
     next_key: Vec<u8>,
 }
 
-impl Plan {
+impl ExportPlan {
     /// Begins a snapshot of `view`.
     pub fn new(view: View) -> Self {
         let bucket = |name, source| Measured { name, source, leaves: Vec::new() };
@@ -82,20 +82,20 @@ impl Plan {
         let mut buckets = vec![
             bucket(buckets::ALARM, listed(alarms(&view))),
             bucket(buckets::AUTH, listed(auth(&view))),
-            bucket(buckets::AUTH_ROLES, Source::Table(Table::Roles)),
-            bucket(buckets::AUTH_USERS, Source::Table(Table::Users)),
+            bucket(buckets::AUTH_ROLES, Source::Table(ExportedTable::Roles)),
+            bucket(buckets::AUTH_USERS, Source::Table(ExportedTable::Users)),
             bucket(buckets::CLUSTER, listed(Vec::new())),
             bucket(buckets::KEY, Source::Changes),
-            bucket(buckets::LEASE, Source::Table(Table::Leases)),
+            bucket(buckets::LEASE, Source::Table(ExportedTable::Leases)),
             bucket(buckets::MEMBERS, listed(members(&view))),
             bucket(buckets::MEMBERS_REMOVED, listed(removed_members(&view))),
             bucket(buckets::META, listed(meta(&view))),
-            bucket(buckets::URD, Source::Table(Table::V2)),
+            bucket(buckets::URD, Source::Table(ExportedTable::V2)),
         ];
         if let Some(entries) = history::entries(&view) {
             buckets.push(bucket(buckets::URD_HISTORY, listed(entries)));
         }
-        let changes = Measure::new(view.clone(), LEAF_BYTES);
+        let changes = HistoryMeasure::new(view.clone(), LEAF_BYTES);
         Self { view, changes, buckets, next_bucket: 0, next_key: Vec::new() }
     }
 
@@ -142,8 +142,8 @@ impl Plan {
         self.next_bucket == self.buckets.len()
     }
 
-    /// Turns the computed page sizes into the snapshot's encoder. Panics unless [`Plan::step`] has returned true.
-    pub fn finish(self) -> Export {
+    /// Turns the computed page sizes into the snapshot's encoder. Panics unless [`ExportPlan::step`] has returned true.
+    pub fn finish(self) -> EtcdExport {
         assert!(self.next_bucket == self.buckets.len(), "the snapshot is measured");
         let mut sources = Vec::new();
         let mut buckets = Vec::new();
@@ -152,7 +152,7 @@ impl Plan {
             buckets.push(Bucket { name, leaves });
         }
         let layout = Layout::new(buckets);
-        Export {
+        EtcdExport {
             view: self.view,
             sources,
             next_leaf: 0,
@@ -176,7 +176,7 @@ impl Plan {
     }
 }
 
-fn leaf_of_block(block: &Block) -> Leaf {
+fn leaf_of_block(block: &ChangeBlock) -> Leaf {
     Leaf {
         first_key: change_key(block.first).into(),
         entries: block.changes,
@@ -210,8 +210,8 @@ fn add(leaves: &mut Vec<Leaf>, key: &[u8], value_bytes: usize) {
 }
 
 /// The value in etcd's bucket for a record of the store.
-fn value<'a>(table: Table, key: &[u8], record: &'a [u8]) -> Cow<'a, [u8]> {
-    if table != Table::Leases {
+fn value<'a>(table: ExportedTable, key: &[u8], record: &'a [u8]) -> Cow<'a, [u8]> {
+    if table != ExportedTable::Leases {
         return Cow::Borrowed(record);
     }
     let Lease { ttl, remaining: remaining_ttl, .. } = Lease::read(record);
@@ -220,7 +220,7 @@ fn value<'a>(table: Table, key: &[u8], record: &'a [u8]) -> Cow<'a, [u8]> {
 }
 
 /// Encodes a view of the store as an etcd snapshot file, one chunk at a time.
-pub struct Export {
+pub struct EtcdExport {
     view: View,
     layout: Layout,
     /// For each bbolt bucket in `layout`, where its keys and values are read from.
@@ -237,7 +237,7 @@ pub struct Export {
     hash: Option<Context>,
 }
 
-impl Export {
+impl EtcdExport {
     /// Length of the next piece of the snapshot's stream. `None` at the end.
     pub fn next_bytes(&self) -> Option<usize> {
         if !self.ready.is_empty() {
@@ -327,7 +327,7 @@ fn write_changes(view: &View, leaf: &Leaf, page: &mut LeafPage<'_>) {
     });
 }
 
-fn write_entries(view: &View, table: Table, leaf: &Leaf, page: &mut LeafPage<'_>) {
+fn write_entries(view: &View, table: ExportedTable, leaf: &Leaf, page: &mut LeafPage<'_>) {
     let mut left = leaf.entries;
     view.for_each_entry(table, &leaf.first_key, |key, record| {
         page.push(key, |out| out.put_slice(&value(table, key, record)));

@@ -2,14 +2,14 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `history` | the encoded [`History`] |
+//! | `history` | the encoded [`ClusterHistory`] |
 //! | `index` | the last raft entry in the snapshot, as a [`number`](buckets::number) |
 //! | `revision` | the revision after that entry, as a [`number`](buckets::number) |
 //!
 //! etcd keeps a bucket that it does not know. So the snapshots of an etcd that was restored from Urd's have it too, and it still
 //! names the place at which the data left the timeline. etcd's own index in the bucket `meta` does not.
 
-use urd_base::history::{History, Timeline};
+use urd_base::history::{ClusterHistory, Timeline};
 use urd_base::ids::{Index, Revision};
 use urd_base::limits::NUMBER_MAX;
 use urd_store::{Store, View};
@@ -25,7 +25,7 @@ const REVISION: &[u8] = b"revision";
 /// The place in a history at which a snapshot was taken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Taken {
-    pub history: History,
+    pub history: ClusterHistory,
     pub index: Index,
     pub revision: Revision,
 }
@@ -34,7 +34,7 @@ impl Taken {
     /// Reads the bucket. `None` for a snapshot of etcd, or of a cluster without a history.
     pub fn read(database: &Database) -> Result<Option<Self>, Error> {
         let Some(history) = database.get(URD_HISTORY, HISTORY)? else { return Ok(None) };
-        let history = History::decode(history);
+        let history = ClusterHistory::decode(history);
         let number = |key| {
             let number = database.get(URD_HISTORY, key)?.and_then(buckets::number);
             let number = number.filter(|number| *number <= NUMBER_MAX);

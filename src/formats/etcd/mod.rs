@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use thiserror::Error;
-use urd_store::Fault;
+use urd_store::StoreFault;
 use urd_wal::disk::ReadDisk;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
@@ -60,7 +60,7 @@ pub enum Error {
     Record { bucket: &'static str, key: String, reason: String },
     /// The restored store fails its consistency check, which is a bug.
     #[error(transparent)]
-    Store(#[from] Fault),
+    Store(#[from] StoreFault),
     /// The checkpoint of the restored store cannot be written.
     #[error("write the checkpoint: {0}")]
     Write(io::Error),

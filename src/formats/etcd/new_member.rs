@@ -13,11 +13,11 @@ use urd_base::ids::MemberId;
 use urd_store::View;
 use urd_store::v2::Node;
 
-use super::export::Plan;
+use super::export::ExportPlan;
 use super::snap::{self, Snapshot};
 use super::v2::{self, request::member_path};
 use super::wal::message::{ConfState, Entry, HardState, Owner, Position};
-use super::wal::write::{Writer, file_name};
+use super::wal::write::{EtcdLogWriter, file_name};
 /// Length of the hash at the end of a snapshot. A member's database has none.
 const HASH_BYTES: u64 = 32;
 
@@ -99,7 +99,7 @@ fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::R
     let ids = |members: Vec<MemberId>| members.iter().map(|id| id.0).collect();
     let conf_state = ConfState { voters: ids(voters), learners: ids(learners), auto_leave: false };
     let store = v2::write::store(view, &cluster(view), has_v2);
-    let mut log = Writer::new(raft.owner);
+    let mut log = EtcdLogWriter::new(raft.owner);
     log.snapshot(Position::default(), &[]);
     log.snapshot_of(position, &conf_state);
     let snapshot = Snapshot { position, data: store.into() }.encode_with(conf_state);
@@ -116,7 +116,7 @@ fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::R
 fn database(view: &View, path: &Path) -> io::Result<()> {
     let mut file = create_private(path)?;
     let mut bytes = 0;
-    for piece in Plan::new(view.clone()).without_own_buckets().into_pieces() {
+    for piece in ExportPlan::new(view.clone()).without_own_buckets().into_pieces() {
         file.write_all(&piece)?;
         bytes += piece.len() as u64;
     }

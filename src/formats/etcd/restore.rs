@@ -14,8 +14,8 @@ use urd_base::limits::RECEIVED_NUMBER_MAX;
 use urd_engine::Engine;
 use urd_proto::authpb::{Role, User};
 use urd_proto::etcdserverpb::AlarmMember;
-use urd_store::load::{Change, Contents, Position, Refused};
-use urd_store::{Record, Store, Value};
+use urd_store::load::{ImportedChange, ImportedTables, LoadError, LoadPosition};
+use urd_store::{KeyRecord, Store, StoredValue};
 
 use super::Error;
 use super::bolt::read::Database;
@@ -24,7 +24,7 @@ use super::buckets::{self, ChangeKey, KeyValue, Lease, auth, meta, refused};
 /// The lowest raft index of a restored store. Index 1 means a new cluster without data.
 const INDEX_MIN: u64 = 2;
 
-/// Builds a store from the contents of an etcd database; see [`Contents::build`].
+/// Builds a store from the contents of an etcd database; see [`ImportedTables::build`].
 ///
 /// `bump` is added to the newest revision. Unless it is 0, all revisions up to the new one count as compacted, so that
 /// clients never see a revision again that they know from before the restore.
@@ -48,12 +48,12 @@ pub fn read(database: &Database, bump: u64) -> Result<Store, Error> {
     build(database, bump, |_| Ok(()))
 }
 
-impl From<Refused<Error>> for Error {
-    fn from(refused: Refused<Error>) -> Self {
+impl From<LoadError<Error>> for Error {
+    fn from(refused: LoadError<Error>) -> Self {
         match refused {
-            Refused::Other(error) => error,
-            Refused::Store(fault) => Self::Store(fault),
-            Refused::Change { revision: main, sub, reason } => {
+            LoadError::Other(error) => error,
+            LoadError::Store(fault) => Self::Store(fault),
+            LoadError::Change { revision: main, sub, reason } => {
                 let mut key = Vec::new();
                 ChangeKey { main, sub, is_deletion: false }.encode(&mut key);
                 buckets::refused(buckets::KEY, &key, reason)
@@ -63,8 +63,8 @@ impl From<Refused<Error>> for Error {
 }
 
 /// Reads the database's leases, alarms, users, roles and v2 keys.
-pub fn contents(database: &Database) -> Result<Contents, Error> {
-    let mut contents = Contents::default();
+pub fn contents(database: &Database) -> Result<ImportedTables, Error> {
+    let mut contents = ImportedTables::default();
     each(database, buckets::LEASE, |_, value| {
         let Lease { id, ttl, remaining_ttl } = decode(value)?;
         contents.lease(LeaseId(id), ttl, remaining_ttl);
@@ -120,7 +120,7 @@ fn decode<M: Message + Default>(message: &[u8]) -> Result<M, &'static str> {
 }
 
 /// Decodes a record of etcd's bucket `key`. `None` for the keyless placeholder that a restore with `--bump-revision` writes.
-pub fn change<'a>(key: &[u8], value: &'a [u8]) -> Result<Option<Change<'a>>, Error> {
+pub fn change<'a>(key: &[u8], value: &'a [u8]) -> Result<Option<ImportedChange<'a>>, Error> {
     let refused = |reason| refused(buckets::KEY, key, reason);
     let at = ChangeKey::decode(key).ok_or_else(|| refused("not a revision"))?;
     let record = KeyValue::decode(value).ok_or_else(|| refused("not a KeyValue message"))?;
@@ -132,14 +132,14 @@ pub fn change<'a>(key: &[u8], value: &'a [u8]) -> Result<Option<Change<'a>>, Err
     }
     let KeyValue { key, create_revision, version, lease, value, .. } = record;
     let create_revision = Revision(create_revision);
-    let value = Value::plain(value);
-    let record = Record { create_revision, version, lease: LeaseId(lease), value };
+    let value = StoredValue::plain(value);
+    let record = KeyRecord { create_revision, version, lease: LeaseId(lease), value };
     let put = if at.is_deletion { None } else { Some(record) };
-    Ok(Some(Change { revision: at.main, sub: at.sub, key, put }))
+    Ok(Some(ImportedChange { revision: at.main, sub: at.sub, key, put }))
 }
 
 /// The database's raft index, term and revisions as etcd reads them at its start, with `bump` added to the newest revision.
-pub fn position(database: &Database, bump: u64) -> Result<Position, Error> {
+pub fn position(database: &Database, bump: u64) -> Result<LoadPosition, Error> {
     let number = |key: &[u8]| match database.get(buckets::META, key)? {
         Some(value) => buckets::number(value)
             .filter(|number| *number <= RECEIVED_NUMBER_MAX)
@@ -159,7 +159,7 @@ pub fn position(database: &Database, bump: u64) -> Result<Position, Error> {
         revision = Revision(bumped.ok_or(Error::BumpTooFar(RECEIVED_NUMBER_MAX))?);
         compacted = Some(revision);
     }
-    Ok(Position {
+    Ok(LoadPosition {
         index: Index(index.unwrap_or(0).max(INDEX_MIN)),
         term: Term(term.unwrap_or(0).max(1)),
         revision,

@@ -15,7 +15,7 @@ use urd_base::history::{DiskId, LogId};
 use urd_base::ids::{Index, MemberId};
 use urd_store::history::{MARKS_MAX, Mark};
 
-use super::marks::Marks;
+use super::marks::TermMarks;
 
 /// Most disks on an encoded card. A cluster has one for each member that it has ever had.
 const DISKS_MAX: usize = 2048;
@@ -25,7 +25,7 @@ const DISKS_MAX: usize = 2048;
 pub struct Card {
     pub log: Option<LogId>,
     pub disks: BTreeMap<MemberId, DiskId>,
-    pub marks: Marks,
+    pub marks: TermMarks,
 }
 
 /// Why two members must not exchange messages.
@@ -119,7 +119,7 @@ impl Card {
             let term = bytes.try_get_u64_le().ok()?;
             newest.push(Mark { index, term, number: bytes.try_get_u64_le().ok()? });
         }
-        Some(Self { log, disks, marks: Marks { applied, term, newest } })
+        Some(Self { log, disks, marks: TermMarks { applied, term, newest } })
     }
 }
 

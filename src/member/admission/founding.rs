@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use urd_base::history::{DiskId, LogId};
-use urd_base::identity::Identity;
+use urd_base::identity::MemberIdentity;
 use urd_base::ids::MemberId;
 use urd_store::history::Seed;
 
@@ -37,13 +37,13 @@ pub struct Ballot {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
     /// The ids that the flags gave. A start with other flags founds another cluster, in which this vote does not count.
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     pub promised: Option<Ballot>,
     pub accepted: Option<(Ballot, Founding)>,
 }
 
 impl Vote {
-    pub(super) fn new(identity: Identity) -> Self {
+    pub(super) fn new(identity: MemberIdentity) -> Self {
         Self { identity, promised: None, accepted: None }
     }
 

@@ -16,7 +16,7 @@ use crate::published::Published;
 
 /// The newest marks of a member's store and log. A member without a store has none, and agrees with all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Marks {
+pub struct TermMarks {
     /// The index of the store's last entry. Marks after it are only in the log.
     pub applied: u64,
     /// The member's raft term. No applied entry was committed in a later one.
@@ -25,7 +25,7 @@ pub struct Marks {
     pub newest: Vec<Mark>,
 }
 
-impl Marks {
+impl TermMarks {
     #[must_use]
     pub fn of(published: &Published) -> Self {
         let view = &published.view;

@@ -2,20 +2,20 @@
 
 use serde::{Deserialize, Serialize};
 use urd_base::history::{DiskId, LogId};
-use urd_base::identity::Identity;
+use urd_base::identity::MemberIdentity;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_store::history::Seed;
 use urd_store::members::Member;
 
 use super::card::Card;
 use super::founding::{Ballot, Founding, Vote};
-use super::marks::Marks;
+use super::marks::TermMarks;
 use super::record::DiskRecord;
 use crate::published::Published;
 
-/// A request of a [`Newcomer`](super::Newcomer). A running member responds to each one with [`Response::Running`].
+/// A request of a [`Newcomer`](super::Newcomer). A running member responds to each one with [`AdmissionResponse::Running`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
+pub enum AdmissionRequest {
     Status,
     /// The first phase of [founding](super::founding) `cluster`.
     Prepare {
@@ -30,15 +30,15 @@ pub enum Request {
     },
 }
 
-/// The state of a process, after it has handled a [`Request`].
+/// The state of a process, after it has handled a [`AdmissionRequest`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Response {
+pub enum AdmissionResponse {
     Founder(Founder),
     /// The process has no data, and restores a backup if the cluster does not run.
     Restoring,
     /// The process has no data, and founds no cluster.
     Joining,
-    Running(Running),
+    Running(RunningMember),
 }
 
 /// A process that waits to found a cluster.
@@ -52,7 +52,7 @@ pub struct Founder {
 
 /// A member that takes part in a raft log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Running {
+pub struct RunningMember {
     pub cluster: ClusterId,
     /// The responding member. 0 if it runs an earlier release, which sends only its list of members.
     pub member: MemberId,
@@ -66,7 +66,7 @@ pub struct Running {
     pub members: Vec<Member>,
 }
 
-impl Running {
+impl RunningMember {
     /// Whether `members` include a majority of the voters of `log`. Then that cluster is not lost, and must not be forced.
     #[must_use]
     pub fn have_majority(members: &[Self], log: LogId) -> bool {
@@ -81,12 +81,12 @@ impl Running {
 
     /// The response of the member with `identity`, which has `record`.
     #[must_use]
-    pub fn new(identity: Identity, record: &DiskRecord, published: &Published) -> Self {
+    pub fn new(identity: MemberIdentity, record: &DiskRecord, published: &Published) -> Self {
         let view = &published.view;
         Self {
             cluster: identity.cluster,
             member: identity.member,
-            card: record.card(identity.member, Marks::of(published)),
+            card: record.card(identity.member, TermMarks::of(published)),
             founding: record.founding.clone(),
             has_leader: published.leader.is_some(),
             version: view.members().version().0,

@@ -10,7 +10,7 @@
 //! 2. **A member records a peer's disk durably before it takes a message of that peer.** The leader also writes the disks to the
 //!    log, so that members which have never met the peer know its disk.
 //! 3. **Two members exchange nothing unless their [`Card`]s agree**: in the id of the log, in the disk of each member that
-//!    both know, and in the [`Marks`] of their entries. A member shows its card again when it changes.
+//!    both know, and in the [`TermMarks`] of their entries. A member shows its card again when it changes.
 //! 4. **An empty disk takes no id that is known with another disk.** It [replaces](rejoin) that member under a new id instead.
 //!
 //! # What cannot be known
@@ -32,7 +32,9 @@ pub mod rejoin;
 mod tests;
 
 pub use self::card::{Card, Mismatch};
-pub use self::marks::Marks;
-pub use self::messages::{Founder, Request, Response, Running};
-pub use self::newcomer::{Admitted, Newcomer, Plan, Reply, Role, Step, Wait};
+pub use self::marks::TermMarks;
+pub use self::messages::{AdmissionRequest, AdmissionResponse, Founder, RunningMember};
+pub use self::newcomer::{
+    AdmissionReply, Admitted, Newcomer, NewcomerPlan, NewcomerRole, NewcomerStep, Wait,
+};
 pub use self::record::DiskRecord;

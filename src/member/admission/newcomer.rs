@@ -11,20 +11,20 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use urd_base::history::{LogId, Origin, Timeline};
-use urd_base::identity::{Identity, InitialMember};
+use urd_base::identity::{InitialMember, MemberIdentity};
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::random::SplitMix64;
 use urd_store::members::Member;
 
 pub use self::wait::Wait;
 use super::founding::{Ballot, Founding, Vote};
-use super::messages::{Founder, Request, Response, Running};
+use super::messages::{AdmissionRequest, AdmissionResponse, Founder, RunningMember};
 use super::record::DiskRecord;
 use super::rejoin::RejoinRequest;
 
 /// The action of a newcomer if no member of its cluster runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum NewcomerRole {
     /// It founds the cluster with the others.
     Founder,
     /// It first restores a backup (`--restore-from`), and then comes again as a founder.
@@ -35,12 +35,12 @@ pub enum Role {
 
 /// A newcomer's settings, from its flags or from its restored directory.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct NewcomerPlan {
     /// The ids of the cluster and of this member, if they are founded now.
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     /// The members of `--initial-cluster`, this one included.
     pub founders: Vec<InitialMember>,
-    pub role: Role,
+    pub role: NewcomerRole,
     /// `--auto-rejoin`: silence proves nothing, and a lost disk is replaced.
     pub rejoins: bool,
     /// How long a majority of the founders waits for the others. One of them may run an earlier release, or have data.
@@ -48,15 +48,15 @@ pub struct Plan {
 }
 
 /// The response of a peer, or why there is none.
-pub type Reply = Result<Response, String>;
+pub type AdmissionReply = Result<AdmissionResponse, String>;
 
 /// The caller's next action.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Step {
+pub enum NewcomerStep {
     /// Send `request` to each of these peers, by any of its URLs. Pass the replies to [`Newcomer::receive`], in the same order.
     Ask {
         peers: Vec<Vec<String>>,
-        request: Request,
+        request: AdmissionRequest,
     },
     /// Send `request` to these peers until one grants it. Then begin another attempt.
     Rejoin {
@@ -75,13 +75,13 @@ pub enum Step {
     /// The cluster knows this member with another disk, and it must not replace itself.
     Known(MemberId),
     /// The cluster runs, and has no member with this one's id or peer URLs.
-    Unknown(Box<Running>),
+    Unknown(Box<RunningMember>),
 }
 
 /// A newcomer that may take part in a log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Admitted {
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     /// The members of the running cluster, from which this one needs a snapshot. `None` if it has the cluster's first state.
     pub running: Option<Vec<Member>>,
 }
@@ -104,7 +104,7 @@ enum Phase {
 /// A process with a directory that belongs to no log yet.
 #[derive(Debug)]
 pub struct Newcomer {
-    plan: Plan,
+    plan: NewcomerPlan,
     record: DiskRecord,
     phase: Phase,
     random: SplitMix64,
@@ -118,7 +118,7 @@ pub struct Newcomer {
 impl Newcomer {
     /// `random` must be unpredictable: the id of a new log is drawn from it.
     #[must_use]
-    pub fn new(plan: Plan, mut record: DiskRecord, random: u64) -> Self {
+    pub fn new(plan: NewcomerPlan, mut record: DiskRecord, random: u64) -> Self {
         let is_own = |vote: &Vote| vote.identity == plan.identity;
         let vote = record.vote.take().filter(is_own).unwrap_or_else(|| Vote::new(plan.identity));
         // An interrupted start may have been admitted. It has not run, so it asks again.
@@ -143,7 +143,7 @@ impl Newcomer {
     /// The only cluster that this newcomer would join. `None` for a joiner, and for a rejoin: `--initial-cluster` may have
     /// changed since the founding.
     pub fn cluster(&self) -> Option<ClusterId> {
-        let takes_any = self.plan.role == Role::Joiner || self.plan.rejoins;
+        let takes_any = self.plan.role == NewcomerRole::Joiner || self.plan.rejoins;
         if takes_any && self.record.seed.is_none() {
             return None;
         }
@@ -151,18 +151,18 @@ impl Newcomer {
     }
 
     /// Begins an attempt: asks all other founders for their state.
-    pub fn begin(&mut self) -> Step {
+    pub fn begin(&mut self) -> NewcomerStep {
         self.phase = Phase::Status;
         let peers = self.others().map(|other| other.peer_urls.clone()).collect();
-        Step::Ask { peers, request: Request::Status }
+        NewcomerStep::Ask { peers, request: AdmissionRequest::Status }
     }
 
     /// Handles the request of another newcomer.
-    pub fn respond(&mut self, request: &Request) -> Response {
+    pub fn respond(&mut self, request: &AdmissionRequest) -> AdmissionResponse {
         match self.plan.role {
-            Role::Founder => Response::Founder(self.vote_on(request)),
-            Role::Restorer => Response::Restoring,
-            Role::Joiner => Response::Joining,
+            NewcomerRole::Founder => AdmissionResponse::Founder(self.vote_on(request)),
+            NewcomerRole::Restorer => AdmissionResponse::Restoring,
+            NewcomerRole::Joiner => AdmissionResponse::Joining,
         }
     }
 
@@ -170,10 +170,10 @@ impl Newcomer {
     /// the list of a running cluster, for a joiner whose peer URLs are not there word for word.
     pub fn receive(
         &mut self,
-        replies: Vec<Reply>,
+        replies: Vec<AdmissionReply>,
         now: Duration,
-        find_own: impl FnOnce(&Running) -> Option<MemberId>,
-    ) -> Step {
+        find_own: impl FnOnce(&RunningMember) -> Option<MemberId>,
+    ) -> NewcomerStep {
         match self.phase.clone() {
             Phase::Status => self.after_status(replies, now, find_own),
             Phase::Prepare { ballot, asked } => self.after_prepare(ballot, &asked, replies),
@@ -194,14 +194,14 @@ impl Newcomer {
         if self.plan.rejoins { self.plan.founders.len() } else { self.majority() }
     }
 
-    fn vote_on(&mut self, request: &Request) -> Founder {
+    fn vote_on(&mut self, request: &AdmissionRequest) -> Founder {
         let own = self.plan.identity;
         let vote = self.record.vote.get_or_insert_with(|| Vote::new(own));
         match request {
-            Request::Prepare { cluster, ballot } if *cluster == own.cluster => {
+            AdmissionRequest::Prepare { cluster, ballot } if *cluster == own.cluster => {
                 vote.promise(*ballot)
             }
-            Request::Accept { cluster, ballot, founding } if *cluster == own.cluster => {
+            AdmissionRequest::Accept { cluster, ballot, founding } if *cluster == own.cluster => {
                 vote.accept(*ballot, founding);
             }
             _ => {}
@@ -211,37 +211,39 @@ impl Newcomer {
 
     fn after_status(
         &mut self,
-        replies: Vec<Reply>,
+        replies: Vec<AdmissionReply>,
         now: Duration,
-        find_own: impl FnOnce(&Running) -> Option<MemberId>,
-    ) -> Step {
+        find_own: impl FnOnce(&RunningMember) -> Option<MemberId>,
+    ) -> NewcomerStep {
         let mut running = Vec::new();
         let mut founders = Vec::new();
         let mut missing = Vec::new();
         let others: Vec<InitialMember> = self.others().cloned().collect();
         for (other, reply) in others.into_iter().zip(replies) {
-            let expected = Identity { member: MemberId(other.id), ..self.plan.identity };
+            let expected = MemberIdentity { member: MemberId(other.id), ..self.plan.identity };
             let reason = match reply {
-                Ok(Response::Running(member)) => match self.why_foreign(&member) {
+                Ok(AdmissionResponse::Running(member)) => match self.why_foreign(&member) {
                     Some(reason) => reason,
                     None => {
                         running.push(member);
                         continue;
                     }
                 },
-                Ok(Response::Founder(founder)) if founder.vote.identity == expected => {
+                Ok(AdmissionResponse::Founder(founder)) if founder.vote.identity == expected => {
                     self.idle.insert(expected.member);
                     founders.push(founder);
                     continue;
                 }
-                Ok(Response::Founder(founder)) => {
+                Ok(AdmissionResponse::Founder(founder)) => {
                     wait::other_cluster(founder.vote.identity.cluster)
                 }
-                Ok(Response::Restoring) => {
+                Ok(AdmissionResponse::Restoring) => {
                     self.idle.insert(expected.member);
                     "it is about to restore a backup".to_owned()
                 }
-                Ok(Response::Joining) => "it has --initial-cluster-state=existing".to_owned(),
+                Ok(AdmissionResponse::Joining) => {
+                    "it has --initial-cluster-state=existing".to_owned()
+                }
                 Err(reason) => reason,
             };
             missing.push((other, reason));
@@ -249,56 +251,61 @@ impl Newcomer {
         if !running.is_empty() {
             self.has_met_cluster = true;
             return match self.plan.role {
-                Role::Restorer => Step::SkipRestore,
-                Role::Founder | Role::Joiner => self.join(running, find_own),
+                NewcomerRole::Restorer => NewcomerStep::SkipRestore,
+                NewcomerRole::Founder | NewcomerRole::Joiner => self.join(running, find_own),
             };
         }
         let needs_all = self.plan.rejoins;
         match self.plan.role {
-            Role::Joiner if self.has_met_cluster => Step::Wait(Wait::Silence),
-            Role::Joiner => Step::NothingToJoin,
-            Role::Restorer => {
+            NewcomerRole::Joiner if self.has_met_cluster => NewcomerStep::Wait(Wait::Silence),
+            NewcomerRole::Joiner => NewcomerStep::NothingToJoin,
+            NewcomerRole::Restorer => {
                 missing.retain(|(other, _)| !self.idle.contains(&MemberId(other.id)));
                 if needs_all && !missing.is_empty() {
-                    return Step::Wait(Wait::Founders { missing, needs_all });
+                    return NewcomerStep::Wait(Wait::Founders { missing, needs_all });
                 }
-                Step::Restore
+                NewcomerStep::Restore
             }
-            Role::Founder if founders.len() + 1 < self.needed() => {
-                Step::Wait(Wait::Founders { missing, needs_all })
+            NewcomerRole::Founder if founders.len() + 1 < self.needed() => {
+                NewcomerStep::Wait(Wait::Founders { missing, needs_all })
             }
-            Role::Founder => {
+            NewcomerRole::Founder => {
                 let since = *self.majority_since.get_or_insert(now);
                 if !missing.is_empty() && now < since + self.plan.patience {
-                    return Step::Wait(Wait::Briefly);
+                    return NewcomerStep::Wait(Wait::Briefly);
                 }
                 self.prepare(founders)
             }
         }
     }
 
-    fn prepare(&mut self, asked: Vec<Founder>) -> Step {
-        let own = self.vote_on(&Request::Status);
+    fn prepare(&mut self, asked: Vec<Founder>) -> NewcomerStep {
+        let own = self.vote_on(&AdmissionRequest::Status);
         let promised = asked.iter().chain([&own]).filter_map(|founder| founder.vote.promised);
         let round = promised.map(|ballot| ballot.round).max().unwrap_or(0).saturating_add(1);
         let ballot = Ballot { round, proposer: self.record.disk };
-        let request = Request::Prepare { cluster: self.plan.identity.cluster, ballot };
+        let request = AdmissionRequest::Prepare { cluster: self.plan.identity.cluster, ballot };
         self.vote_on(&request);
         let peers = self.urls_of(&asked);
         self.phase = Phase::Prepare { ballot, asked };
-        Step::Ask { peers, request }
+        NewcomerStep::Ask { peers, request }
     }
 
     /// A founder counts only if it has shown the same disk twice. So all these disks were unused at one moment, between the two
     /// requests, and none has replaced a disk that ran meanwhile.
-    fn after_prepare(&mut self, ballot: Ballot, asked: &[Founder], replies: Vec<Reply>) -> Step {
+    fn after_prepare(
+        &mut self,
+        ballot: Ballot,
+        asked: &[Founder],
+        replies: Vec<AdmissionReply>,
+    ) -> NewcomerStep {
         let mut promised = founders(replies);
         promised.retain(|founder| asked.iter().any(|before| before.disk == founder.disk));
         promised.retain(|founder| founder.vote.promised == Some(ballot));
         let peers = self.urls_of(&promised);
-        let own = self.vote_on(&Request::Status);
+        let own = self.vote_on(&AdmissionRequest::Status);
         if own.vote.promised != Some(ballot) || promised.len() + 1 < self.needed() {
-            return Step::Wait(Wait::Briefly);
+            return NewcomerStep::Wait(Wait::Briefly);
         }
         promised.push(own);
         let accepted = promised.iter().filter_map(|founder| founder.vote.accepted.as_ref());
@@ -306,14 +313,14 @@ impl Newcomer {
             Some((_, founding)) => founding.clone(),
             None => match self.propose(&promised) {
                 Some(founding) => founding,
-                None => return Step::Wait(Wait::OtherBackups),
+                None => return NewcomerStep::Wait(Wait::OtherBackups),
             },
         };
         let cluster = self.plan.identity.cluster;
-        let request = Request::Accept { cluster, ballot, founding: founding.clone() };
+        let request = AdmissionRequest::Accept { cluster, ballot, founding: founding.clone() };
         self.vote_on(&request);
         self.phase = Phase::Accept { ballot, founding };
-        Step::Ask { peers, request }
+        NewcomerStep::Ask { peers, request }
     }
 
     /// A new founding. It begins with restored data if any founder has some. `None` if two have different ones.
@@ -331,22 +338,31 @@ impl Newcomer {
         Some(Founding { log, seed, disks: disks.collect() })
     }
 
-    fn after_accept(&mut self, ballot: Ballot, founding: Founding, replies: Vec<Reply>) -> Step {
+    fn after_accept(
+        &mut self,
+        ballot: Ballot,
+        founding: Founding,
+        replies: Vec<AdmissionReply>,
+    ) -> NewcomerStep {
         let mut accepted = founders(replies);
-        accepted.push(self.vote_on(&Request::Status));
+        accepted.push(self.vote_on(&AdmissionRequest::Status));
         accepted.retain(|founder| founder.vote.has_accepted(ballot));
         let own = self.plan.identity;
         let is_replaced = founding.disks.get(&own.member).is_some_and(|it| *it != self.record.disk);
         // An empty founder of a restored cluster needs a snapshot, and a lost disk needs a leader. Both join once the others run.
         if accepted.len() < self.majority() || is_replaced {
-            return Step::Wait(Wait::Briefly);
+            return NewcomerStep::Wait(Wait::Briefly);
         }
         if founding.seed != self.record.seed {
             let is_restored = self.record.seed.is_some();
-            return Step::Wait(if is_restored { Wait::OtherBackups } else { Wait::Briefly });
+            return NewcomerStep::Wait(if is_restored {
+                Wait::OtherBackups
+            } else {
+                Wait::Briefly
+            });
         }
         self.record.admit(Some(founding.log), founding.disks.clone(), Some(founding));
-        Step::Admitted(Admitted { identity: own, running: None })
+        NewcomerStep::Admitted(Admitted { identity: own, running: None })
     }
 
     fn urls_of(&self, founders: &[Founder]) -> Vec<Vec<String>> {
@@ -358,10 +374,10 @@ impl Newcomer {
 }
 
 /// The founders among `replies`, each once.
-fn founders(replies: Vec<Reply>) -> Vec<Founder> {
+fn founders(replies: Vec<AdmissionReply>) -> Vec<Founder> {
     let mut founders: Vec<Founder> = Vec::new();
     for reply in replies {
-        if let Ok(Response::Founder(founder)) = reply
+        if let Ok(AdmissionResponse::Founder(founder)) = reply
             && founders.iter().all(|other| other.disk != founder.disk)
         {
             founders.push(founder);

@@ -10,7 +10,7 @@ use urd_store::history::{Recorded, Seed};
 
 use super::card::Card;
 use super::founding::{Founding, Vote};
-use super::marks::Marks;
+use super::marks::TermMarks;
 
 /// The identity of a data directory. After each change its owner must store it durably, before anything else depends on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ impl DiskRecord {
 
     /// The card that the member `own` shows to its peers, while its store has `marks`.
     #[must_use]
-    pub fn card(&self, own: MemberId, marks: Marks) -> Card {
+    pub fn card(&self, own: MemberId, marks: TermMarks) -> Card {
         let mut disks = self.disks.clone();
         disks.insert(own, self.disk);
         Card { log: self.log, disks, marks }

@@ -36,7 +36,7 @@ pub struct RejoinRequest {
 
 /// The change that the leader must propose.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Change {
+pub enum RejoinChange {
     /// The disk of a member that has had none.
     Record(Identify),
     Replace(MemberAdd),
@@ -49,7 +49,7 @@ pub enum Change {
 }
 
 /// The state of a member at which a [`RejoinRequest`] arrives.
-pub struct Leader<'a> {
+pub struct RejoinLeader<'a> {
     pub own: MemberId,
     pub leads: bool,
     /// Whether this member has `--auto-rejoin`.
@@ -61,17 +61,17 @@ pub struct Leader<'a> {
     pub unix_seconds: u64,
 }
 
-impl Leader<'_> {
+impl RejoinLeader<'_> {
     /// Decides on a request.
     ///
     /// # Errors
     /// The reason to refuse it now.
-    pub fn decide(&self, request: &RejoinRequest) -> Result<Change, String> {
+    pub fn decide(&self, request: &RejoinRequest) -> Result<RejoinChange, String> {
         if !self.leads {
             return Err("it does not lead".to_owned());
         }
         let Some(former) = with_urls(self.members.iter(), &request.peer_urls) else {
-            return Ok(Change::Vacant);
+            return Ok(RejoinChange::Vacant);
         };
         let id = MemberId(former.id);
         if request.member != 0 && request.member != former.id {
@@ -85,7 +85,7 @@ impl Leader<'_> {
             return Err("it runs without --auto-rejoin".to_owned());
         }
         if request.member == 0 && (request.disk != 0 || !is_started(former)) {
-            return Ok(Change::Nothing);
+            return Ok(RejoinChange::Nothing);
         }
         self.check(former, &request.name)?;
         let mut peer_urls = former.peer_ur_ls.clone();
@@ -102,12 +102,12 @@ impl Leader<'_> {
             return Err("it has added this member less than a second ago".to_owned());
         }
         if !self.members.version().has(Feature::Histories) {
-            return Ok(Change::RemoveAndAdd(id, add));
+            return Ok(RejoinChange::RemoveAndAdd(id, add));
         }
-        Ok(Change::Replace(MemberAdd { replaces: former.id, disk: request.disk, ..add }))
+        Ok(RejoinChange::Replace(MemberAdd { replaces: former.id, disk: request.disk, ..add }))
     }
 
-    fn record(&self, id: MemberId, disk: u64, has_disk: bool) -> Result<Change, String> {
+    fn record(&self, id: MemberId, disk: u64, has_disk: bool) -> Result<RejoinChange, String> {
         let disk = DiskId::unless_zero(disk).ok_or("the request names no disk")?;
         if has_disk {
             return Err(format!("it knows a disk of member {id}"));
@@ -115,7 +115,7 @@ impl Leader<'_> {
         if !self.members.version().has(Feature::Histories) {
             return Err("the cluster version is too low to record a disk".to_owned());
         }
-        Ok(Change::Record(Identify::default().with_disks([(id, disk)])))
+        Ok(RejoinChange::Record(Identify::default().with_disks([(id, disk)])))
     }
 
     fn check(&self, former: &Member, name: &str) -> Result<(), String> {

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use urd_base::history::{DiskId, LogId, Origin, Timeline};
-use urd_base::identity::{Identity, InitialMember};
+use urd_base::identity::{InitialMember, MemberIdentity};
 use urd_base::ids::{ClusterId, Index, MemberId};
 use urd_store::Store;
 use urd_store::history::{MARKS_MAX, Mark};
 use urd_store::members::Member;
 
-use super::rejoin::{Change, Leader, RejoinRequest};
+use super::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
 use super::*;
 use crate::published::Published;
 
@@ -24,18 +24,18 @@ fn card(log: Option<LogId>, disks: &[(u64, u64)]) -> Card {
     Card { log, disks: disks.collect(), ..Card::default() }
 }
 
-fn marks(applied: u64, term: u64, newest: &[(u64, u64, u64)]) -> Marks {
+fn marks(applied: u64, term: u64, newest: &[(u64, u64, u64)]) -> TermMarks {
     let newest = newest.iter().map(|&(index, term, number)| Mark { index, term, number });
-    Marks { applied, term, newest: newest.collect() }
+    TermMarks { applied, term, newest: newest.collect() }
 }
 
 /// The founder `id` of three, with the disk `disk`.
 fn newcomer(id: u64, disk: u64, rejoins: bool) -> Newcomer {
     let founder = |id| InitialMember { id, name: format!("m{id}"), peer_urls: urls(id) };
-    let plan = Plan {
-        identity: Identity { cluster: ClusterId(9), member: MemberId(id) },
+    let plan = NewcomerPlan {
+        identity: MemberIdentity { cluster: ClusterId(9), member: MemberId(id) },
         founders: [1, 2, 3].map(founder).into(),
-        role: Role::Founder,
+        role: NewcomerRole::Founder,
         rejoins,
         patience: Duration::ZERO,
     };
@@ -43,8 +43,8 @@ fn newcomer(id: u64, disk: u64, rejoins: bool) -> Newcomer {
 }
 
 /// Sends the request of `step` to those of `others` that it names. `others` are the founders 2 and 3.
-fn ask(own: &mut Newcomer, step: Step, others: &mut [Newcomer]) -> Step {
-    let Step::Ask { peers, request } = step else { panic!("{step:?}") };
+fn ask(own: &mut Newcomer, step: NewcomerStep, others: &mut [Newcomer]) -> NewcomerStep {
+    let NewcomerStep::Ask { peers, request } = step else { panic!("{step:?}") };
     let reply = |peer: &Vec<String>| {
         let other = others.get_mut(usize::from(*peer == urls(3))).ok_or("silent")?;
         Ok(other.respond(&request))
@@ -52,9 +52,9 @@ fn ask(own: &mut Newcomer, step: Step, others: &mut [Newcomer]) -> Step {
     own.receive(peers.iter().map(reply).collect(), Duration::ZERO, |_| None)
 }
 
-fn attempt(own: &mut Newcomer, others: &mut [Newcomer]) -> Step {
+fn attempt(own: &mut Newcomer, others: &mut [Newcomer]) -> NewcomerStep {
     let mut step = own.begin();
-    while matches!(step, Step::Ask { .. }) {
+    while matches!(step, NewcomerStep::Ask { .. }) {
         step = ask(own, step, others);
     }
     step
@@ -75,17 +75,21 @@ fn store(learner: Option<u64>) -> Store {
 }
 
 /// The response of the running member `id`, which knows `disks`.
-fn running(id: u64, disks: &[(u64, u64)]) -> Reply {
+fn running(id: u64, disks: &[(u64, u64)]) -> AdmissionReply {
     let record = DiskRecord {
         log: Some(LOG),
         disks: card(None, disks).disks,
         ..DiskRecord::new(DiskId(id))
     };
-    let identity = Identity { cluster: ClusterId(9), member: MemberId(id) };
-    Ok(Response::Running(Running::new(identity, &record, &Published::of_store(&store(None)))))
+    let identity = MemberIdentity { cluster: ClusterId(9), member: MemberId(id) };
+    Ok(AdmissionResponse::Running(RunningMember::new(
+        identity,
+        &record,
+        &Published::of_store(&store(None)),
+    )))
 }
 
-fn after(rejoins: bool, replies: [Reply; 2]) -> Step {
+fn after(rejoins: bool, replies: [AdmissionReply; 2]) -> NewcomerStep {
     let mut own = newcomer(1, 10, rejoins);
     own.begin();
     own.receive(replies.into(), Duration::ZERO, |_| None)
@@ -137,7 +141,7 @@ fn only_a_whole_card_is_decoded_and_it_always_has_the_own_disk() {
 #[test]
 fn marks_tell_a_fork_from_a_member_that_lags() {
     let ahead = marks(30, 3, &[(3, 2, 7), (21, 3, 8)]);
-    for lagging in [Marks::default(), marks(19, 2, &[(3, 2, 7)]), marks(20, 3, &[(3, 2, 7)])] {
+    for lagging in [TermMarks::default(), marks(19, 2, &[(3, 2, 7)]), marks(20, 3, &[(3, 2, 7)])] {
         assert_eq!((ahead.fork(&lagging), lagging.fork(&ahead)), (None, None));
     }
     let same_term = marks(30, 3, &[(3, 2, 7), (21, 3, 9)]);
@@ -161,9 +165,11 @@ fn a_new_leader_that_lacks_applied_entries_is_a_fork_before_it_commits() {
 fn two_of_three_found_a_cluster_only_without_the_flag() {
     assert!(matches!(
         attempt(&mut newcomer(1, 10, false), &mut [newcomer(2, 20, false)]),
-        Step::Admitted(_)
+        NewcomerStep::Admitted(_)
     ));
-    let Step::Wait(wait) = attempt(&mut newcomer(1, 10, true), &mut [newcomer(2, 20, true)]) else {
+    let NewcomerStep::Wait(wait) =
+        attempt(&mut newcomer(1, 10, true), &mut [newcomer(2, 20, true)])
+    else {
         panic!("it does not wait");
     };
     assert!(wait.to_string().ends_with("m3 at http://127.0.0.1:3 is missing (silent)"), "{wait}");
@@ -176,7 +182,7 @@ fn a_second_attempt_keeps_the_log_that_a_majority_has_accepted() {
     attempt(&mut first, &mut others);
     // The founder has lost its disk, so it finds the accepted founding with its former one.
     let mut second = newcomer(1, 11, false);
-    assert_eq!(attempt(&mut second, &mut others), Step::Wait(Wait::Briefly));
+    assert_eq!(attempt(&mut second, &mut others), NewcomerStep::Wait(Wait::Briefly));
     let accepted = second.record().vote.clone().unwrap().accepted.unwrap().1;
     assert_eq!(Some(accepted.log), first.record().log);
 }
@@ -188,33 +194,36 @@ fn a_disk_that_is_exchanged_between_two_requests_does_not_count() {
     let status = own.begin();
     let prepare = ask(&mut own, status, &mut others);
     others[1] = newcomer(3, 31, true);
-    assert_eq!(ask(&mut own, prepare, &mut others), Step::Wait(Wait::Briefly));
+    assert_eq!(ask(&mut own, prepare, &mut others), NewcomerStep::Wait(Wait::Briefly));
 }
 
 #[test]
 fn an_empty_disk_takes_no_id_that_is_known_with_another_one() {
     let replies = || [running(2, &[]), running(3, &[(1, 7)])];
-    assert_eq!(after(false, replies()), Step::Known(MemberId(1)));
-    let Step::Rejoin { request, .. } = after(true, replies()) else { panic!("no rejoin") };
+    assert_eq!(after(false, replies()), NewcomerStep::Known(MemberId(1)));
+    let NewcomerStep::Rejoin { request, .. } = after(true, replies()) else { panic!("no rejoin") };
     assert_eq!((request.member, request.disk, request.is_first_disk), (1, 10, false));
-    assert!(matches!(after(true, [running(2, &[(1, 10)]), Err(String::new())]), Step::Admitted(_)));
+    assert!(matches!(
+        after(true, [running(2, &[(1, 10)]), Err(String::new())]),
+        NewcomerStep::Admitted(_)
+    ));
 }
 
 #[test]
 fn with_the_flag_an_unknown_disk_needs_all_voters_or_the_leader() {
-    assert!(matches!(after(true, [running(2, &[]), running(3, &[])]), Step::Admitted(_)));
+    assert!(matches!(after(true, [running(2, &[]), running(3, &[])]), NewcomerStep::Admitted(_)));
     let one_is_silent = || [running(2, &[]), Err(String::new())];
     assert!(
-        matches!(after(true, one_is_silent()), Step::Rejoin { request, .. } if request.is_first_disk)
+        matches!(after(true, one_is_silent()), NewcomerStep::Rejoin { request, .. } if request.is_first_disk)
     );
-    assert!(matches!(after(false, one_is_silent()), Step::Admitted(_)));
+    assert!(matches!(after(false, one_is_silent()), NewcomerStep::Admitted(_)));
 }
 
 #[test]
 fn the_leader_replaces_a_silent_member_in_one_entry_and_keeps_a_learner_one() {
     let decide = |learner, member, connected: &[MemberId]| {
         let store = store(learner);
-        let leader = Leader {
+        let leader = RejoinLeader {
             own: MemberId(2),
             leads: true,
             rejoins: true,
@@ -232,7 +241,7 @@ fn the_leader_replaces_a_silent_member_in_one_entry_and_keeps_a_learner_one() {
         })
     };
     for learner in [None, Some(1)] {
-        let Ok(Change::Replace(add)) = decide(learner, 1, &[MemberId(3)]) else {
+        let Ok(RejoinChange::Replace(add)) = decide(learner, 1, &[MemberId(3)]) else {
             panic!("no entry")
         };
         assert_eq!((add.replaces, add.disk, add.is_learner), (1, 10, true));

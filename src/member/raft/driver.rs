@@ -22,20 +22,20 @@ use std::sync::Arc;
 use raft::RawNode;
 use raft::eraftpb::Message;
 use urd_wal::disk::Disk;
-use urd_wal::{CloseError, Completed, Entries, Log, Recovered};
+use urd_wal::{CloseError, CompletedWrite, Log, LogEntries, Recovered};
 
 pub use self::checkpoints::LogSize;
-pub(crate) use self::leadership::Surroundings;
-pub use self::node::{Follower, Node};
+pub(crate) use self::leadership::PeerSurvey;
+pub use self::node::{FollowerProgress, RaftNode};
 pub use self::stall::Disks;
-pub use self::state::Prepared;
+pub use self::state::PreparedEntry;
 pub use self::writes::LogWriter;
 
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::limits::WINDOW_BYTES_MAX;
 use urd_store::history::Mark;
 use urd_store::members::{Member, Members};
-use urd_store::{Statistics, Store, View};
+use urd_store::{EngineStatistics, Store, View};
 
 use self::applying::ApplyQueue;
 use self::checkpoints::LogSinceCheckpoint;
@@ -43,19 +43,19 @@ use self::clock::Clock;
 use self::elections::ElectionTimeout;
 use self::leadership::Leadership;
 use self::marking::Marking;
-use self::node::Stage;
+use self::node::MembershipStage;
 use self::removal::Removal;
 use self::snapshots::Retention;
 use self::state::AppliedState;
 use self::writes::Barriers;
 use super::cluster_changes::ClusterChanges;
 use super::fatal::Fatal;
-use super::options::Options;
-use super::output::{Output, Write};
-use super::pending::{Pending, UnknownOutcome};
+use super::options::DriverOptions;
+use super::output::{DriverOutput, PendingLogWrite};
+use super::pending::{PendingProposals, UnknownOutcome};
 use super::read_index::ReadIndex;
 use super::replay::{self, ApplyObserver};
-use super::window::Window;
+use super::window::EntryWindow;
 use super::{conf_state, logging};
 
 /// Drives raft-rs, writes its entries to the log, and applies them to the store.
@@ -63,14 +63,14 @@ use super::{conf_state, logging};
 /// Callers read raft's state through [`Driver::node`], the state of log writes through [`Driver::writer`], and the health of
 /// disks through [`Driver::disks`]. `P` is the caller's data for a proposal, `R` for a read.
 pub struct Driver<D: Disk, P, R> {
-    node: Node,
+    node: RaftNode,
     writer: LogWriter<D>,
     disks: Disks,
     state: AppliedState,
     queue: ApplyQueue,
     since_checkpoint: LogSinceCheckpoint,
     retention: Retention,
-    pending: Pending<P>,
+    pending: PendingProposals<P>,
     reads: ReadIndex<R>,
     changes: ClusterChanges,
     removal: Removal,
@@ -82,10 +82,10 @@ pub struct Driver<D: Disk, P, R> {
 
 /// Loads the unapplied log entries into memory (`window`), and applies the committed ones. Returns the bytes loaded.
 fn replay_log<D: Disk>(
-    entries: &Entries<'_, D>,
+    entries: &LogEntries<'_, D>,
     committed: Index,
     window_entries: usize,
-    window: &mut Window,
+    window: &mut EntryWindow,
     store: &mut Store,
     observer: &mut Option<Box<dyn ApplyObserver>>,
 ) -> Result<usize, Fatal> {
@@ -111,7 +111,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Starts a member from its log and `store`. The store is the member's checkpoint, the initial store of a new cluster, or
     /// empty if the member joins a cluster.
     pub fn open(
-        options: &Options,
+        options: &DriverOptions,
         log: Log<D>,
         recovered: &Recovered,
         store: Store,
@@ -122,7 +122,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Starts a member from its log and `store`. `observer` first gets the log's applied entries that it has not seen yet, and
     /// then each newly applied entry.
     pub fn open_with_observer(
-        options: &Options,
+        options: &DriverOptions,
         mut log: Log<D>,
         recovered: &Recovered,
         mut store: Store,
@@ -141,7 +141,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if options.force_new_cluster {
             hard_state.commit = hard_state.commit.max(last);
         }
-        let mut window = Window::new(checkpoint, store.term());
+        let mut window = EntryWindow::new(checkpoint, store.term());
         let committed = Index(hard_state.commit);
         let bytes = replay_log(
             &entries,
@@ -158,8 +158,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let writer = LogWriter::new(log, &hard_state);
         window.set_initial_state(hard_state, conf_state);
         let config = options.raft_config(store.applied());
-        let node =
-            Node { raw: RawNode::new(&config, window, &logging::logger())?, stage, last_leader: 0 };
+        let node = RaftNode {
+            raw: RawNode::new(&config, window, &logging::logger())?,
+            stage,
+            last_leader: 0,
+        };
         let queue = ApplyQueue::new(Term(node.raw.raft.raft_log.last_term()), Index(last));
         let mut driver = Self {
             node,
@@ -169,7 +172,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             queue,
             since_checkpoint: LogSinceCheckpoint::new(checkpoint.next(), log_size),
             retention: Retention::new(options.window_entries),
-            pending: Pending::new(options.member, options.start_id),
+            pending: PendingProposals::new(options.member, options.start_id),
             reads: ReadIndex::new(options.member, options.start_id, committed),
             changes,
             removal: Removal::default(),
@@ -192,7 +195,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         while let Some(change) = conf_state::next_change(self.members(), &conf) {
             conf = self.node.raw.apply_conf_change(&change)?;
         }
-        self.node.stage = Stage::Member;
+        self.node.stage = MembershipStage::Member;
         Ok(())
     }
 
@@ -251,7 +254,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// Sets the state of this member and of its peers, by which a leader chooses its successor. Call it before a tick.
-    pub(crate) fn set_surroundings(&mut self, surroundings: Surroundings) {
+    pub(crate) fn set_surroundings(&mut self, surroundings: PeerSurvey) {
         self.disks.speeds.unconnected.clone_from(&surroundings.unreached);
         self.leadership.surroundings = surroundings;
     }
@@ -261,14 +264,14 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.leadership.successor(&self.node, &self.disks)
     }
 
-    /// Starts a leadership transfer. raft-rs gives up after an election timeout. [`Node::leader`] shows the result.
+    /// Starts a leadership transfer. raft-rs gives up after an election timeout. [`RaftNode::leader`] shows the result.
     pub fn transfer_leader(&mut self, to: MemberId) {
         self.node.raw.transfer_leader(to.0);
     }
 
     /// Makes this removed member leave the raft group without waiting until others know of the removal. Returns messages to send.
     pub(crate) fn leave_now(&mut self) -> Vec<Message> {
-        let mut output = Output::<P, R>::default();
+        let mut output = DriverOutput::<P, R>::default();
         if self.node.is_leaving() {
             self.retention.sort_messages(self.node.leave(), &self.state, &mut output);
         }
@@ -276,13 +279,13 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// Handles one `Ready` of raft-rs and applies committed entries. Returns `None` if there was nothing to do.
-    pub fn advance(&mut self) -> Result<Option<Output<P, R>>, Fatal> {
+    pub fn advance(&mut self) -> Result<Option<DriverOutput<P, R>>, Fatal> {
         let has_ready = !self.node.has_stopped() && self.node.raw.has_ready();
         let can_apply = || self.queue.has_turn() && self.has_entry_to_apply();
         if !has_ready && !can_apply() && !self.removal.may_leave(&self.node) {
             return Ok(None);
         }
-        let mut output = Output::default();
+        let mut output = DriverOutput::default();
         if has_ready {
             self.handle_ready(&mut output)?;
         }
@@ -307,7 +310,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// Handles one `Ready`: sends or holds its messages, begins its log write, and queues its committed entries.
-    fn handle_ready(&mut self, output: &mut Output<P, R>) -> Result<(), Fatal> {
+    fn handle_ready(&mut self, output: &mut DriverOutput<P, R>) -> Result<(), Fatal> {
         self.node.drop_former_snapshots();
         let mut ready = self.node.raw.ready();
         let mut messages = ready.take_messages();
@@ -377,12 +380,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Once the log is idle, returns the write of a [sync marker](Log::sync_marker), so that damage to the last entry is not
     /// taken for a torn write. Call this after each tick, and run the result like any other log write.
-    pub(crate) fn write_sync_marker(&mut self) -> Option<Write> {
+    pub(crate) fn write_sync_marker(&mut self) -> Option<PendingLogWrite> {
         self.writer.write_sync_marker(self.clock.now)
     }
 
     /// Records a completed log write, and returns the messages that waited for it. Call [`Driver::advance`] next.
-    pub fn write_completed(&mut self, completed: Completed) -> Vec<Message> {
+    pub fn write_completed(&mut self, completed: CompletedWrite) -> Vec<Message> {
         let (ready, messages) = self.writer.complete(completed);
         if let Some(ready) = ready
             && !self.node.has_stopped()
@@ -438,11 +441,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.state.store().members()
     }
 
-    pub fn statistics(&self) -> Statistics {
+    pub fn statistics(&self) -> EngineStatistics {
         self.store().statistics()
     }
 
-    pub fn node(&self) -> &Node {
+    pub fn node(&self) -> &RaftNode {
         &self.node
     }
 

@@ -133,7 +133,7 @@ pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, MalformedRecord> {
 /// The log cannot be created or written.
 pub async fn write_log<D: Disk>(
     disk: D,
-    options: urd_wal::Options,
+    options: urd_wal::LogOptions,
     base: Index,
     hard_state: &HardState,
     payloads: &[[&[u8]; 2]],
@@ -144,7 +144,7 @@ pub async fn write_log<D: Disk>(
     let hard_state = encode_hard_state(hard_state);
     let numbered = (base.0 + 1..).zip(payloads);
     let records: Vec<_> =
-        numbered.map(|(index, &payload)| urd_wal::Entry { index, payload }).collect();
+        numbered.map(|(index, &payload)| urd_wal::NewEntry { index, payload }).collect();
     let mut rest = &records[..];
     let bytes_max = WRITE_BYTES.min(log.append_bytes_max());
     loop {

@@ -78,8 +78,8 @@ mod window;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use driver::Surroundings;
-pub use driver::{Disks, Driver, Follower, LogSize, LogWriter, Node, Prepared};
+pub(crate) use driver::PeerSurvey;
+pub use driver::{Disks, Driver, FollowerProgress, LogSize, LogWriter, PreparedEntry, RaftNode};
 pub use fatal::{Fatal, InvalidEntry};
-pub use options::{Flow, Options};
-pub use output::{Output, Write};
+pub use options::{DriverOptions, Flow};
+pub use output::{DriverOutput, PendingLogWrite};

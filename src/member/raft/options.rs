@@ -10,7 +10,7 @@ const APPLY_BYTES_PER_READY: usize = 4 << 20;
 
 /// Settings of the raft driver: this member's id, timeouts in ticks, and size limits.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct DriverOptions {
     pub member: MemberId,
     /// Minimum number of ticks without a leader before an election.
     pub election_ticks: usize,
@@ -52,7 +52,7 @@ impl Default for Flow {
     }
 }
 
-impl Options {
+impl DriverOptions {
     /// The configuration of raft-rs for a store that has applied the entry at `applied`.
     pub(super) fn raft_config(&self, applied: Index) -> raft::Config {
         raft::Config {

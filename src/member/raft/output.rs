@@ -5,36 +5,36 @@ use std::pin::Pin;
 use raft::eraftpb::Message;
 use urd_store::auth;
 use urd_store::lease::LeaseChange;
-use urd_store::{Outcome, View};
-use urd_wal::{Completed, WriteError};
+use urd_store::{CommandOutcome, View};
+use urd_wal::{CompletedWrite, WriteError};
 
 use super::pending::UnknownOutcome;
 
 /// A write to the log, for the caller to run.
-pub struct Write {
+pub struct PendingLogWrite {
     /// Total payload bytes of the raft entries in this WAL write.
     pub bytes: usize,
     /// Runs the write. The result goes to [`Driver::write_completed`](super::Driver::write_completed).
-    pub done: Pin<Box<dyn Future<Output = Result<Completed, WriteError>>>>,
+    pub done: Pin<Box<dyn Future<Output = Result<CompletedWrite, WriteError>>>>,
 }
 
 /// Effects of one [`Driver::advance`](super::Driver::advance). The caller handles them in the order of the fields.
-pub struct Output<P, R> {
+pub struct DriverOutput<P, R> {
     /// Raft messages that the caller must send to peers now.
     pub messages: Vec<Message>,
     /// Snapshots to send, each with the message that announces it. The results go to
     /// [`Driver::report_snapshot`](super::Driver::report_snapshot).
     pub snapshots: Vec<(Message, View)>,
     /// A write to the log, which the caller must start.
-    pub write: Option<Write>,
+    pub write: Option<PendingLogWrite>,
     /// Applied proposals of this member, with an outcome for each request.
-    pub outcomes: Vec<(P, Vec<Outcome>)>,
+    pub outcomes: Vec<(P, Vec<CommandOutcome>)>,
     /// Outcomes of the applied entries that no proposal of this member waits for, such as those of other members.
-    pub other_outcomes: Vec<Vec<Outcome>>,
+    pub other_outcomes: Vec<Vec<CommandOutcome>>,
     /// Lease grants, revocations and other lease changes in the applied entries, whichever member proposed them.
     pub lease_changes: Vec<LeaseChange>,
     /// Logins and token invalidations in the applied entries, except in those that were in the log when this member started.
-    pub auth_changes: Vec<auth::Change>,
+    pub auth_changes: Vec<auth::TokenChange>,
     /// Whether an applied entry changed the table of members.
     pub members_changed: bool,
     /// Proposals that were not applied and never will be, because the leader has changed. They may be proposed again.
@@ -47,7 +47,7 @@ pub struct Output<P, R> {
     pub failed_reads: Vec<R>,
 }
 
-impl<P, R> Default for Output<P, R> {
+impl<P, R> Default for DriverOutput<P, R> {
     fn default() -> Self {
         Self {
             messages: Vec::new(),

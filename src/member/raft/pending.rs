@@ -6,11 +6,11 @@
 //!
 //! A proposal may have no outcome, because a message was lost, the leader accepted none during a transfer, or another leader
 //! replaced the entry. The member learns this when it applies an entry of a later term: all entries of earlier terms have been
-//! applied before it ([`Pending::end_former_terms`]).
+//! applied before it ([`PendingProposals::end_former_terms`]).
 //! - A proposal that is *bound* to its term was not applied and never will be, because only the leader of that term may append
 //!   it. It can be proposed again.
 //! - Otherwise a delayed message may still bring it to a later leader. Then the error leaves the outcome open
-//!   ([`Unavailable::leaves_outcome_open`]), as after a timeout ([`Pending::expire`]).
+//!   ([`Unavailable::leaves_outcome_open`]), as after a timeout ([`PendingProposals::expire`]).
 
 use std::collections::BTreeMap;
 
@@ -58,7 +58,7 @@ pub type UnknownOutcome<P> = (Unavailable, P);
 
 /// Proposals that wait for their entry to be applied. `P` is the caller's data for a proposal.
 #[derive(Debug)]
-pub(super) struct Pending<P> {
+pub(super) struct PendingProposals<P> {
     member: MemberId,
     start_id: u64,
     last_sequence: u64,
@@ -84,7 +84,7 @@ pub(super) struct FormerTerms<P> {
     pub(super) unknown: Vec<UnknownOutcome<P>>,
 }
 
-impl<P> Pending<P> {
+impl<P> PendingProposals<P> {
     /// An empty set of proposals. `start_id` keeps their ids unique, so it must differ at each start of this member.
     pub(super) fn new(member: MemberId, start_id: u64) -> Self {
         Self { member, start_id, last_sequence: 0, waiting: BTreeMap::new() }
@@ -183,8 +183,10 @@ mod tests {
     use super::*;
 
     /// Unbound proposals made at the given ticks, in a new term every second tick, and their encoded ids.
-    fn pending(proposals: &[(u64, &'static str)]) -> (Pending<&'static str>, Vec<[u8; 24]>) {
-        let mut pending = Pending::new(MemberId(7), 3);
+    fn pending(
+        proposals: &[(u64, &'static str)],
+    ) -> (PendingProposals<&'static str>, Vec<[u8; 24]>) {
+        let mut pending = PendingProposals::new(MemberId(7), 3);
         let ids = proposals.iter().map(|(tick, proposal)| {
             let id = pending.next_id();
             pending.insert(id, *tick, Term(tick / 2), false, *proposal);
@@ -217,7 +219,7 @@ mod tests {
         assert_eq!(pending.take(b""), None);
         assert_eq!(pending.take(&ids[0][..23]), None);
         for (member, start_id) in [(8, 3), (7, 4)] {
-            let other = Pending::<()>::new(MemberId(member), start_id).next_id();
+            let other = PendingProposals::<()>::new(MemberId(member), start_id).next_id();
             assert_eq!(pending.take(&other.to_bytes()), None);
         }
         assert_eq!(pending.len(), 1);
@@ -242,7 +244,7 @@ mod tests {
 
     #[test]
     fn bound_proposals_of_former_terms_were_not_applied_unless_a_snapshot_may_have_them() {
-        let mut pending = Pending::new(MemberId(7), 3);
+        let mut pending = PendingProposals::new(MemberId(7), 3);
         for (proposal, is_bound) in [("a", true), ("b", false), ("c", true)] {
             let id = pending.next_id();
             pending.insert(id, 1, Term(1), is_bound, proposal);

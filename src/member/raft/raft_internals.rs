@@ -13,7 +13,7 @@ use raft::eraftpb::{
 use raft::{Progress, RawNode, ReadState, StateRole};
 use urd_base::ids::{Index, Term};
 
-use super::window::Window;
+use super::window::EntryWindow;
 
 const CHECKED_VERSION: &str = "0.7.0";
 
@@ -23,7 +23,7 @@ const ELECTION_TICKS: usize = 10;
 
 /// A test member with the id 1, which runs raft-rs without Urd's driver.
 struct Member {
-    node: RawNode<Window>,
+    node: RawNode<EntryWindow>,
 }
 
 /// A `Ready` whose entries raft-rs can read from its storage, but which is not yet reported to raft-rs as durable.
@@ -38,7 +38,7 @@ struct Unsaved {
 impl Member {
     fn new(voters: &[u64], learners: &[u64]) -> Self {
         let hard_state = HardState { term: FIRST.1, commit: FIRST.0, ..HardState::default() };
-        let mut window = Window::new(Index(FIRST.0), Term(FIRST.1));
+        let mut window = EntryWindow::new(Index(FIRST.0), Term(FIRST.1));
         window.set_initial_state(hard_state, conf(voters, learners));
         let config = raft::Config {
             id: 1,

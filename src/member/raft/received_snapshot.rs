@@ -6,7 +6,7 @@
 use raft::eraftpb::Message;
 use urd_base::ids::{Index, Term};
 use urd_base::limits::RECEIVED_NUMBER_MAX;
-use urd_engine::Incoming;
+use urd_engine::StagedStore;
 use urd_store::Stamp;
 use urd_store::{self as store, Store};
 use urd_wal::disk::Disk;
@@ -18,12 +18,12 @@ use super::conf_state;
 /// # Errors
 /// The reason why the snapshot must not be installed.
 pub(crate) async fn verify<D: Disk>(
-    incoming: &Incoming<D>,
+    incoming: &StagedStore<D>,
     announcement: &Message,
 ) -> Result<(), String> {
     let metadata = announcement.get_snapshot().get_metadata();
     let announced = Stamp { index: Index(metadata.index), term: Term(metadata.term) };
-    let engine = incoming.look().await.map_err(|error| error.to_string())?;
+    let engine = incoming.open_staged().await.map_err(|error| error.to_string())?;
     let store = Store::open(engine).map_err(|fault| fault.to_string())?;
     let view = store.view();
     if view.stamp() != announced {

@@ -12,7 +12,7 @@ use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_store::command::Batch;
 use urd_store::members::FIRST_INDEX;
 use urd_store::{Store, View};
-use urd_wal::Entries;
+use urd_wal::LogEntries;
 use urd_wal::disk::ReadDisk;
 
 use super::entry;
@@ -31,7 +31,7 @@ const LOT_BYTES: usize = 512 << 10;
 ///
 /// # Errors
 /// The log cannot be read.
-pub fn follows<D: ReadDisk>(entries: &Entries<'_, D>, store: &Store) -> Result<bool, Fatal> {
+pub fn follows<D: ReadDisk>(entries: &LogEntries<'_, D>, store: &Store) -> Result<bool, Fatal> {
     let applied = store.applied().0;
     if (entries.first()..=entries.last()).contains(&applied) {
         let mut term = None;
@@ -51,7 +51,7 @@ pub fn follows<D: ReadDisk>(entries: &Entries<'_, D>, store: &Store) -> Result<b
 /// # Errors
 /// The hard state is malformed, or log, hard state and store do not belong together.
 pub fn hard_state<D: ReadDisk>(
-    entries: &Entries<'_, D>,
+    entries: &LogEntries<'_, D>,
     recorded: Option<&[u8]>,
     store: &Store,
 ) -> Result<HardState, Fatal> {
@@ -89,7 +89,7 @@ pub fn hard_state<D: ReadDisk>(
 /// # Errors
 /// An entry is missing or invalid.
 pub fn replay_all<D: ReadDisk>(
-    entries: &Entries<'_, D>,
+    entries: &LogEntries<'_, D>,
     commit: Index,
     own: MemberId,
     store: &mut Store,
@@ -110,7 +110,7 @@ pub fn replay_all<D: ReadDisk>(
 /// While `take` gets one group of entries, another thread prefetches the store's pages for the next group. The kernel's
 /// readahead is off meanwhile: if the store is larger than the memory, it would evict the prefetched pages.
 pub(super) fn replay<D: ReadDisk>(
-    entries: &Entries<'_, D>,
+    entries: &LogEntries<'_, D>,
     last: Index,
     store: &mut Store,
     mut take: impl FnMut(&mut Store, Entry) -> Result<(), Fatal>,
@@ -216,7 +216,7 @@ fn proposal(entry: &Entry) -> &[u8] {
 
 /// Gives `observer` (the archive) the already applied entries that it still needs, as far as the log has them.
 pub(super) fn observe_applied<D: ReadDisk>(
-    entries: &Entries<'_, D>,
+    entries: &LogEntries<'_, D>,
     store: &Store,
     observer: &mut dyn ApplyObserver,
 ) -> Result<(), Fatal> {
@@ -279,7 +279,7 @@ fn check_kind(is_conf_change: bool, requests: usize, changes: usize) -> Result<(
 /// # Errors
 /// An entry is missing or malformed, or `each` fails.
 pub fn for_each_entry<D: ReadDisk, E: From<Fatal>>(
-    entries: &Entries<'_, D>,
+    entries: &LogEntries<'_, D>,
     low: u64,
     high: u64,
     mut each: impl FnMut(Entry) -> Result<(), E>,

@@ -12,7 +12,7 @@ use urd_base::ids::{Index, Term};
 
 /// The unapplied entries and the newest applied ones, which raft-rs reads from memory.
 #[derive(Debug, Default)]
-pub(super) struct Window {
+pub(super) struct EntryWindow {
     /// Index of the entry before the first one in memory; 0 at the start of the log.
     /// Invariant: `entries[i].index == base_index + 1 + i`.
     base_index: u64,
@@ -26,7 +26,7 @@ pub(super) struct Window {
     snapshot: SnapshotMetadata,
 }
 
-impl Window {
+impl EntryWindow {
     /// An empty window after the entry with `index` and `term`.
     pub(super) fn new(index: Index, term: Term) -> Self {
         Self { base_index: index.0, base_term: term.0, ..Self::default() }
@@ -131,7 +131,7 @@ impl Window {
     }
 }
 
-impl Storage for Window {
+impl Storage for EntryWindow {
     fn initial_state(&self) -> raft::Result<RaftState> {
         Ok(self.initial.clone())
     }
@@ -197,8 +197,8 @@ mod tests {
         Entry { index, term, data: vec![0; bytes].into(), ..Entry::default() }
     }
 
-    fn window() -> Window {
-        Window::new(Index(0), Term(0))
+    fn window() -> EntryWindow {
+        EntryWindow::new(Index(0), Term(0))
     }
 
     fn context() -> GetEntriesContext {

@@ -1,16 +1,16 @@
 //! The files that a repair works on, and its failures.
 
 use urd_base::ids::Index;
-use urd_engine::Failure;
-use urd_wal::Position;
+use urd_engine::EngineError;
+use urd_wal::LogPosition;
 
 /// The directories of the store and the log that a repair works on, and what is known about that log.
-pub struct Files<D> {
+pub struct RepairFiles<D> {
     pub store: D,
     pub log: D,
-    pub log_options: urd_wal::Options,
+    pub log_options: urd_wal::LogOptions,
     /// A position up to which the log is known to have been durable. A log that ends before it has lost writes.
-    pub known_end: Position,
+    pub known_end: LogPosition,
     /// The index before the member's first log entry: 1 for a founding member, whose store starts there, 0 for one that joined.
     pub first: Index,
 }
@@ -26,10 +26,10 @@ pub enum Setback {
     Disk(String),
 }
 
-impl From<Failure> for Setback {
-    fn from(failure: Failure) -> Self {
+impl From<EngineError> for Setback {
+    fn from(failure: EngineError) -> Self {
         match failure {
-            Failure::Damaged(damage) => Self::Lacks(damage.to_string()),
+            EngineError::Damaged(damage) => Self::Lacks(damage.to_string()),
             failure => Self::Disk(failure.to_string()),
         }
     }

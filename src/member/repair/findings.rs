@@ -2,16 +2,16 @@
 
 use raft::eraftpb::HardState;
 use urd_base::ids::{Index, Term};
-use urd_engine::{Failure, Salvage};
+use urd_engine::{EngineError, StoreSalvage};
 use urd_store::storage;
 use urd_store::{Stamp, Store};
 use urd_wal::disk::Disk;
 use urd_wal::{Offline, OpenError, salvage};
 
-use super::files::{Files, Setback, disk};
+use super::files::{RepairFiles, Setback, disk};
 use super::log::Tail;
 use super::marker::Marker;
-use super::pieces::{Pieces, Wanted};
+use super::pieces::{Pieces, WantedPiece};
 use crate::raft::{entry, replay};
 
 pub(super) struct Findings {
@@ -55,13 +55,13 @@ impl LogState {
 
     /// The kinds of snapshot to request for a repair, cheapest first. The leader is asked before followers, because only it
     /// retains the entries that this member needs after the snapshot.
-    pub(super) fn snapshots(&self) -> Vec<Wanted> {
-        let of = |floor| [true, false].map(|of_leader| Wanted::Snapshot { floor, of_leader });
-        let mut snapshots: Vec<Wanted> = self.floor().into_iter().flat_map(of).collect();
+    pub(super) fn snapshots(&self) -> Vec<WantedPiece> {
+        let of = |floor| [true, false].map(|of_leader| WantedPiece::Snapshot { floor, of_leader });
+        let mut snapshots: Vec<WantedPiece> = self.floor().into_iter().flat_map(of).collect();
         // As the last resort for a damaged log, ask the leader to commit a new entry and then send a snapshot. If the entries
         // that survived here were never committed, no peer may have a snapshot that reaches up to them.
         if !matches!(self, Self::Sound { .. }) {
-            snapshots.push(Wanted::FreshSnapshot);
+            snapshots.push(WantedPiece::FreshSnapshot);
         }
         snapshots
     }
@@ -114,7 +114,9 @@ impl Findings {
     }
 }
 
-pub(super) async fn examine<D: Disk>(files: &Files<D>) -> Result<(Findings, Pieces), Setback> {
+pub(super) async fn examine<D: Disk>(
+    files: &RepairFiles<D>,
+) -> Result<(Findings, Pieces), Setback> {
     if Marker::find(&files.store).await? == Some(Marker::Replace) {
         let damage =
             "this member's data are marked to be replaced (the file repair.replace)".to_owned();
@@ -136,7 +138,8 @@ pub(super) async fn examine<D: Disk>(files: &Files<D>) -> Result<(Findings, Piec
             None => LogState::Lost { damage },
         },
     };
-    let pieces = Pieces { store: Salvage::open(&files.store).await.ok(), log: salvaged.fragments };
+    let pieces =
+        Pieces { store: StoreSalvage::open(&files.store).await.ok(), log: salvaged.fragments };
     Ok((Findings { store: stamp, log, lost_revision: None }, pieces))
 }
 
@@ -158,7 +161,7 @@ fn intact_tail(salvaged: &salvage::Salvage) -> Option<Tail> {
 async fn examine_store<D: Disk>(disk: &D) -> Result<Result<Store, String>, Setback> {
     let engine = match storage::open(disk, u64::MAX).await {
         Ok(engine) => engine,
-        Err(Failure::Damaged(damage)) => return Ok(Err(damage.to_string())),
+        Err(EngineError::Damaged(damage)) => return Ok(Err(damage.to_string())),
         Err(failure) => return Err(failure.into()),
     };
     let snapshot = engine.snapshot();
@@ -170,7 +173,7 @@ async fn examine_store<D: Disk>(disk: &D) -> Result<Result<Store, String>, Setba
 
 /// Checks that the raft log is intact and continues the store. Returns the index before its first entry, or describes the damage.
 async fn examine_log<D: Disk>(
-    files: &Files<D>,
+    files: &RepairFiles<D>,
     store: Option<&Store>,
     stamp: Option<&Stamp>,
 ) -> Result<Result<Index, String>, Setback> {

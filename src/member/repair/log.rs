@@ -10,7 +10,7 @@ use raft::eraftpb::HardState;
 use urd_base::ids::{Index, Term};
 use urd_store::Stamp;
 
-use super::pieces::{Wanted, term_of};
+use super::pieces::{WantedPiece, term_of};
 
 #[derive(Clone)]
 pub(super) struct Tail {
@@ -49,12 +49,12 @@ impl Tail {
     }
 
     /// The request to peers for the entry before the damaged log's intact tail. `None` if the tail is empty or continues `store`.
-    pub(super) fn wanted(&self, store: Stamp) -> Option<Wanted> {
+    pub(super) fn wanted(&self, store: Stamp) -> Option<WantedPiece> {
         let term = self.first_term()?;
         if self.follows(store) {
             return None;
         }
-        Some(Wanted::EntryBefore { index: Index(self.base + 1), term })
+        Some(WantedPiece::EntryBefore { index: Index(self.base + 1), term })
     }
 
     /// Prepends an encoded entry to the damaged log's intact tail. Returns false, and changes nothing, if the entry's term is

@@ -1,6 +1,6 @@
 //! Empty files in the store's directory by which a member remembers that it needs a repair.
 
-use urd_engine::Failure;
+use urd_engine::EngineError;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,22 +21,22 @@ impl Marker {
         }
     }
 
-    pub async fn find(disk: &impl ReadDisk) -> Result<Option<Self>, Failure> {
-        let listed = disk.list().await.map_err(Failure::of(disk, "list", ""))?;
+    pub async fn find(disk: &impl ReadDisk) -> Result<Option<Self>, EngineError> {
+        let listed = disk.list().await.map_err(EngineError::of(disk, "list", ""))?;
         let is_set = |it: &Self| listed.iter().any(|file| file.name == it.file_name());
         Ok(Self::ALL.into_iter().rfind(is_set))
     }
 
-    pub async fn set(self, disk: &impl Disk) -> Result<(), Failure> {
-        let io = Failure::of(disk, "create", self.file_name());
+    pub async fn set(self, disk: &impl Disk) -> Result<(), EngineError> {
+        let io = EngineError::of(disk, "create", self.file_name());
         disk.open_cached(self.file_name()).await.map_err(&io)?.close().await.map_err(&io)?;
         disk.sync_directory().await.map_err(&io)
     }
 
-    pub(super) async fn clear(disk: &impl Disk) -> Result<(), Failure> {
+    pub(super) async fn clear(disk: &impl Disk) -> Result<(), EngineError> {
         for marker in Self::ALL {
             urd_engine::remove(disk, marker.file_name()).await?;
         }
-        disk.sync_directory().await.map_err(Failure::of(disk, "sync", ""))
+        disk.sync_directory().await.map_err(EngineError::of(disk, "sync", ""))
     }
 }

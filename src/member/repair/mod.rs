@@ -32,23 +32,23 @@ mod serving;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use urd_engine::{Failure, Replacements};
+use urd_engine::{EngineError, Replacements};
 use urd_wal::disk::Disk;
 
 use self::files::disk;
-pub use self::files::{Files, Setback};
+pub use self::files::{RepairFiles, Setback};
 use self::findings::{Findings, LogState};
 use self::marker::Marker;
-pub use self::pieces::{Offer, Pieces, Wanted};
+pub use self::pieces::{Offer, Pieces, WantedPiece};
 pub(super) use self::serving::Orders;
 use urd_base::ids::{Index, MemberId};
 use urd_store::Store;
 use urd_store::storage;
 
-use super::snapshots::Arrived;
+use super::snapshots::ArrivedSnapshot;
 
 /// The server's services to a repair: requests to other members, and removal of the stored position of the raft log's end.
-pub trait Surroundings {
+pub trait RepairServices {
     type Disk: Disk;
 
     /// The ids of the cluster's other members, which the repair may ask for data.
@@ -57,16 +57,19 @@ pub trait Surroundings {
     /// follower's may be outdated on arrival, since the entries after it are not retained during the transfer.
     fn expects_leader(&self) -> bool;
     /// Asks `peer` for `wanted`. `None` if the peer does not have it, or does not respond.
-    fn request(&self, peer: MemberId, wanted: Wanted) -> impl Future<Output = Option<Bytes>>;
+    fn request(&self, peer: MemberId, wanted: WantedPiece) -> impl Future<Output = Option<Bytes>>;
     /// Receives the snapshot that `peer` has offered. An error says why none has arrived.
-    fn receive(&self, peer: MemberId) -> impl Future<Output = Result<Arrived<Self::Disk>, String>>;
+    fn receive(
+        &self,
+        peer: MemberId,
+    ) -> impl Future<Output = Result<ArrivedSnapshot<Self::Disk>, String>>;
     /// Durably removes the stored position of the log's end, so that a rewritten log is not taken for a truncated one.
     fn forget_log_end(&self) -> Result<(), String>;
 }
 
 /// A repair of a member's files: the damage that was found, and the data that other members have sent so far.
 pub struct Repair<D> {
-    files: Files<D>,
+    files: RepairFiles<D>,
     findings: Findings,
     pieces: Rc<Pieces>,
     /// The damaged records that a rebuild of the store needs from peers, or why it cannot be rebuilt. `None` until examined.
@@ -76,7 +79,7 @@ pub struct Repair<D> {
 
 impl<D: Disk> Repair<D> {
     /// Begins a repair: reads all files to find the damage.
-    pub async fn begin(files: Files<D>) -> Result<Self, Setback> {
+    pub async fn begin(files: RepairFiles<D>) -> Result<Self, Setback> {
         let (findings, pieces) = findings::examine(&files).await?;
         let pieces = Rc::new(pieces);
         let replacements = Replacements::new();
@@ -94,7 +97,7 @@ impl<D: Disk> Repair<D> {
     }
 
     /// Tries once to replace the damaged parts of log and store with data of other members. After `Ok` the member can start.
-    pub async fn attempt(&mut self, around: &impl Surroundings<Disk = D>) -> Result<(), Setback> {
+    pub async fn attempt(&mut self, around: &impl RepairServices<Disk = D>) -> Result<(), Setback> {
         self.fill_log(around).await;
         let expects_leader = around.expects_leader();
         if self.needs_snapshot()
@@ -133,7 +136,7 @@ impl<D: Disk> Repair<D> {
     }
 
     /// Prepends missing entries to the intact end of a damaged log, until it connects to the store or an entry cannot be found.
-    async fn fill_log(&mut self, around: &impl Surroundings) {
+    async fn fill_log(&mut self, around: &impl RepairServices) {
         let (Ok(stamp), LogState::Partial { tail, .. }) =
             (&self.findings.store, &mut self.findings.log)
         else {
@@ -153,12 +156,12 @@ impl<D: Disk> Repair<D> {
     /// Asks the other members for a snapshot that repairs the damage. Returns whether one has replaced the store.
     async fn fetch_snapshot(
         &mut self,
-        around: &impl Surroundings<Disk = D>,
+        around: &impl RepairServices<Disk = D>,
         expects_leader: bool,
     ) -> Result<bool, Setback> {
         let mut rounds = self.findings.log.snapshots();
         rounds.retain(|it| {
-            !(expects_leader && matches!(it, Wanted::Snapshot { of_leader: false, .. }))
+            !(expects_leader && matches!(it, WantedPiece::Snapshot { of_leader: false, .. }))
         });
         for (wanted, peer) in
             rounds.into_iter().flat_map(|it| std::iter::repeat(it).zip(around.peers()))
@@ -170,7 +173,7 @@ impl<D: Disk> Repair<D> {
                 continue;
             };
             self.replace_store(incoming).await?;
-            if wanted == Wanted::FreshSnapshot {
+            if wanted == WantedPiece::FreshSnapshot {
                 self.findings.log = LogState::Renewed;
             }
             return Ok(true);
@@ -179,7 +182,7 @@ impl<D: Disk> Repair<D> {
     }
 
     /// Rebuilds a damaged store from its history, if other members can supply the records that are unreadable here.
-    async fn rebuild(&mut self, around: &impl Surroundings) -> Result<(), Setback> {
+    async fn rebuild(&mut self, around: &impl RepairServices) -> Result<(), Setback> {
         let is_useful = self.findings.store.is_err() && self.findings.log.floor().is_some();
         if !is_useful {
             return Ok(());
@@ -193,7 +196,7 @@ impl<D: Disk> Repair<D> {
         let Some(Ok(missing)) = &self.missing else { return Ok(()) };
         for id in missing {
             if !self.replacements.contains_key(id) {
-                let Some(record) = first_response(around, Wanted::Change(*id)).await else {
+                let Some(record) = first_response(around, WantedPiece::Change(*id)).await else {
                     self.findings.lost_revision = Some(id.revision);
                     return Ok(());
                 };
@@ -207,7 +210,7 @@ impl<D: Disk> Repair<D> {
         );
         match salvage.rebuild(&self.files.store, self.replacements.clone()).await {
             Ok(incoming) => self.replace_store(incoming).await,
-            Err(Failure::Damaged(damage)) => {
+            Err(EngineError::Damaged(damage)) => {
                 self.missing = Some(Err(damage.to_string()));
                 Ok(())
             }
@@ -215,7 +218,7 @@ impl<D: Disk> Repair<D> {
         }
     }
 
-    async fn replace_store(&mut self, incoming: urd_engine::Incoming<D>) -> Result<(), Setback> {
+    async fn replace_store(&mut self, incoming: urd_engine::StagedStore<D>) -> Result<(), Setback> {
         incoming.install().await?;
         let store = Store::open(storage::read(&self.files.store, &mut Vec::new()).await?);
         self.findings.store = Ok(store.map_err(disk)?.view().stamp());
@@ -225,14 +228,14 @@ impl<D: Disk> Repair<D> {
 
 /// Receives the snapshot that `peer` has offered. One for an earlier offer may arrive first. Asking anew then would make this one
 /// arrive first in the next attempt, and so on for ever.
-async fn receive_offered<S: Surroundings>(
+async fn receive_offered<S: RepairServices>(
     around: &S,
     peer: MemberId,
-    wanted: Wanted,
+    wanted: WantedPiece,
     offer: Offer,
-) -> Option<urd_engine::Incoming<S::Disk>> {
+) -> Option<urd_engine::StagedStore<S::Disk>> {
     loop {
-        let Arrived { message, incoming } = match around.receive(peer).await {
+        let ArrivedSnapshot { message, incoming } = match around.receive(peer).await {
             Ok(arrived) => arrived,
             Err(reason) => {
                 tracing::warn!(%peer, "no snapshot for the repair: {reason}");
@@ -242,7 +245,7 @@ async fn receive_offered<S: Surroundings>(
         let at = message.get_snapshot().get_metadata();
         let is_fresh = message.term == offer.term.0 && at.term == offer.term.0;
         let is_wanted = match wanted {
-            Wanted::Snapshot { floor, .. } => at.index >= floor.0,
+            WantedPiece::Snapshot { floor, .. } => at.index >= floor.0,
             _ => is_fresh && at.index >= offer.index.0,
         };
         if is_wanted {
@@ -252,7 +255,7 @@ async fn receive_offered<S: Surroundings>(
     }
 }
 
-async fn first_response(around: &impl Surroundings, wanted: Wanted) -> Option<Bytes> {
+async fn first_response(around: &impl RepairServices, wanted: WantedPiece) -> Option<Bytes> {
     for peer in around.peers() {
         if let Some(response) = around.request(peer, wanted).await {
             return Some(response);

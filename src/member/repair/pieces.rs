@@ -7,11 +7,11 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use urd_base::ids::{Index, MemberId, Term};
-use urd_engine::{ChangeId, Salvage};
+use urd_engine::{ChangeId, StoreSalvage};
 use urd_wal::salvage::Fragment;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum WantedPiece {
     /// The record of one change in the keys' history.
     Change(ChangeId),
     /// The raft entry just before the one with this index and term.
@@ -23,7 +23,7 @@ pub enum Wanted {
     FreshSnapshot,
 }
 
-impl Wanted {
+impl WantedPiece {
     pub(crate) fn encode(self, from: MemberId) -> Bytes {
         let (kind, one, other) = match self {
             Self::Change(id) => (0, id.revision, id.sub.into()),
@@ -76,18 +76,18 @@ impl Offer {
 /// The undamaged records and log entries in the files of a member under repair.
 #[derive(Default)]
 pub struct Pieces {
-    pub(super) store: Option<Salvage>,
+    pub(super) store: Option<StoreSalvage>,
     pub(super) log: Vec<Fragment>,
 }
 
 impl Pieces {
-    pub fn get(&self, wanted: Wanted) -> Option<Bytes> {
+    pub fn get(&self, wanted: WantedPiece) -> Option<Bytes> {
         match wanted {
-            Wanted::Change(id) => self.store.as_ref()?.record(id).map(Bytes::copy_from_slice),
-            Wanted::EntryBefore { index, term } => self.log.iter().find_map(|fragment| {
+            WantedPiece::Change(id) => self.store.as_ref()?.record(id).map(Bytes::copy_from_slice),
+            WantedPiece::EntryBefore { index, term } => self.log.iter().find_map(|fragment| {
                 entry_before(|at| fragment.get(at).map(Bytes::copy_from_slice), index, term)
             }),
-            Wanted::Snapshot { .. } | Wanted::FreshSnapshot => None,
+            WantedPiece::Snapshot { .. } | WantedPiece::FreshSnapshot => None,
         }
     }
 }

@@ -7,10 +7,10 @@ use urd_base::ids::{Index, MemberId, Term};
 use urd_wal::Log;
 use urd_wal::disk::Disk;
 
-use super::pieces::{Offer, Wanted, entry_before};
+use super::pieces::{Offer, WantedPiece, entry_before};
 use crate::peer_request::PeerResponse;
 use crate::waiters::{MemberDriver, Ticket};
-use crate::world::{Event, Prefetched, World};
+use crate::world::{MemberEvent, Prefetched, World};
 
 /// Accepted snapshot requests of members under repair, until the snapshots are sent. At most one for each member.
 #[derive(Default)]
@@ -25,30 +25,30 @@ impl Orders {
         driver: &mut MemberDriver<W::Disk>,
         ticket: Ticket,
         to: MemberId,
-        wanted: Wanted,
+        wanted: WantedPiece,
     ) {
         let view = driver.published().clone();
         if view.members().get(to).is_none() {
             return world.respond_to_peer(ticket, PeerResponse::Repair(None));
         }
         let offered = match wanted {
-            Wanted::Change(id) => {
+            WantedPiece::Change(id) => {
                 return world.prefetch(move || {
                     let piece = view.snapshot().record(id).map(Bytes::copy_from_slice);
                     Prefetched::Piece { ticket, piece }
                 });
             }
-            Wanted::EntryBefore { index, term } => {
+            WantedPiece::EntryBefore { index, term } => {
                 let found = read_entry_before(driver.writer().log(), index, term);
                 return world.spawn(async move {
-                    Event::Prefetched(Prefetched::Piece { ticket, piece: found.await })
+                    MemberEvent::Prefetched(Prefetched::Piece { ticket, piece: found.await })
                 });
             }
-            Wanted::Snapshot { floor, of_leader } => {
+            WantedPiece::Snapshot { floor, of_leader } => {
                 let is_wanted = driver.node().leads() || !of_leader;
                 Some(view.applied()).filter(|applied| is_wanted && *applied >= floor)
             }
-            Wanted::FreshSnapshot => driver.append_empty_entry(),
+            WantedPiece::FreshSnapshot => driver.append_empty_entry(),
         };
         let offer = offered.map(|index| Offer { index, term: driver.node().term() });
         self.0.extend(offer.map(|offer| (to, offer)));

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use urd_rpc::layer::Step;
-use urd_rpc::observed::{End, Observer};
-use urd_rpc::{Call, Event, Method};
+use urd_rpc::layer::CallStep;
+use urd_rpc::observed::{CallEnding, CallObserver};
+use urd_rpc::{Call, CallEvent, Method};
 
-use super::record::{Actor, AuditedRequest, Outcome, Record};
+use super::record::{Actor, AuditOutcome, AuditRecord, AuditedRequest};
 use super::{AuditLog, changes};
 
 /// Requests up to this size are copied for the audit log's thread. For a larger one, the shard builds the audit record's JSON
@@ -104,19 +104,19 @@ struct Entry {
     message: Bytes,
 }
 
-impl Observer for Entry {
-    fn observe(&mut self, step: Step<'_>) {
-        if let Step::Event(Event::Identified(caller)) = step {
+impl CallObserver for Entry {
+    fn observe(&mut self, step: CallStep<'_>) {
+        if let CallStep::Event(CallEvent::Identified(caller)) = step {
             self.actor.user = Some(Arc::clone(&caller.user));
         }
     }
 
-    fn ended(self, end: End<'_>) {
+    fn ended(self, end: CallEnding<'_>) {
         let Self { log, actor, method, message } = self;
         let outcome = match end {
-            End::Message(response) => Outcome::of_response(response),
-            End::Status(status) => Outcome::Refused(status.message.clone()),
-            End::Dropped => Outcome::Refused("there was no response".into()),
+            CallEnding::Message(response) => AuditOutcome::of_response(response),
+            CallEnding::Status(status) => AuditOutcome::Refused(status.message.clone()),
+            CallEnding::Dropped => AuditOutcome::Refused("there was no response".into()),
         };
         let request = if message.len() <= COPIED_BYTES_MAX {
             AuditedRequest::Call(method, Bytes::copy_from_slice(&message))
@@ -126,6 +126,6 @@ impl Observer for Entry {
                 None => return,
             }
         };
-        log.push(Record::new(actor, request, outcome));
+        log.push(AuditRecord::new(actor, request, outcome));
     }
 }

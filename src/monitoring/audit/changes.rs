@@ -12,11 +12,11 @@ use urd_proto::v3lockpb as lock;
 use urd_rpc::Method;
 use urd_store as store;
 
-use super::fields::Fields;
+use super::fields::JsonFields;
 
 /// The JSON fields of a call's audit line; `None` for a read-only call. `response` has the response's first bytes, if any.
 pub(super) fn describe(method: Method, message: &Bytes, response: &[u8]) -> Option<String> {
-    let mut fields = Fields::default();
+    let mut fields = JsonFields::default();
     match add(&mut fields, method, message.clone(), response) {
         Ok(true) => Some(fields.0),
         Ok(false) => None,
@@ -27,7 +27,7 @@ pub(super) fn describe(method: Method, message: &Bytes, response: &[u8]) -> Opti
 
 /// Adds the JSON fields that describe a call to `fields`. Returns whether the call may have changed something.
 fn add(
-    fields: &mut Fields,
+    fields: &mut JsonFields,
     method: Method,
     message: Bytes,
     response: &[u8],
@@ -94,7 +94,7 @@ fn add(
 
 /// Adds the audit line's JSON fields for a call that changes members, users or roles.
 fn add_administration(
-    fields: &mut Fields,
+    fields: &mut JsonFields,
     method: Method,
     message: Bytes,
 ) -> Result<(), prost::DecodeError> {
@@ -159,14 +159,14 @@ fn add_administration(
     Ok(())
 }
 
-fn add_range(fields: &mut Fields, key: &[u8], range_end: &[u8]) {
+fn add_range(fields: &mut JsonFields, key: &[u8], range_end: &[u8]) {
     fields.bytes("key", key);
     if !range_end.is_empty() {
         fields.bytes("range_end", range_end);
     }
 }
 
-fn add_put(fields: &mut Fields, request: &pb::PutRequest) {
+fn add_put(fields: &mut JsonFields, request: &pb::PutRequest) {
     fields.bytes("key", &request.key);
     if request.lease != 0 {
         fields.id("lease", request.lease as u64);
@@ -174,7 +174,7 @@ fn add_put(fields: &mut Fields, request: &pb::PutRequest) {
 }
 
 /// Adds the writes of the branch taken, or of both if `response` is empty. False if the transaction certainly wrote nothing.
-fn add_txn(fields: &mut Fields, request: &pb::TxnRequest, response: &[u8]) -> bool {
+fn add_txn(fields: &mut JsonFields, request: &pb::TxnRequest, response: &[u8]) -> bool {
     if !store::has_writes(request) {
         return false;
     }
@@ -198,7 +198,7 @@ fn add_txn(fields: &mut Fields, request: &pb::TxnRequest, response: &[u8]) -> bo
 /// Appends a JSON object for each write. Both branches of a nested transaction are included.
 fn add_writes(writes: &mut String, operations: &[pb::RequestOp]) {
     for operation in operations {
-        let mut fields = Fields::default();
+        let mut fields = JsonFields::default();
         match &operation.request {
             Some(Operation::RequestPut(put)) => {
                 fields.text("type", "put");

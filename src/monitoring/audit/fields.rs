@@ -7,9 +7,9 @@ use base64::engine::general_purpose::STANDARD;
 
 /// The fields of a JSON object, without its braces.
 #[derive(Debug, Default)]
-pub(super) struct Fields(pub(super) String);
+pub(super) struct JsonFields(pub(super) String);
 
-impl Fields {
+impl JsonFields {
     /// Adds a JSON field whose value is written without quotes or escapes: a number, a boolean, or JSON text.
     pub(super) fn plain(&mut self, name: &str, value: impl Display) -> &mut Self {
         if !self.0.is_empty() {

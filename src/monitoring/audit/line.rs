@@ -6,11 +6,11 @@ use std::time::SystemTime;
 use chrono::{DateTime, Utc};
 
 use super::changes;
-use super::fields::Fields;
-use super::record::{AuditedRequest, Outcome, Record};
+use super::fields::JsonFields;
+use super::record::{AuditOutcome, AuditRecord, AuditedRequest};
 
 /// Appends the JSON line of an audited request, unless the request has only read.
-pub(super) fn write(lines: &mut String, record: &Record) {
+pub(super) fn write(lines: &mut String, record: &AuditRecord) {
     let (method, details) = match &record.request {
         AuditedRequest::Call(method, message) => {
             let response = record.outcome.response();
@@ -19,12 +19,12 @@ pub(super) fn write(lines: &mut String, record: &Record) {
         }
         AuditedRequest::Described(method, details) => (method.path(), details.clone()),
         AuditedRequest::V2(method, path) => {
-            let mut details = Fields::default();
+            let mut details = JsonFields::default();
             details.text("path", path);
             (method.as_str(), details.0)
         }
     };
-    let mut fields = Fields::default();
+    let mut fields = JsonFields::default();
     fields.text("ts", &time(record.time));
     let actor = &record.actor;
     for (name, text) in [("user", &actor.user), ("certificate", &actor.certificate)] {
@@ -41,15 +41,15 @@ pub(super) fn write(lines: &mut String, record: &Record) {
         fields.0.extend([",", &details]);
     }
     match &record.outcome {
-        Outcome::Done(..) => {
+        AuditOutcome::Done(..) => {
             if let Some(revision) = changes::revision(record.outcome.response()) {
                 fields.plain("revision", revision);
             }
         }
-        Outcome::DoneV2(index) => {
+        AuditOutcome::DoneV2(index) => {
             fields.plain("index", index);
         }
-        Outcome::Refused(error) => {
+        AuditOutcome::Refused(error) => {
             fields.text("error", error);
         }
     }
@@ -58,7 +58,7 @@ pub(super) fn write(lines: &mut String, record: &Record) {
 
 /// Formats a notice that `lost` audit lines were dropped. `error` is the write error, or `None` if writing was too slow.
 pub(super) fn of_lost_lines(lost: u64, error: Option<&io::Error>) -> String {
-    let mut fields = Fields::default();
+    let mut fields = JsonFields::default();
     fields.text("ts", &time(SystemTime::now())).plain("lost", lost);
     match error {
         Some(error) => fields.text("error", &error.to_string()),

@@ -27,20 +27,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use urd_base::ownership;
-use urd_base::queue::Queue;
+use urd_base::queue::WriterQueue;
 use urd_config::log::Rotation;
 use urd_system::logging::Sink;
 
-use self::record::Record;
-pub use self::writer::Status;
-use self::writer::{QUEUED_BYTES_MAX, Writer};
+use self::record::AuditRecord;
+pub use self::writer::AuditCounts;
+use self::writer::{AuditWriter, QUEUED_BYTES_MAX};
 
 /// How long an exiting process waits for the queued audit records to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The audit log of a member. All shards share it.
 #[derive(Debug)]
-pub struct AuditLog(Arc<Queue<Record>>);
+pub struct AuditLog(Arc<WriterQueue<AuditRecord>>);
 
 impl AuditLog {
     /// Opens the file for appending, and starts the thread that writes to it. `begin` is called first on the thread.
@@ -50,13 +50,13 @@ impl AuditLog {
     pub fn start(
         path: &Path,
         rotation: Option<&Rotation>,
-        status: Arc<Status>,
+        status: Arc<AuditCounts>,
         begin: impl FnOnce() + Send + 'static,
     ) -> Result<Arc<Self>, OpenError> {
         let failed = |error| OpenError { path: path.to_owned(), error };
         let sink = Sink::open(path, rotation).map_err(failed)?;
-        let writer = Writer::new(path.to_owned(), sink, status);
-        let queue = Queue::start("urd-audit", QUEUED_BYTES_MAX, move |queue| {
+        let writer = AuditWriter::new(path.to_owned(), sink, status);
+        let queue = WriterQueue::start("urd-audit", QUEUED_BYTES_MAX, move |queue| {
             begin();
             writer.run(&queue);
         });
@@ -64,7 +64,7 @@ impl AuditLog {
     }
 
     /// Queues a record, or counts it as lost if the queue is full.
-    fn push(&self, record: Record) {
+    fn push(&self, record: AuditRecord) {
         self.0.push(record.bytes(), |records| records.push(record));
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use urd_rpc::{Client, Method};
+use urd_rpc::{ClientInfo, Method};
 
 /// Bytes kept from the start of a response: enough for its header and its second field, such as a lease id or `succeeded`.
 const RESPONSE_BYTES: usize = 64;
@@ -22,8 +22,8 @@ pub(super) struct Actor {
     pub(super) address: Option<SocketAddr>,
 }
 
-impl From<&Client> for Actor {
-    fn from(client: &Client) -> Self {
+impl From<&ClientInfo> for Actor {
+    fn from(client: &ClientInfo) -> Self {
         Self { user: None, certificate: client.common_name.clone(), address: client.address }
     }
 }
@@ -39,7 +39,7 @@ pub(super) enum AuditedRequest {
 }
 
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(super) enum AuditOutcome {
     /// A gRPC call has succeeded: a buffer with the first bytes of its response, and the length used.
     Done([u8; RESPONSE_BYTES], usize),
     /// A v2 request has succeeded, with this v2 index after its change.
@@ -48,7 +48,7 @@ pub(super) enum Outcome {
     Refused(Cow<'static, str>),
 }
 
-impl Outcome {
+impl AuditOutcome {
     pub(super) fn of_response(response: &[u8]) -> Self {
         let mut kept = [0; RESPONSE_BYTES];
         kept.iter_mut().zip(response).for_each(|(kept, byte)| *kept = *byte);
@@ -65,16 +65,16 @@ impl Outcome {
 }
 
 #[derive(Debug)]
-pub(super) struct Record {
+pub(super) struct AuditRecord {
     pub(super) time: SystemTime,
     pub(super) actor: Actor,
     pub(super) request: AuditedRequest,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: AuditOutcome,
 }
 
-impl Record {
+impl AuditRecord {
     /// Creates the record of a finished request, with the current time.
-    pub(super) fn new(actor: Actor, request: AuditedRequest, outcome: Outcome) -> Self {
+    pub(super) fn new(actor: Actor, request: AuditedRequest, outcome: AuditOutcome) -> Self {
         Self { time: SystemTime::now(), actor, request, outcome }
     }
 

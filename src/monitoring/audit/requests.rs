@@ -7,13 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request as HttpRequest, Response};
 use urd_api::v2;
-use urd_rpc::{Body, Client};
+use urd_rpc::{Body, ClientInfo};
 
 use super::AuditLog;
-use super::record::{Actor, AuditedRequest, Outcome, Record};
+use super::record::{Actor, AuditOutcome, AuditRecord, AuditedRequest};
 
 /// An audited v2 request in progress. Dropping it logs "there was no response": the change may still have been made.
-pub struct Entry {
+pub struct AuditedV2Request {
     log: Arc<AuditLog>,
     /// The v2 request and the client that sent it. `None` once their record is queued for the audit log.
     request: Option<(Actor, AuditedRequest)>,
@@ -23,9 +23,9 @@ pub struct Entry {
 /// Begins the audit record of a v2 request that may change something. `None` for any other HTTP request.
 pub fn begin(
     log: &Arc<AuditLog>,
-    client: &Rc<Client>,
+    client: &Rc<ClientInfo>,
     request: &mut HttpRequest<Bytes>,
-) -> Option<Entry> {
+) -> Option<AuditedV2Request> {
     let is_write = [Method::PUT, Method::POST, Method::DELETE].contains(request.method());
     let path = request.uri().path();
     if !is_write || !v2::is_ours(path) {
@@ -35,31 +35,31 @@ pub fn begin(
     let logged = AuditedRequest::V2(request.method().clone(), path.to_owned());
     let user = v2::ProvenUser::default();
     request.extensions_mut().insert(user.clone());
-    Some(Entry { log: Arc::clone(log), request: Some((actor, logged)), user })
+    Some(AuditedV2Request { log: Arc::clone(log), request: Some((actor, logged)), user })
 }
 
-impl Entry {
+impl AuditedV2Request {
     /// Queues the audit record of a v2 request, with the outcome that `response` shows.
     pub fn end(mut self, response: &Response<Body>) {
         let outcome = if response.status().is_success() {
-            Outcome::DoneV2(index(response.headers()))
+            AuditOutcome::DoneV2(index(response.headers()))
         } else {
-            Outcome::Refused(error(response))
+            AuditOutcome::Refused(error(response))
         };
         self.push(outcome);
     }
 
-    fn push(&mut self, outcome: Outcome) {
+    fn push(&mut self, outcome: AuditOutcome) {
         if let Some((actor, request)) = self.request.take() {
             let actor = Actor { user: self.user.0.get().cloned(), ..actor };
-            self.log.push(Record::new(actor, request, outcome));
+            self.log.push(AuditRecord::new(actor, request, outcome));
         }
     }
 }
 
-impl Drop for Entry {
+impl Drop for AuditedV2Request {
     fn drop(&mut self) {
-        self.push(Outcome::Refused("there was no response".into()));
+        self.push(AuditOutcome::Refused("there was no response".into()));
     }
 }
 

@@ -14,9 +14,9 @@ use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request as Operation;
 use urd_rpc::Method;
 
-use super::record::{Actor, AuditedRequest, Outcome, Record};
+use super::record::{Actor, AuditOutcome, AuditRecord, AuditedRequest};
 use super::writer::QUEUED_BYTES_MAX;
-use super::{AuditLog, Status, line};
+use super::{AuditCounts, AuditLog, line};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -30,9 +30,9 @@ fn header() -> Option<pb::ResponseHeader> {
 /// The line of a call without its time, or `Null` if it has none.
 fn line_of(method: Method, request: &impl Message, response: &impl Message) -> Value {
     let request = AuditedRequest::Call(method, request.encode_to_vec().into());
-    let outcome = Outcome::of_response(&response.encode_to_vec());
+    let outcome = AuditOutcome::of_response(&response.encode_to_vec());
     let mut text = String::new();
-    line::write(&mut text, &Record::new(Actor::default(), request, outcome));
+    line::write(&mut text, &AuditRecord::new(Actor::default(), request, outcome));
     let mut value: Value = serde_json::from_str(&text).unwrap_or_default();
     if let Value::Object(fields) = &mut value {
         fields.remove("ts").expect("a time");
@@ -113,22 +113,22 @@ fn a_transaction_has_the_writes_that_were_made() {
 fn a_malformed_request_has_a_line_without_fields() {
     for method in Method::ALL {
         let request = AuditedRequest::Call(*method, Bytes::from_static(b"\xff\xff\xff"));
-        let outcome = Outcome::Refused("malformed".into());
+        let outcome = AuditOutcome::Refused("malformed".into());
         let mut text = String::new();
-        line::write(&mut text, &Record::new(Actor::default(), request, outcome));
+        line::write(&mut text, &AuditRecord::new(Actor::default(), request, outcome));
         let line: Value = serde_json::from_str(&text).unwrap();
         assert_eq!((&line["error"], &line["key"]), (&json!("malformed"), &Value::Null));
     }
 }
 
-fn start(path: &Path) -> (Arc<AuditLog>, Arc<Status>) {
-    let status = Arc::new(Status::default());
+fn start(path: &Path) -> (Arc<AuditLog>, Arc<AuditCounts>) {
+    let status = Arc::new(AuditCounts::default());
     (AuditLog::start(path, None, Arc::clone(&status), || ()).unwrap(), status)
 }
 
 fn push(log: &AuditLog, bytes: usize) {
     let request = AuditedRequest::V2(http::Method::PUT, "x".repeat(bytes));
-    log.push(Record::new(Actor::default(), request, Outcome::DoneV2(1)));
+    log.push(AuditRecord::new(Actor::default(), request, AuditOutcome::DoneV2(1)));
 }
 
 #[test]

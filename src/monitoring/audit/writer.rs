@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use urd_base::queue::Queue;
+use urd_base::queue::WriterQueue;
 use urd_system::logging::Sink;
 
 use super::line;
-use super::record::Record;
+use super::record::AuditRecord;
 
 /// Memory limit for audit records that wait to be written. It is enough for tens of thousands.
 pub(super) const QUEUED_BYTES_MAX: usize = 16 << 20;
@@ -23,7 +23,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Numbers of written and of lost audit lines, for the metrics.
 #[derive(Debug, Default)]
-pub struct Status {
+pub struct AuditCounts {
     /// Lines written to the file.
     pub written: AtomicU64,
     /// Lines that are missing in the file.
@@ -31,22 +31,22 @@ pub struct Status {
 }
 
 /// The state of the thread that writes the audit log.
-pub(super) struct Writer {
+pub(super) struct AuditWriter {
     path: PathBuf,
     sink: Sink,
-    status: Arc<Status>,
+    status: Arc<AuditCounts>,
     /// When the last warning about lost audit lines was logged.
     warned: Option<Instant>,
     /// Formatted audit lines that are not yet written to the file.
     text: String,
 }
 
-impl Writer {
-    pub(super) fn new(path: PathBuf, sink: Sink, status: Arc<Status>) -> Self {
+impl AuditWriter {
+    pub(super) fn new(path: PathBuf, sink: Sink, status: Arc<AuditCounts>) -> Self {
         Self { path, sink, status, warned: None, text: String::new() }
     }
 
-    pub(super) fn run(mut self, queue: &Queue<Record>) {
+    pub(super) fn run(mut self, queue: &WriterQueue<AuditRecord>) {
         loop {
             let mut records = Vec::new();
             let mut bytes = 0;

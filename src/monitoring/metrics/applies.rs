@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use urd_base::durations::{Histogram, doubling};
 use urd_proto::etcdserverpb::response_op::Response as Operation;
-use urd_store::{Outcome, Response};
+use urd_store::{CommandOutcome, CommandResponse};
 
-use super::page::Page;
+use super::page::MetricsPage;
 
 /// etcd's bucket bounds for the durations of applying requests.
 const BOUNDS: [Duration; 20] = doubling(Duration::from_micros(100));
@@ -27,34 +27,34 @@ const OPERATIONS: [&str; 9] = [
 ];
 
 /// The index of an outcome's operation in [`OPERATIONS`], or `None` if etcd does not measure the operation.
-fn operation(outcome: &Outcome) -> Option<usize> {
+fn operation(outcome: &CommandOutcome) -> Option<usize> {
     match outcome {
         Err(_) => Some(0),
-        Ok(Response::Put(_)) => Some(1),
-        Ok(Response::DeleteRange(_)) => Some(2),
-        Ok(Response::Txn(_)) => Some(3),
-        Ok(Response::Draft(draft)) => match draft.response() {
+        Ok(CommandResponse::Put(_)) => Some(1),
+        Ok(CommandResponse::DeleteRange(_)) => Some(2),
+        Ok(CommandResponse::Txn(_)) => Some(3),
+        Ok(CommandResponse::Draft(draft)) => match draft.response() {
             Operation::ResponsePut(_) => Some(1),
             Operation::ResponseDeleteRange(_) => Some(2),
             Operation::ResponseTxn(_) | Operation::ResponseRange(_) => Some(3),
         },
-        Ok(Response::Compaction(_)) => Some(4),
-        Ok(Response::LeaseGrant(_)) => Some(5),
-        Ok(Response::LeaseRevoke(_) | Response::LeaseExpiry) => Some(6),
-        Ok(Response::LeaseCheckpoints) => Some(7),
-        Ok(Response::Alarm(_)) => Some(8),
+        Ok(CommandResponse::Compaction(_)) => Some(4),
+        Ok(CommandResponse::LeaseGrant(_)) => Some(5),
+        Ok(CommandResponse::LeaseRevoke(_) | CommandResponse::LeaseExpiry) => Some(6),
+        Ok(CommandResponse::LeaseCheckpoints) => Some(7),
+        Ok(CommandResponse::Alarm(_)) => Some(8),
         Ok(
-            Response::MemberAdd(_)
-            | Response::MemberRemove(_)
-            | Response::MemberPromote(_)
-            | Response::MemberUpdate(_)
-            | Response::MemberPublish
-            | Response::ClusterVersion
-            | Response::Auth(_)
-            | Response::V2(_)
-            | Response::V2Expiry(_)
-            | Response::Mirror
-            | Response::Downgrade(_),
+            CommandResponse::MemberAdd(_)
+            | CommandResponse::MemberRemove(_)
+            | CommandResponse::MemberPromote(_)
+            | CommandResponse::MemberUpdate(_)
+            | CommandResponse::MemberPublish
+            | CommandResponse::ClusterVersion
+            | CommandResponse::Auth(_)
+            | CommandResponse::V2(_)
+            | CommandResponse::V2Expiry(_)
+            | CommandResponse::Mirror
+            | CommandResponse::Downgrade(_),
         ) => None,
     }
 }
@@ -73,7 +73,7 @@ impl Applies {
     /// Records `took`, the duration of a batch, once for each of its requests, by operation. Returns the number of requests.
     pub(super) fn count<'a>(
         &self,
-        outcomes: impl Iterator<Item = &'a Outcome>,
+        outcomes: impl Iterator<Item = &'a CommandOutcome>,
         took: Duration,
     ) -> u64 {
         let mut counts = [0; OPERATIONS.len()];
@@ -90,7 +90,7 @@ impl Applies {
         requests
     }
 
-    pub(super) fn show(&self, page: &mut Page) {
+    pub(super) fn show(&self, page: &mut MetricsPage) {
         let name = "etcd_server_apply_duration_seconds";
         page.head(name, "Durations of applying the batch of each request.", "histogram");
         for (index, (histogram, operation)) in self.0.iter().zip(OPERATIONS).enumerate() {

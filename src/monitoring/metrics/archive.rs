@@ -2,11 +2,11 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use urd_formats::archive::Status;
+use urd_formats::archive::ArchiveStatus;
 
-use super::page::Page;
+use super::page::MetricsPage;
 
-pub(super) fn show(page: &mut Page, status: &Status) {
+pub(super) fn show(page: &mut MetricsPage, status: &ArchiveStatus) {
     if !status.is_on.load(Relaxed) {
         return;
     }

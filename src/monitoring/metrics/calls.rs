@@ -8,13 +8,16 @@ use std::fmt;
 use urd_base::durations::Histogram;
 use urd_base::go::CODE_NAMES;
 use urd_rpc::Method;
-use urd_rpc::counters::{BOUNDS, Calls, Count, MethodCounters, REQUEST_BOUNDS};
+use urd_rpc::counters::{BOUNDS, CallCounters, Count, MethodCounters, REQUEST_BOUNDS};
 use urd_rpc::method::Streaming;
 
-use super::page::{Labels, Page};
+use super::page::{Labels, MetricsPage};
 
 /// Renders the metrics of gRPC calls, summed over all shards.
-pub(super) fn show<'a>(page: &mut Page, shards: impl Iterator<Item = &'a Calls> + Clone) {
+pub(super) fn show<'a>(
+    page: &mut MetricsPage,
+    shards: impl Iterator<Item = &'a CallCounters> + Clone,
+) {
     let of_shards = |method| shards.clone().map(move |calls| calls.method(method));
     type Value = fn(&MethodCounters) -> &Count;
     let counters: [(&str, &str, Value); 3] = [
@@ -54,7 +57,10 @@ pub(super) fn show<'a>(page: &mut Page, shards: impl Iterator<Item = &'a Calls> 
 }
 
 /// Renders the metrics of calls that a member has and a proxy lacks: durations of requests, and failed promotions.
-pub(super) fn show_requests<'a>(page: &mut Page, shards: impl Iterator<Item = &'a Calls> + Clone) {
+pub(super) fn show_requests<'a>(
+    page: &mut MetricsPage,
+    shards: impl Iterator<Item = &'a CallCounters> + Clone,
+) {
     let name = "etcd_server_request_duration_seconds";
     page.head(name, "Durations of reads, and of requests that go through raft.", "histogram");
     for (method, kind) in Method::ALL.iter().filter_map(|it| Some((*it, request_type(*it)?))) {
@@ -71,7 +77,7 @@ pub(super) fn show_requests<'a>(page: &mut Page, shards: impl Iterator<Item = &'
     let name = "etcd_server_learner_promote_failures";
     page.head(name, "Failed calls of MemberPromote, by status code.", "counter");
     for (code, reason) in CODE_NAMES.iter().enumerate().skip(1) {
-        let of = |calls: &Calls| calls.method(Method::MemberPromote).handled[code].get();
+        let of = |calls: &CallCounters| calls.method(Method::MemberPromote).handled[code].get();
         let count: u64 = shards.clone().map(of).sum();
         if count > 0 {
             page.series(name, &[("Reason", reason)], count);
@@ -103,7 +109,7 @@ fn with_labels(method: Method, show: impl FnOnce(Labels<'_>)) {
     show(&[("grpc_method", &name), ("grpc_service", &service), ("grpc_type", &kind)]);
 }
 
-fn show_clients<'a>(page: &mut Page, shards: impl Iterator<Item = &'a Calls>) {
+fn show_clients<'a>(page: &mut MetricsPage, shards: impl Iterator<Item = &'a CallCounters>) {
     let mut sums = std::collections::BTreeMap::<(String, &str), u64>::new();
     for calls in shards {
         let known = calls
@@ -132,15 +138,15 @@ mod tests {
 
     use super::*;
 
-    fn page(shards: &[Calls]) -> String {
-        let mut page = Page(String::new());
+    fn page(shards: &[CallCounters]) -> String {
+        let mut page = MetricsPage(String::new());
         show(&mut page, shards.iter());
         page.0
     }
 
     #[test]
     fn calls_of_all_shards_are_added_up_by_method_and_code() {
-        let shards = [Calls::default(), Calls::default()];
+        let shards = [CallCounters::default(), CallCounters::default()];
         let version = ClientVersion::from("3.7");
         for calls in &shards {
             let start = calls.started(Method::Put, version);
@@ -175,7 +181,7 @@ mod tests {
 
     #[test]
     fn the_number_of_client_versions_is_limited() {
-        let calls = Calls::default();
+        let calls = CallCounters::default();
         for number in 0..1000 {
             calls.started(Method::Range, ClientVersion::from(&*format!("v{number}")));
         }

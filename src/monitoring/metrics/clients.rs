@@ -3,24 +3,24 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
-use urd_rpc::counters::Calls;
+use urd_rpc::counters::CallCounters;
 
 use super::Metrics;
 use super::calls;
-use super::page::Page;
+use super::page::MetricsPage;
 
 #[derive(Debug, Default)]
-pub(super) struct Clients {
+pub(super) struct ClientMetrics {
     connections: AtomicU64,
     bytes_received: AtomicU64,
     bytes_sent: AtomicU64,
     /// The counters of calls, by shard. A shard registers them when it starts to serve.
-    calls: Vec<OnceLock<Arc<Calls>>>,
+    calls: Vec<OnceLock<Arc<CallCounters>>>,
 }
 
 /// The counters of a shard's connections.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Network {
+pub struct ConnectionCounts {
     /// Open connections.
     pub connections: u64,
     pub bytes_received: u64,
@@ -32,7 +32,7 @@ impl Metrics {
     ///
     /// # Panics
     /// If the shard does not exist.
-    pub fn serve(&self, shard: usize, calls: &Arc<Calls>) {
+    pub fn serve(&self, shard: usize, calls: &Arc<CallCounters>) {
         let registered = self.clients.calls.get(shard).expect("invariant: the shard exists");
         registered.get_or_init(|| Arc::clone(calls));
     }
@@ -44,7 +44,7 @@ impl Metrics {
     }
 
     /// Adds the difference between two readings of a shard's network counters to the member's totals.
-    pub fn network(&self, before: Network, now: Network) {
+    pub fn network(&self, before: ConnectionCounts, now: ConnectionCounts) {
         let clients = &self.clients;
         clients.connections.fetch_add(now.connections.wrapping_sub(before.connections), Relaxed);
         clients.bytes_received.fetch_add(now.bytes_received - before.bytes_received, Relaxed);
@@ -52,12 +52,12 @@ impl Metrics {
     }
 }
 
-impl Clients {
+impl ClientMetrics {
     pub(super) fn new(shards: usize) -> Self {
         Self { calls: (0..shards).map(|_| OnceLock::new()).collect(), ..Self::default() }
     }
 
-    pub(super) fn show(&self, page: &mut Page) {
+    pub(super) fn show(&self, page: &mut MetricsPage) {
         let open = self.connections.load(Relaxed);
         page.gauge("urd_network_client_connections", "Open client connections.", open);
         let name = "etcd_network_client_grpc_received_bytes_total";

@@ -7,7 +7,7 @@ use urd_base::durations::{Histogram, doubling};
 use urd_base::ids::MemberId;
 use urd_member::published::Published;
 
-use super::page::Page;
+use super::page::MetricsPage;
 
 /// Bucket bounds for writes: etcd's, which begin at 1 ms, and smaller ones for fast disks.
 const WRITE_BOUNDS: [Duration; 17] = doubling(Duration::from_micros(125));
@@ -15,7 +15,7 @@ const WRITE_BOUNDS: [Duration; 17] = doubling(Duration::from_micros(125));
 const TREE_BOUNDS: [Duration; 13] = doubling(Duration::from_millis(100));
 
 #[derive(Debug)]
-pub struct Disk {
+pub struct DiskMetrics {
     pub(super) log_writes: Histogram<17>,
     pub(super) log_bytes: AtomicU64,
     /// Time from the commit of entries until they are applied and visible to readers.
@@ -28,7 +28,7 @@ pub struct Disk {
     pub transfers: AtomicU64,
 }
 
-impl Default for Disk {
+impl Default for DiskMetrics {
     fn default() -> Self {
         Self {
             log_writes: Histogram::new(&WRITE_BOUNDS),
@@ -43,8 +43,8 @@ impl Default for Disk {
     }
 }
 
-impl Disk {
-    pub(super) fn show(&self, page: &mut Page, own: MemberId, published: &Published) {
+impl DiskMetrics {
+    pub(super) fn show(&self, page: &mut MetricsPage, own: MemberId, published: &Published) {
         let help = "Durable writes of the log.";
         page.durations(&self.log_writes, "etcd_disk_wal_fsync_duration_seconds", help);
         let help = "The same durations: a write of the log includes its flush.";

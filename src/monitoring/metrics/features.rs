@@ -1,11 +1,11 @@
 //! The feature gates: `etcd_server_feature_enabled`.
 
-use super::page::Page;
+use super::page::MetricsPage;
 
 /// A feature gate: its name, its stage in etcd, and whether this member behaves as if it is on.
-pub type Feature = (&'static str, &'static str, bool);
+pub type ShownFeatureGate = (&'static str, &'static str, bool);
 
-pub(super) fn show(page: &mut Page, features: &[Feature]) {
+pub(super) fn show(page: &mut MetricsPage, features: &[ShownFeatureGate]) {
     let metric = "etcd_server_feature_enabled";
     page.head(metric, "Whether this member behaves as if a feature gate is on.", "gauge");
     for (name, stage, is_on) in features {

@@ -3,9 +3,9 @@
 use urd_api::conflicts::Conflicts;
 use urd_member::published::Published;
 
-use super::page::Page;
+use super::page::MetricsPage;
 
-pub(super) fn show(page: &mut Page, conflicts: &Conflicts, published: &Published) {
+pub(super) fn show(page: &mut MetricsPage, conflicts: &Conflicts, published: &Published) {
     let help = "Number of members that this one refuses, because they have another history or another disk.";
     page.gauge("urd_history_conflicts", help, conflicts.get().len());
     if let Some(history) = published.view.members().history() {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use urd_member::Measurement;
-use urd_member::stages::Stages;
+use urd_member::stages::EntryStages;
 
 use super::Metrics;
 
@@ -28,7 +28,7 @@ impl Metrics {
                 store.count(applied);
             }
             Measurement::Stages { stages, requests } => {
-                let Stages { queue, log_write, replication, apply, .. } = stages;
+                let EntryStages { queue, log_write, replication, apply, .. } = stages;
                 self.put([queue, log_write, replication, apply], requests as u64);
             }
             Measurement::Checkpoint(took) => {

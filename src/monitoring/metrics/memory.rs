@@ -1,10 +1,10 @@
 //! Metrics of the memory for requests and responses.
 
-use urd_rpc::fair::Memory;
+use urd_rpc::fair::MemoryBudget;
 
-use super::page::Page;
+use super::page::MetricsPage;
 
-pub(super) fn show(page: &mut Page, memory: &Memory) {
+pub(super) fn show(page: &mut MetricsPage, memory: &MemoryBudget) {
     let help = "Memory that the process may use, in bytes (--memory-limit).";
     page.gauge("urd_memory_limit_bytes", help, memory.limit());
     let help = "The part of it for requests and responses.";

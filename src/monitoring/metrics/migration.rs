@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use urd_member::published::Published;
 
-use super::page::Page;
+use super::page::MetricsPage;
 
 #[derive(Debug, Default)]
-pub struct Migration {
+pub struct MigrationMetrics {
     /// Errors that interrupted the copying from etcd.
     pub failures: AtomicU64,
     /// Unix time in seconds up to which all of etcd's changes are copied; 0 while it is not known.
@@ -17,8 +17,8 @@ pub struct Migration {
     pub watchers: AtomicU64,
 }
 
-impl Migration {
-    pub(super) fn show(&self, page: &mut Page, published: &Published) {
+impl MigrationMetrics {
+    pub(super) fn show(&self, page: &mut MetricsPage, published: &Published) {
         if published.view.hold().is_some() {
             let help =
                 "Leases that do not expire because etcd may still renew them. 0 on followers.";
@@ -40,7 +40,7 @@ impl Migration {
         self.show_failures(page);
     }
 
-    fn show_failures(&self, page: &mut Page) {
+    fn show_failures(&self, page: &mut MetricsPage) {
         let failures = self.failures.load(Relaxed);
         let help = "Errors that interrupted the copying from etcd.";
         page.counter("urd_migration_failures_total", help, failures);

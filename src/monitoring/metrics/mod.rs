@@ -35,71 +35,71 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use urd_api::conflicts::Conflicts;
-use urd_api::limits::Limits;
+use urd_api::limits::ServiceLimits;
 use urd_api::scrubs::Scrubs;
-use urd_api::v2::Tally;
-use urd_base::identity::Identity;
+use urd_api::v2::V2Tally;
+use urd_base::identity::MemberIdentity;
 use urd_base::traffic::PeerTraffic;
-use urd_formats::archive::Status;
+use urd_formats::archive::ArchiveStatus;
 use urd_member::published::Published;
-use urd_rpc::fair::Memory;
+use urd_rpc::fair::MemoryBudget;
 
-pub use self::clients::Network;
-use self::page::Page;
+pub use self::clients::ConnectionCounts;
+use self::page::MetricsPage;
 
 /// The member's counters.
 #[derive(Debug)]
 pub struct Metrics {
     applies: applies::Applies,
-    pub archive: Arc<Status>,
-    clients: clients::Clients,
-    pub disk: disk::Disk,
-    features: Vec<features::Feature>,
-    pub migration: migration::Migration,
+    pub archive: Arc<ArchiveStatus>,
+    clients: clients::ClientMetrics,
+    pub disk: disk::DiskMetrics,
+    features: Vec<features::ShownFeatureGate>,
+    pub migration: migration::MigrationMetrics,
     pub observers: observers::Observers,
     /// The traffic with each peer, updated every [`PEER_COUNT_INTERVAL`](urd_base::limits::PEER_COUNT_INTERVAL).
     pub peers: ArcSwap<Vec<PeerTraffic>>,
-    reads: reads::Reads,
+    reads: reads::ReadMetrics,
     pub scrubs: Arc<Scrubs>,
     pub conflicts: Conflicts,
-    pub server: server::Server,
-    snapshots: snapshots::Snapshots,
-    stages: stages::Stages,
-    store: store::Store,
+    pub server: server::ServerMetrics,
+    snapshots: snapshots::SnapshotMetrics,
+    stages: stages::StageHistograms,
+    store: store::StoreMetrics,
 }
 
 impl Metrics {
     /// Creates the counters of a member with `shards` shards.
-    pub fn new(shards: usize, features: Vec<features::Feature>) -> Self {
+    pub fn new(shards: usize, features: Vec<features::ShownFeatureGate>) -> Self {
         Self {
             applies: applies::Applies::default(),
             archive: Arc::default(),
-            clients: clients::Clients::new(shards),
-            disk: disk::Disk::default(),
+            clients: clients::ClientMetrics::new(shards),
+            disk: disk::DiskMetrics::default(),
             features,
-            migration: migration::Migration::default(),
+            migration: migration::MigrationMetrics::default(),
             observers: observers::Observers::default(),
             peers: ArcSwap::default(),
-            reads: reads::Reads::new(shards),
+            reads: reads::ReadMetrics::new(shards),
             scrubs: Arc::default(),
             conflicts: Conflicts::default(),
-            server: server::Server::default(),
-            snapshots: snapshots::Snapshots::default(),
-            stages: stages::Stages::default(),
-            store: store::Store::new(shards),
+            server: server::ServerMetrics::default(),
+            snapshots: snapshots::SnapshotMetrics::default(),
+            stages: stages::StageHistograms::default(),
+            store: store::StoreMetrics::new(shards),
         }
     }
 
     /// Renders the page of `/metrics`. `v2` has the counters of the v2 API.
     pub fn text(
         &self,
-        identity: &Identity,
-        limits: &Limits,
+        identity: &MemberIdentity,
+        limits: &ServiceLimits,
         published: &Published,
-        memory: &Memory,
-        v2: &Tally,
+        memory: &MemoryBudget,
+        v2: &V2Tally,
     ) -> String {
-        let mut page = Page(String::with_capacity(256 * 1024));
+        let mut page = MetricsPage(String::with_capacity(256 * 1024));
         self.server.show(&mut page, identity, limits, published);
         features::show(&mut page, &self.features);
         self.applies.show(&mut page);

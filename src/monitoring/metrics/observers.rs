@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::page::Page;
+use super::page::MetricsPage;
 use crate::audit;
 use crate::traces;
 
 #[derive(Debug, Default)]
 pub struct Observers {
-    pub audit: Arc<audit::Status>,
-    pub traces: Arc<traces::Status>,
+    pub audit: Arc<audit::AuditCounts>,
+    pub traces: Arc<traces::SpanCounts>,
 }
 
-pub(super) fn show(page: &mut Page, Observers { audit, traces }: &Observers) {
+pub(super) fn show(page: &mut MetricsPage, Observers { audit, traces }: &Observers) {
     let name = "urd_audit_lines_total";
     page.counter(name, "Lines written to the audit log.", audit.written.load(Relaxed));
     let help = "Lines that are missing in the audit log, because the disk was too slow or full.";

@@ -4,12 +4,12 @@ use std::fmt::{Arguments, Display, Write as _};
 
 use urd_base::durations::Histogram;
 
-pub(super) struct Page(pub(super) String);
+pub(super) struct MetricsPage(pub(super) String);
 
 /// Labels of a series with their values, sorted by label.
 pub(super) type Labels<'a> = &'a [(&'a str, &'a dyn Display)];
 
-impl Page {
+impl MetricsPage {
     fn line(&mut self, line: Arguments<'_>) {
         self.0.write_fmt(line).expect("invariant: writing to a String does not fail");
         self.0.push('\n');
@@ -21,7 +21,7 @@ impl Page {
         self.line(format_args!("# TYPE {name} {kind}"));
     }
 
-    /// Adds a series to the metric that [`Page::head`] has begun.
+    /// Adds a series to the metric that [`MetricsPage::head`] has begun.
     pub(super) fn series(&mut self, name: &str, labels: Labels<'_>, value: impl Display) {
         self.0.push_str(name);
         let mut before = '{';
@@ -60,7 +60,7 @@ impl Page {
         self.duration_series(of, name, &[]);
     }
 
-    /// Adds the buckets, sum and count of a labelled histogram to the metric that [`Page::head`] has begun.
+    /// Adds the buckets, sum and count of a labelled histogram to the metric that [`MetricsPage::head`] has begun.
     pub(super) fn duration_series<const N: usize>(
         &mut self,
         of: &Histogram<N>,
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn series_have_their_labels_escaped() {
-        let mut page = Page(String::new());
+        let mut page = MetricsPage(String::new());
         page.series("a", &[], 1);
         page.series("b", &[("x", &"\"\\\n"), ("y", &7)], -2);
         assert_eq!(page.0, "a 1\nb{x=\"\\\"\\\\\\n\",y=\"7\"} -2\n");
@@ -120,7 +120,7 @@ mod tests {
         histogram.observe(Duration::from_micros(125));
         histogram.observe(Duration::from_micros(126));
         histogram.observe(Duration::from_secs(3600));
-        let mut page = Page(String::new());
+        let mut page = MetricsPage(String::new());
         page.durations(&histogram, "h", "Help.");
         let expected = "# HELP h Help.\n# TYPE h histogram\nh_bucket{le=\"0.000125\"} 2\n\
                         h_bucket{le=\"0.00025\"} 3\nh_bucket{le=\"0.0005\"} 3\nh_bucket{le=\"0.001\"} 3\n\

@@ -6,7 +6,7 @@ use urd_base::traffic::PeerTraffic;
 use urd_member::published::Published;
 
 use self::Value::{Between, Number, Pings, Transfers};
-use super::page::Page;
+use super::page::MetricsPage;
 
 /// The value of a metric for one peer.
 enum Value<'a> {
@@ -55,7 +55,12 @@ const METRICS: [Metric; 15] = [
         |peer| Transfers(&peer.snapshots_received.succeeded)),
 ];
 
-pub(super) fn show(page: &mut Page, peers: &[PeerTraffic], own: MemberId, published: &Published) {
+pub(super) fn show(
+    page: &mut MetricsPage,
+    peers: &[PeerTraffic],
+    own: MemberId,
+    published: &Published,
+) {
     let name = "etcd_network_known_peers";
     page.head(name, "Members, this one included.", "gauge");
     for member in published.view.members().iter() {

@@ -7,7 +7,7 @@ use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
 use urd_runtime as runtime;
 
-use super::page::Page;
+use super::page::MetricsPage;
 
 /// Indexes of fields in `/proc/self/stat`, counted from the field after the command's name. proc(5) counts from 1, and the
 /// name is field 2.
@@ -19,7 +19,7 @@ mod field {
     pub(super) const RESIDENT_PAGES: usize = 24 - 3;
 }
 
-pub(super) fn show(page: &mut Page) {
+pub(super) fn show(page: &mut MetricsPage) {
     if let Ok(stat) = fs::read_to_string("/proc/self/stat") {
         show_stat(page, &stat, start_of_the_system());
     }
@@ -40,7 +40,7 @@ pub(super) fn show(page: &mut Page) {
     show_io(page);
 }
 
-fn show_io(page: &mut Page) {
+fn show_io(page: &mut MetricsPage) {
     let choice = runtime::choice();
     let name = "urd_io_info";
     let help = "The interface to the kernel, uring or epoll, and how to enable io_uring.";
@@ -49,7 +49,7 @@ fn show_io(page: &mut Page) {
 }
 
 /// Renders the metrics from `/proc/self/stat`. `booted` is the machine's boot time, in seconds of Unix time.
-fn show_stat(page: &mut Page, stat: &str, booted: Option<u64>) {
+fn show_stat(page: &mut MetricsPage, stat: &str, booted: Option<u64>) {
     let Some((_, fields)) = stat.rsplit_once(") ") else { return };
     let fields: Vec<&str> = fields.split_whitespace().collect();
     let number = |at: usize| fields.get(at).and_then(|text| text.parse::<u64>().ok());
@@ -85,7 +85,7 @@ fn open_descriptors() -> Option<u64> {
 }
 
 /// Renders the bytes that the process' network namespace has received and sent.
-fn show_traffic(page: &mut Page, netstat: &str) {
+fn show_traffic(page: &mut MetricsPage, netstat: &str) {
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("IpExt:"));
     let (Some(names), Some(values)) = (lines.next(), lines.next()) else { return };
     let value = |wanted: &str| {
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_command_with_blanks_and_brackets_does_not_shift_the_fields() {
-        let mut page = Page(String::new());
+        let mut page = MetricsPage(String::new());
         let stat = "7 (a) b (c) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 4 0 300 8192 2 1844";
         show_stat(&mut page, stat, Some(1000));
         let ticks = clock_ticks_per_second() as f64;
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn traffic_is_found_by_name() {
-        let mut page = Page(String::new());
+        let mut page = MetricsPage(String::new());
         let netstat = "TcpExt: A B\nTcpExt: 1 2\nIpExt: X InOctets OutOctets\nIpExt: 5 6 7\n";
         show_traffic(&mut page, netstat);
         assert!(page.0.contains("process_network_receive_bytes_total 6\n"), "{}", page.0);

@@ -1,9 +1,9 @@
 //! Metrics of a gRPC proxy: `etcd_grpc_proxy_*`, its calls and its process.
 
-use urd_rpc::counters::Calls;
+use urd_rpc::counters::CallCounters;
 
 use super::calls;
-use super::page::Page;
+use super::page::MetricsPage;
 use super::{certificates, process};
 
 /// Counters of the work that a proxy saves its cluster.
@@ -22,8 +22,8 @@ pub struct Saved {
 }
 
 /// Renders the page of `/proxy/metrics`.
-pub fn text(saved: &Saved, calls: &Calls) -> String {
-    let mut page = Page(String::with_capacity(64 * 1024));
+pub fn text(saved: &Saved, calls: &CallCounters) -> String {
+    let mut page = MetricsPage(String::with_capacity(64 * 1024));
     let name = "etcd_grpc_proxy_watchers_coalescing_total";
     page.gauge(name, "Watchers that share the watch of another one.", saved.watchers);
     let name = "etcd_grpc_proxy_events_coalescing_total";

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use urd_api::node::Measured;
+use urd_api::node::MeasuredRead;
 use urd_base::durations::{Histogram, doubling};
 
 use super::Metrics;
-use super::page::Page;
+use super::page::MetricsPage;
 
 /// etcd's bucket bounds for the durations of `Range` requests.
 const RANGE_BOUNDS: [Duration; 20] = doubling(Duration::from_micros(100));
@@ -14,7 +14,7 @@ const RANGE_BOUNDS: [Duration; 20] = doubling(Duration::from_micros(100));
 const HASH_BOUNDS: [Duration; 15] = doubling(Duration::from_millis(10));
 
 #[derive(Debug)]
-pub(super) struct Reads {
+pub(super) struct ReadMetrics {
     /// Durations of `Range` requests, by shard.
     ranges: Vec<Ranges>,
     hashes: Histogram<15>,
@@ -28,20 +28,20 @@ struct Ranges([Histogram<20>; 2]);
 
 impl Metrics {
     /// Records the duration of a `Range`, `Hash` or `HashKV` request that `shard` has served.
-    pub fn read(&self, shard: usize, measured: Measured, took: Duration) {
+    pub fn read(&self, shard: usize, measured: MeasuredRead, took: Duration) {
         match measured {
-            Measured::Range { is_success } => {
+            MeasuredRead::Range { is_success } => {
                 if let Some(Ranges(ranges)) = self.reads.ranges.get(shard) {
                     ranges[usize::from(is_success)].observe(took);
                 }
             }
-            Measured::Hash => self.reads.hashes.observe(took),
-            Measured::HashKv => self.reads.key_hashes.observe(took),
+            MeasuredRead::Hash => self.reads.hashes.observe(took),
+            MeasuredRead::HashKv => self.reads.key_hashes.observe(took),
         }
     }
 }
 
-impl Reads {
+impl ReadMetrics {
     pub(super) fn new(shards: usize) -> Self {
         let ranges = |_| Ranges([const { Histogram::new(&RANGE_BOUNDS) }; 2]);
         Self {
@@ -51,7 +51,7 @@ impl Reads {
         }
     }
 
-    pub(super) fn show(&self, page: &mut Page) {
+    pub(super) fn show(&self, page: &mut MetricsPage) {
         let name = "etcd_server_range_duration_seconds";
         page.head(name, "Time to read the keys of a Range, without its read index.", "histogram");
         for is_success in [false, true] {

@@ -2,9 +2,9 @@
 
 use urd_api::scrubs::Scrubs;
 
-use super::page::Page;
+use super::page::MetricsPage;
 
-pub(super) fn show(page: &mut Page, scrubs: &Scrubs) {
+pub(super) fn show(page: &mut MetricsPage, scrubs: &Scrubs) {
     let state = scrubs.get();
     let help = "Whether this member knows of damage in its files that is not repaired yet.";
     page.gauge("urd_damaged", help, u8::from(state.damage.is_some()));

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use arc_swap::ArcSwap;
-use urd_api::limits::Limits;
-use urd_base::identity::Identity;
+use urd_api::limits::ServiceLimits;
+use urd_base::identity::MemberIdentity;
 use urd_base::version::ETCD_VERSION;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::AlarmType;
 
 use super::Metrics;
-use super::page::Page;
+use super::page::MetricsPage;
 
 #[derive(Debug, Default)]
-pub struct Server {
+pub struct ServerMetrics {
     pub requests_applied: AtomicU64,
     pub(super) commits_slow: AtomicU64,
     pub(super) proposals_pending: AtomicU64,
@@ -55,12 +55,12 @@ impl Metrics {
     }
 }
 
-impl Server {
+impl ServerMetrics {
     pub(super) fn show(
         &self,
-        page: &mut Page,
-        identity: &Identity,
-        limits: &Limits,
+        page: &mut MetricsPage,
+        identity: &MemberIdentity,
+        limits: &ServiceLimits,
         published: &Published,
     ) {
         let leads = published.leader == Some(identity.member);
@@ -96,7 +96,7 @@ impl Server {
         }
     }
 
-    fn show_proposals(&self, page: &mut Page, published: &Published) {
+    fn show_proposals(&self, page: &mut MetricsPage, published: &Published) {
         let committed = published.committed.0;
         page.gauge("etcd_server_proposals_committed_total", "Newest committed entry.", committed);
         let applied = published.view.applied().0;
@@ -114,7 +114,7 @@ impl Server {
         page.counter(name, help, self.entries_prefetched.load(Relaxed));
     }
 
-    fn show_events(&self, page: &mut Page) {
+    fn show_events(&self, page: &mut MetricsPage) {
         let name = "etcd_server_leader_changes_seen_total";
         let help = "Changes of the leader that this member has seen.";
         page.counter(name, help, self.leader_changes.load(Relaxed));
@@ -134,7 +134,7 @@ impl Server {
         page.gauge("etcd_server_snapshot_apply_in_progress_total", help, installing);
     }
 
-    fn show_checks(&self, page: &mut Page) {
+    fn show_checks(&self, page: &mut MetricsPage) {
         let checks = self.checks.load();
         let whole = checks.get(&WHOLE).copied().unwrap_or_default();
         page.counter("etcd_server_health_success", "Passed checks of /health.", whole.passed);

@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use urd_base::durations::{Histogram, doubling};
 
 use super::Metrics;
-use super::page::Page;
+use super::page::MetricsPage;
 
 /// etcd's bucket bounds for the download of a snapshot by a client.
 const BOUNDS: [Duration; 17] = doubling(Duration::from_millis(10));
@@ -18,7 +18,7 @@ const SAVE_BOUNDS: [Duration; 10] = doubling(Duration::from_millis(100));
 const FLUSH_BOUNDS: [Duration; 14] = doubling(Duration::from_millis(1));
 
 #[derive(Debug)]
-pub(super) struct Snapshots {
+pub(super) struct SnapshotMetrics {
     begun: AtomicU64,
     /// Start times of clients' running snapshot downloads, by sequence number. They are few, so copying on write is cheap.
     under_way: ArcSwap<BTreeMap<u64, Instant>>,
@@ -27,7 +27,7 @@ pub(super) struct Snapshots {
     flushes: Histogram<14>,
 }
 
-impl Default for Snapshots {
+impl Default for SnapshotMetrics {
     fn default() -> Self {
         Self {
             begun: AtomicU64::new(0),
@@ -75,8 +75,8 @@ impl Metrics {
     }
 }
 
-impl Snapshots {
-    pub(super) fn show(&self, page: &mut Page) {
+impl SnapshotMetrics {
+    pub(super) fn show(&self, page: &mut MetricsPage) {
         let help = "Durations of snapshot downloads, cancelled ones included.";
         page.durations(&self.durations, "etcd_disk_backend_snapshot_duration_seconds", help);
         let help = "Time to receive a snapshot of the leader and to make it durable.";

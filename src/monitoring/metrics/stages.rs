@@ -7,7 +7,7 @@ use std::time::Duration;
 use urd_base::durations::{Histogram, doubling};
 
 use super::Metrics;
-use super::page::Page;
+use super::page::MetricsPage;
 
 /// Bucket bounds for the stages of a write: from a microsecond to eight seconds.
 const BOUNDS: [Duration; 24] = doubling(Duration::from_micros(1));
@@ -15,9 +15,9 @@ const NAMES: [&str; 5] = ["queue", "log", "replicate", "apply", "answer"];
 
 /// A histogram of durations for each stage of a write, in the order of [`NAMES`].
 #[derive(Debug)]
-pub(super) struct Stages([Histogram<24>; 5]);
+pub(super) struct StageHistograms([Histogram<24>; 5]);
 
-impl Default for Stages {
+impl Default for StageHistograms {
     fn default() -> Self {
         Self([const { Histogram::new(&BOUNDS) }; 5])
     }
@@ -85,8 +85,8 @@ impl Metrics {
     }
 }
 
-impl Stages {
-    pub(super) fn show(&self, page: &mut Page) {
+impl StageHistograms {
+    pub(super) fn show(&self, page: &mut MetricsPage) {
         let name = "urd_put_stage_duration_seconds";
         let help = "Time that writes of this member's clients spend in each stage.";
         page.head(name, help, "histogram");
@@ -119,7 +119,7 @@ mod tests {
         let millis = Duration::from_millis;
         metrics.put([1, 2, 3, 4].map(millis), 7);
         metrics.answered(millis(5), 3);
-        let mut page = Page(String::new());
+        let mut page = MetricsPage(String::new());
         metrics.stages.show(&mut page);
         let series = |stage: &str| format!("urd_put_stage_duration_seconds_{stage}");
         for line in [

@@ -4,14 +4,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use urd_api::operations::Operations;
-use urd_api::v3::watch::Watched;
+use urd_api::v3::watch::WatchCounts;
 use urd_base::durations::{Histogram, doubling};
-use urd_member::Applied;
+use urd_member::PassResults;
 use urd_member::published::Published;
 use urd_store::lease::LeaseChange;
 
 use super::Metrics;
-use super::page::Page;
+use super::page::MetricsPage;
 
 /// etcd's bucket bounds for the pauses of a compaction. Histograms print seconds, but this metric is in milliseconds, so its
 /// bounds and values are multiplied by 1000.
@@ -22,8 +22,8 @@ const COMPACTION_BOUNDS: [Duration; 14] = doubling(Duration::from_secs(100));
 const TTL_BOUNDS: [Duration; 24] = doubling(Duration::from_secs(1));
 
 #[derive(Debug)]
-pub(super) struct Store {
-    pub(super) counts: Counts,
+pub(super) struct StoreMetrics {
+    pub(super) counts: StoreCounters,
     lease_ttls: Histogram<24>,
     /// Duration of each background job of a compaction, multiplied by 1000 because etcd's metric is in milliseconds.
     pub(super) compaction_slices: Histogram<13>,
@@ -33,7 +33,7 @@ pub(super) struct Store {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Counts {
+pub(super) struct StoreCounters {
     puts: AtomicU64,
     deletes: AtomicU64,
     txns: AtomicU64,
@@ -65,7 +65,7 @@ impl Metrics {
     }
 
     /// Replaces the counters of a shard's watchers.
-    pub fn watched(&self, shard: usize, watched: &Watched) {
+    pub fn watched(&self, shard: usize, watched: &WatchCounts) {
         let Some(watchers) = self.store.watchers.get(shard) else { return };
         watchers.streams.store(watched.streams as u64, Relaxed);
         watchers.watchers.store(watched.watchers as u64, Relaxed);
@@ -75,10 +75,10 @@ impl Metrics {
     }
 }
 
-impl Store {
+impl StoreMetrics {
     pub(super) fn new(shards: usize) -> Self {
         Self {
-            counts: Counts::default(),
+            counts: StoreCounters::default(),
             lease_ttls: Histogram::new(&TTL_BOUNDS),
             compaction_slices: Histogram::new(&PAUSE_BOUNDS),
             compactions: Histogram::new(&COMPACTION_BOUNDS),
@@ -87,7 +87,7 @@ impl Store {
     }
 
     /// Adds the applied entries' puts, deletions, transactions, ranges, lease grants and revocations to the metrics.
-    pub(super) fn count(&self, applied: &Applied) {
+    pub(super) fn count(&self, applied: &PassResults) {
         let counts = &self.counts;
         for change in applied.leases() {
             match change {
@@ -111,7 +111,7 @@ impl Store {
         counts.ranges.fetch_add(operations.ranges, Relaxed);
     }
 
-    pub(super) fn show(&self, page: &mut Page, published: &Published) {
+    pub(super) fn show(&self, page: &mut MetricsPage, published: &Published) {
         let sizes = &published.sizes;
         let view = &published.view;
         let counts = &self.counts;
@@ -121,7 +121,7 @@ impl Store {
         page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, used);
         page.gauge("urd_store_files", "Files of the store.", sizes.files);
         page.gauge("urd_store_runs", "Runs in files that a look-up may have to ask.", sizes.runs);
-        let unwritten = sizes.unwritten_bytes + sizes.leaving_bytes;
+        let unwritten = sizes.unwritten_bytes + sizes.flushing_bytes;
         let help = "Bytes of changes that are in no file yet.";
         page.gauge("urd_store_unwritten_bytes", help, unwritten);
         page.gauge("etcd_debugging_mvcc_keys_total", "Keys.", view.live_keys());
@@ -140,7 +140,7 @@ impl Store {
         self.show_compactions(page);
     }
 
-    fn show_leases(&self, page: &mut Page) {
+    fn show_leases(&self, page: &mut MetricsPage) {
         let counts = &self.counts;
         let name = "etcd_debugging_server_lease_expired_total";
         page.counter(name, "Expired leases.", counts.leases_expired.load(Relaxed));
@@ -154,7 +154,7 @@ impl Store {
         page.durations(&self.lease_ttls, "etcd_debugging_lease_ttl_total", help);
     }
 
-    fn show_watchers(&self, page: &mut Page) {
+    fn show_watchers(&self, page: &mut MetricsPage) {
         let sum = |value: fn(&Watchers) -> &AtomicU64| {
             self.watchers.iter().map(|shard| value(shard).load(Relaxed)).sum::<u64>()
         };
@@ -171,7 +171,7 @@ impl Store {
         page.counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", sent);
     }
 
-    fn show_compactions(&self, page: &mut Page) {
+    fn show_compactions(&self, page: &mut MetricsPage) {
         let name = "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds";
         let help =
             "Durations of the background jobs of compactions. Requests do not wait for them.";

@@ -2,12 +2,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use urd_api::v2::Tally;
+use urd_api::v2::V2Tally;
 use urd_member::published::Published;
 
-use super::page::Page;
+use super::page::MetricsPage;
 
-pub(super) fn show(page: &mut Page, tally: &Tally, published: &Published) {
+pub(super) fn show(page: &mut MetricsPage, tally: &V2Tally, published: &Published) {
     let counts = published.view.v2_statistics();
     let found = tally.gets.load(Relaxed);
     let not_found = tally.gets_failed.load(Relaxed);

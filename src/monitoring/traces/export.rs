@@ -13,8 +13,8 @@ use tokio::runtime;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tonic::Status as Failure;
-use urd_base::queue::Queue;
-use urd_client::call::Link;
+use urd_base::queue::WriterQueue;
+use urd_client::call::EndpointConnection;
 use urd_client::connect::{Connector, ServerAddress};
 use urd_config::traces::Options;
 
@@ -43,14 +43,14 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug)]
 pub(super) struct Exporter {
     /// Spans that wait to be sent to the collector, with one `Vec` for each traced call.
-    queue: Arc<Queue<Vec<Span>>>,
-    status: Arc<Status>,
+    queue: Arc<WriterQueue<Vec<Span>>>,
+    status: Arc<SpanCounts>,
 }
 
 impl Exporter {
     pub(super) fn start(
         options: &Options,
-        status: Arc<Status>,
+        status: Arc<SpanCounts>,
         begin: impl FnOnce() + Send + 'static,
     ) -> io::Result<Self> {
         let address = ServerAddress::Tcp(options.collector.clone());
@@ -69,12 +69,14 @@ impl Exporter {
             .thread_keep_alive(Duration::MAX)
             .enable_all()
             .build()?;
-        let queue = Queue::start("urd-traces", QUEUED_MAX, move |queue| {
+        let queue = WriterQueue::start("urd-traces", QUEUED_MAX, move |queue| {
             begin();
             runtime.block_on(async move {
                 let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);
                 let channel = Connector::new(address, None).lazy_channel(&endpoint);
-                collector.run(queue, &Link::new((), channel, RESPONSE_BYTES_MAX)).await;
+                collector
+                    .run(queue, &EndpointConnection::new((), channel, RESPONSE_BYTES_MAX))
+                    .await;
             });
         })?;
         Ok(Self { queue, status })
@@ -106,13 +108,13 @@ struct Collector {
     /// The collector's address, for log messages.
     name: String,
     resource: Resource,
-    status: Arc<Status>,
+    status: Arc<SpanCounts>,
     /// Whether the last export lost spans. If so, further losses are not logged.
     is_failing: bool,
 }
 
 impl Collector {
-    async fn run(mut self, queue: Arc<Queue<Vec<Span>>>, link: &Link<()>) {
+    async fn run(mut self, queue: Arc<WriterQueue<Vec<Span>>>, link: &EndpointConnection<()>) {
         loop {
             let shared = Arc::clone(&queue);
             // Wait for spans on a blocking thread, so that the runtime can answer the collector's pings meanwhile.
@@ -138,7 +140,7 @@ impl Collector {
         }
     }
 
-    async fn send(&mut self, link: &Link<()>, spans: Vec<Span>, may_retry: bool) {
+    async fn send(&mut self, link: &EndpointConnection<()>, spans: Vec<Span>, may_retry: bool) {
         let count = spans.len() as u64;
         let scope = Scope { name: "urd".to_owned(), version: env!("CARGO_PKG_VERSION").to_owned() };
         let scopes = vec![ScopeSpans { scope: Some(scope), spans }];
@@ -172,7 +174,10 @@ impl Collector {
     }
 }
 
-async fn export(link: &Link<()>, request: ExportRequest) -> Result<ExportResponse, Failure> {
+async fn export(
+    link: &EndpointConnection<()>,
+    request: ExportRequest,
+) -> Result<ExportResponse, Failure> {
     let call = link.unary(EXPORT, &link.metadata, request);
     let late = |_| Failure::deadline_exceeded("it does not respond in time");
     timeout(EXPORT_TIMEOUT, call).await.map_err(late)?
@@ -180,7 +185,7 @@ async fn export(link: &Link<()>, request: ExportRequest) -> Result<ExportRespons
 
 /// Counters of exported and lost spans, for `/metrics`.
 #[derive(Debug, Default)]
-pub struct Status {
+pub struct SpanCounts {
     /// Spans that a collector has accepted.
     pub exported: AtomicU64,
     /// Spans that no collector has accepted.

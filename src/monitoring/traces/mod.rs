@@ -24,11 +24,11 @@ use std::sync::Arc;
 
 use urd_config::traces::{MILLION, Options};
 use urd_rpc::Call;
-use urd_rpc::observed::Observer;
+use urd_rpc::observed::CallObserver;
 
 use self::export::Exporter;
-pub use self::export::Status;
-use self::span::{Span, SpanContext};
+pub use self::export::SpanCounts;
+use self::span::{CallSpan, SpanContext};
 
 /// Decides which calls are traced. All shards share it.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Tracer {
     /// The thread cannot be started, or the collector's address is invalid.
     pub fn start(
         options: &Options,
-        status: Arc<Status>,
+        status: Arc<SpanCounts>,
         begin: impl FnOnce() + Send + 'static,
     ) -> io::Result<Arc<Self>> {
         let exporter = Exporter::start(options, status, begin)?;
@@ -55,7 +55,7 @@ impl Tracer {
     /// Traces a call if it is sampled.
     pub fn observe(&self, mut call: Call) -> Call {
         if let Some(place) = self.place(&call) {
-            let span = Span::begin(self.exporter.clone(), place, &call);
+            let span = CallSpan::begin(self.exporter.clone(), place, &call);
             call.reply = span.attach(call.reply);
         }
         call

@@ -11,13 +11,13 @@ use urd_store as store;
 use super::otlp::Attribute;
 
 /// The name and the attributes of the trace span for an operation inside a call, such as `put` or `range`.
-pub(super) struct Operation {
+pub(super) struct TracedOperation {
     pub(super) name: &'static str,
     pub(super) attributes: Vec<Attribute>,
 }
 
 /// The span name and attributes for a gRPC request. `None` if etcd has no span for it, or if the request is malformed.
-pub(super) fn of(method: Method, message: &Bytes) -> Option<Operation> {
+pub(super) fn of(method: Method, message: &Bytes) -> Option<TracedOperation> {
     fn read<M: Message + Default>(message: &Bytes) -> Option<M> {
         M::decode(message.clone()).ok()
     }
@@ -65,7 +65,7 @@ pub(super) fn of(method: Method, message: &Bytes) -> Option<Operation> {
         },
         _ => return None,
     };
-    Some(Operation { name, attributes })
+    Some(TracedOperation { name, attributes })
 }
 
 fn bounds(key: &[u8], range_end: &[u8]) -> Vec<Attribute> {

@@ -4,20 +4,20 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use urd_rpc::layer::Step;
-use urd_rpc::observed::{End, Observer};
-use urd_rpc::slow::Stages;
-use urd_rpc::{Call, Code, Event, Method, Status};
+use urd_rpc::layer::CallStep;
+use urd_rpc::observed::{CallEnding, CallObserver};
+use urd_rpc::slow::WriteStages;
+use urd_rpc::{Call, CallEvent, Code, Method, Status};
 
 use super::export::Exporter;
-use super::operation::{self, Operation};
+use super::operation::{self, TracedOperation};
 use super::otlp::{self, Attribute, SpanKind, SpanStatus};
 
 /// Most unanswered requests of one gRPC stream that have an open span. One more request ends the oldest span early.
 const WAITING_MAX: usize = 16;
 
 /// The span of one sampled call, from its beginning to its end.
-pub(super) struct Span {
+pub(super) struct CallSpan {
     exporter: Exporter,
     place: SpanContext,
     id: [u8; 8],
@@ -27,12 +27,12 @@ pub(super) struct Span {
     /// When the call began, on the wall clock and on the monotonic clock.
     begun: (SystemTime, Instant),
     /// The durations of the traced write's stages, and when it was published. `None` until then, and for other calls.
-    written: Option<(Stages, Instant)>,
+    written: Option<(WriteStages, Instant)>,
     /// The traced stream's requests that still wait for a response, oldest first, each with the start time of its span.
-    waiting: VecDeque<(Operation, Instant)>,
+    waiting: VecDeque<(TracedOperation, Instant)>,
 }
 
-impl Span {
+impl CallSpan {
     pub(super) fn begin(exporter: Exporter, place: SpanContext, call: &Call) -> Self {
         Self {
             exporter,
@@ -58,7 +58,7 @@ impl Span {
     fn child(
         &self,
         parent: [u8; 8],
-        operation: Operation,
+        operation: TracedOperation,
         start: Instant,
         end: Instant,
     ) -> otlp::Span {
@@ -78,7 +78,7 @@ impl Span {
     /// Adds a child span for each stage of a write. The last stage ends when the write was published.
     fn stages(&self, parent: [u8; 8], spans: &mut Vec<otlp::Span>) {
         let Some((stages, published)) = &self.written else { return };
-        let Stages { queue, log_write, replication, apply } = *stages;
+        let WriteStages { queue, log_write, replication, apply } = *stages;
         let took =
             [("queue", queue), ("log", log_write), ("replicate", replication), ("apply", apply)];
         let whole: Duration = took.iter().map(|(_, took)| *took).sum();
@@ -86,7 +86,7 @@ impl Span {
         for (name, took) in took {
             let end = start + took;
             if !took.is_zero() {
-                let stage = Operation { name, attributes: Vec::new() };
+                let stage = TracedOperation { name, attributes: Vec::new() };
                 spans.push(self.child(parent, stage, start, end));
             }
             start = end;
@@ -130,24 +130,24 @@ impl Span {
     }
 }
 
-impl Observer for Span {
-    fn observe(&mut self, step: Step<'_>) {
+impl CallObserver for CallSpan {
+    fn observe(&mut self, step: CallStep<'_>) {
         match step {
-            Step::Event(Event::Written(stages, published)) => {
+            CallStep::Event(CallEvent::Written(stages, published)) => {
                 self.written = Some((*stages, published))
             }
-            Step::Requested(message) => self.requested(message),
-            Step::Sent(_) => self.end_request(),
+            CallStep::Requested(message) => self.requested(message),
+            CallStep::Sent(_) => self.end_request(),
             _ => {}
         }
     }
 
-    fn ended(mut self, end: End<'_>) {
+    fn ended(mut self, end: CallEnding<'_>) {
         let now = Instant::now();
         let status = match end {
-            End::Message(_) => Status::OK,
-            End::Status(status) => status.clone(),
-            End::Dropped => Status::new(Code::Cancelled, ""),
+            CallEnding::Message(_) => Status::OK,
+            CallEnding::Status(status) => status.clone(),
+            CallEnding::Dropped => Status::new(Code::Cancelled, ""),
         };
         while !self.waiting.is_empty() {
             self.end_request();

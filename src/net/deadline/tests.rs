@@ -34,7 +34,7 @@ fn random_histories_agree_with_a_list() {
     let start = Instant::now();
     let mut now = start;
     let deadlines = Deadlines::new();
-    let mut list: Vec<(Key, Instant, u32)> = Vec::new();
+    let mut list: Vec<(DeadlineKey, Instant, u32)> = Vec::new();
     for value in 0..5_000 {
         match random.u8(..4) {
             0 | 1 => {

@@ -27,14 +27,14 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use urd_rpc::fair::{Held, Memory, counted};
+use urd_rpc::fair::{HeldMemory, MemoryBudget, counted};
 use urd_rpc::gateway::OneAtATime;
 use urd_rpc::responses::plain;
-use urd_rpc::{self as rpc, Body, Client, Pieces, Scope, Service, hosts};
+use urd_rpc::{self as rpc, Body, ClientInfo, Pieces, Scope, Service, hosts};
 
-use self::shared::Shared;
+use self::shared::Http1Context;
 use super::connections::Connections;
-use super::control::{Control, Phase};
+use super::control::{ConnectionPhase, Control};
 use super::gateway;
 use super::options::Allowance;
 use super::statistics::add;
@@ -46,13 +46,13 @@ const HEAD_BYTES_MAX: usize = 1 << 20;
 pub(super) async fn serve<S: Service>(
     transport: &Rc<Transport>,
     scope: Scope,
-    client: Rc<Client>,
+    client: Rc<ClientInfo>,
     service: Rc<S>,
     connections: &Rc<Connections>,
     control: &Rc<Control>,
 ) {
-    control.enter(Phase::Http1Idle, connections.tick());
-    let shared = Rc::new(Shared {
+    control.enter(ConnectionPhase::Http1Idle, connections.tick());
+    let shared = Rc::new(Http1Context {
         scope,
         is_encrypted: transport.is_encrypted(),
         client,
@@ -92,7 +92,7 @@ pub(super) async fn serve<S: Service>(
     if let Some(request) = shared.upgrade.take()
         && !control.close.get()
     {
-        control.enter(Phase::Http1Busy, connections.tick());
+        control.enter(ConnectionPhase::Http1Busy, connections.tick());
         websocket::serve(transport, &shared, request).await;
     }
 }
@@ -105,7 +105,7 @@ fn builder() -> http1::Builder {
     builder
 }
 
-impl<S: Service> Shared<S> {
+impl<S: Service> Http1Context<S> {
     async fn serve(&self, request: Request<Incoming>) -> Response<Sending> {
         let path = request.uri().path();
         let settings = gateway::find(&*self.service, self.scope, request.method(), path);
@@ -133,7 +133,7 @@ impl<S: Service> Shared<S> {
     async fn serve_plain(&self, request: Request<Incoming>) -> Response<Body> {
         let options = self.connections.options();
         let request = whole(request, options.message_bytes_max, &options.memory).await;
-        self.control.enter(Phase::Http1Busy, self.connections.tick());
+        self.control.enter(ConnectionPhase::Http1Busy, self.connections.tick());
         match request {
             Ok(request) => {
                 add(&self.connections.statistics().http_requests, 1);
@@ -145,7 +145,7 @@ impl<S: Service> Shared<S> {
 
     async fn serve_gateway(
         &self,
-        settings: rpc::gateway::Settings<'_>,
+        settings: rpc::gateway::GatewaySettings<'_>,
         request: Request<Incoming>,
     ) -> Response<Body> {
         if let Some(accepted) = websocket::accept(&request) {
@@ -160,7 +160,7 @@ impl<S: Service> Shared<S> {
             let request = whole(request, bytes_max, &options.memory).await;
             request.map(|request| request.map(Body::Whole))
         };
-        self.control.enter(Phase::Http1Busy, self.connections.tick());
+        self.control.enter(ConnectionPhase::Http1Busy, self.connections.tick());
         match request {
             Ok(request) => {
                 let service = &self.service;
@@ -193,13 +193,13 @@ impl Pieces for IncomingPieces {
 async fn whole(
     request: Request<Incoming>,
     bytes_max: usize,
-    memory: &Arc<Memory>,
+    memory: &Arc<MemoryBudget>,
 ) -> Result<Request<Bytes>, Response<Bytes>> {
     let (parts, mut body) = request.into_parts();
     // The request body so far; `None` once the request is refused under memory pressure. The rest is then read and discarded,
     // because a client that is still sending would otherwise miss the error response.
     let mut kept = Some(BytesMut::new());
-    let mut held = Held::new(Arc::clone(memory));
+    let mut held = HeldMemory::new(Arc::clone(memory));
     let mut bytes = 0;
     while let Some(frame) = body.frame().await {
         let unreadable = |_| plain(StatusCode::BAD_REQUEST, "the request body cannot be read\n");
@@ -231,7 +231,7 @@ struct Busy {
 
 impl Drop for Busy {
     fn drop(&mut self) {
-        self.control.enter(Phase::Http1Idle, self.connections.tick());
+        self.control.enter(ConnectionPhase::Http1Idle, self.connections.tick());
     }
 }
 

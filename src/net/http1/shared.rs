@@ -4,15 +4,15 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use http::Request;
-use urd_rpc::{Client, Scope};
+use urd_rpc::{ClientInfo, Scope};
 
 use crate::connections::Connections;
 use crate::control::Control;
 
-pub(super) struct Shared<S> {
+pub(super) struct Http1Context<S> {
     pub(super) scope: Scope,
     pub(super) is_encrypted: bool,
-    pub(super) client: Rc<Client>,
+    pub(super) client: Rc<ClientInfo>,
     pub(super) service: Rc<S>,
     pub(super) connections: Rc<Connections>,
     pub(super) control: Rc<Control>,

@@ -24,12 +24,12 @@ use tungstenite::protocol::frame::Frame;
 use tungstenite::protocol::frame::coding::{Data, OpCode};
 use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Error, Message};
-use urd_rpc::fair::{Held, Memory};
+use urd_rpc::fair::{HeldMemory, MemoryBudget};
 use urd_rpc::gateway::{OneAtATime, body_bytes_max, streams_requests};
 use urd_rpc::waker::WakerSlot;
 use urd_rpc::{Body, Pieces, Service};
 
-use super::shared::Shared;
+use super::shared::Http1Context;
 use crate::control::Control;
 use crate::gateway;
 use crate::options::Allowance;
@@ -106,7 +106,7 @@ fn token(headers: &HeaderMap) -> Option<HeaderValue> {
 
 pub(super) async fn serve<S: Service>(
     transport: &Rc<Transport>,
-    shared: &Shared<S>,
+    shared: &Http1Context<S>,
     request: Request<()>,
 ) {
     let requests = Requests { shared: Rc::default(), control: Rc::clone(&shared.control) };
@@ -124,7 +124,7 @@ pub(super) async fn serve<S: Service>(
         response: Reading::Awaited(Box::pin(respond(shared, request, requests))),
         is_in_message: false,
         incomplete: 0,
-        held: Held::new(Arc::clone(memory)),
+        held: HeldMemory::new(Arc::clone(memory)),
         memory,
         is_blocked: false,
     };
@@ -147,7 +147,7 @@ pub(super) async fn serve<S: Service>(
 
 /// Passes the messages of a websocket to the gateway, as the body of one request.
 async fn respond<S: Service>(
-    shared: &Shared<S>,
+    shared: &Http1Context<S>,
     request: Request<()>,
     mut requests: Requests,
 ) -> Response<Body> {
@@ -160,7 +160,7 @@ async fn respond<S: Service>(
         Body::Whole(poll_fn(|context| requests.poll_piece(context)).await.unwrap_or_default())
     };
     let request = request.map(|()| body);
-    let Shared { service, client, connections, .. } = shared;
+    let Http1Context { service, client, connections, .. } = shared;
     gateway::serve(service, settings, client, Rc::new(OneAtATime), connections, request).await
 }
 
@@ -220,8 +220,8 @@ struct Socket<'a> {
     is_in_message: bool,
     /// Bytes received of the client's incomplete message.
     incomplete: usize,
-    held: Held,
-    memory: &'a Memory,
+    held: HeldMemory,
+    memory: &'a MemoryBudget,
     /// The socket's send buffer is full.
     is_blocked: bool,
 }

@@ -17,13 +17,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use urd_proto::http2::frame::ErrorCode;
-use urd_rpc::fair::Held;
+use urd_rpc::fair::HeldMemory;
 use urd_rpc::gateway::Backlog;
 use urd_rpc::slow::SlowCall;
 use urd_rpc::status::DEADLINE_EXCEEDED;
 use urd_rpc::{
-    Call, Cancelled, Client, Code, Credentials, Encoded, Event, Frames, Method, Pieces, Proven,
-    Reply, ReplyStream, Respond, Status,
+    Call, CallEvent, Cancelled, ClientInfo, Code, Credentials, Encoded, Frames, Method, Pieces,
+    Proven, Reply, ReplyStream, Respond, Status,
 };
 
 use super::head::Metadata;
@@ -35,11 +35,11 @@ use crate::options::Allowance;
 pub(crate) struct Calls {
     connections: Rc<Connections>,
     control: Rc<Control>,
-    client: Rc<Client>,
+    client: Rc<ClientInfo>,
     session: RefCell<Session>,
-    memory: RefCell<Held>,
+    memory: RefCell<HeldMemory>,
     /// The share of the memory budget that is charged for this connection's requests while they are being handled.
-    handed_memory: RefCell<Held>,
+    handed_memory: RefCell<HeldMemory>,
     /// The number of requests that the service is working on. `held` has their bytes.
     handed: Cell<usize>,
     held: Cell<usize>,
@@ -56,13 +56,13 @@ impl Calls {
     pub(super) fn new(
         connections: Rc<Connections>,
         control: Rc<Control>,
-        client: Rc<Client>,
+        client: Rc<ClientInfo>,
         session: Session,
     ) -> Rc<Self> {
         let memory = &connections.options().memory;
         Rc::new(Self {
-            memory: RefCell::new(Held::new(Arc::clone(memory))),
-            handed_memory: RefCell::new(Held::until_the_end(Arc::clone(memory))),
+            memory: RefCell::new(HeldMemory::new(Arc::clone(memory))),
+            handed_memory: RefCell::new(HeldMemory::until_the_end(Arc::clone(memory))),
             connections,
             control,
             client,
@@ -185,7 +185,7 @@ impl Calls {
         self.handed.set(self.handed.get() + 1);
     }
 
-    pub(super) fn client(&self) -> &Rc<Client> {
+    pub(super) fn client(&self) -> &Rc<ClientInfo> {
         &self.client
     }
 
@@ -384,7 +384,7 @@ impl Respond for Slot {
         None
     }
 
-    fn record(&mut self, _: Event<'_>) {}
+    fn record(&mut self, _: CallEvent<'_>) {}
 }
 
 impl Reply for Slot {

@@ -5,21 +5,21 @@ use urd_proto::http2::frame::ErrorCode;
 use super::guard::Flood;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(super) enum Http2Failure {
     Protocol(ErrorCode, &'static str),
     Flood(Flood),
 }
 
-impl From<Flood> for Failure {
+impl From<Flood> for Http2Failure {
     fn from(flood: Flood) -> Self {
         Self::Flood(flood)
     }
 }
 
-pub(super) fn protocol(reason: &'static str) -> Failure {
-    Failure::Protocol(ErrorCode::PROTOCOL_ERROR, reason)
+pub(super) fn protocol(reason: &'static str) -> Http2Failure {
+    Http2Failure::Protocol(ErrorCode::PROTOCOL_ERROR, reason)
 }
 
-pub(super) fn frame_size() -> Failure {
-    Failure::Protocol(ErrorCode::FRAME_SIZE_ERROR, "frame of a wrong size")
+pub(super) fn frame_size() -> Http2Failure {
+    Http2Failure::Protocol(ErrorCode::FRAME_SIZE_ERROR, "frame of a wrong size")
 }

@@ -20,7 +20,7 @@ const PING_STRIKES_MAX: u32 = 2;
 const PING_IDLE_INTERVAL: Duration = Duration::from_secs(2 * 3600);
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
+pub(super) struct FloodLimits {
     pub(super) idle_frames_per_second: u32,
     /// The most RST_STREAM frames that a client may send in a burst.
     pub(super) resets_at_once: u32,
@@ -51,7 +51,7 @@ impl Flood {
 
 #[derive(Debug)]
 pub(super) struct Guard {
-    limits: Limits,
+    limits: FloodLimits,
     second: u64,
     idle_frames: u32,
     /// A leaky bucket of the client's RST_STREAM frames, which drains at `resets_per_second`.
@@ -61,7 +61,7 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    pub(super) fn new(limits: Limits) -> Self {
+    pub(super) fn new(limits: FloodLimits) -> Self {
         Self { limits, second: 0, idle_frames: 0, resets: 0, ping_last: None, ping_strikes: 0 }
     }
 
@@ -119,7 +119,7 @@ impl Guard {
 mod tests {
     use super::*;
 
-    const LIMITS: Limits = Limits {
+    const LIMITS: FloodLimits = FloodLimits {
         idle_frames_per_second: 3,
         resets_at_once: 5,
         resets_per_second: 2,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method as HttpMethod, Request, StatusCode, Uri, Version};
-use urd_proto::http2::hpack::Fields;
+use urd_proto::http2::hpack::HeaderFields;
 use urd_rpc::counters::ClientVersion;
 use urd_rpc::trace_parent::TraceParent;
 use urd_rpc::{Code, Method, Secret, Status};
@@ -18,10 +18,10 @@ use crate::grpc::{self, Encoding};
 
 /// The header fields are not valid (RFC 9113, section 8.1.1). The stream is reset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Malformed;
+pub(super) struct MalformedHeaders;
 
 #[derive(Debug)]
-pub(super) enum Target {
+pub(super) enum RequestTarget {
     Call(Method, Metadata),
     /// An invalid gRPC call, with the HTTP status that Go's gRPC uses.
     Refused(StatusCode, Status),
@@ -44,8 +44,8 @@ pub(super) struct Metadata {
 }
 
 #[derive(Debug)]
-pub(super) struct Head {
-    pub(super) target: Target,
+pub(super) struct Http2RequestHead {
+    pub(super) target: RequestTarget,
     /// The value of the header `grpc-timeout`.
     pub(super) timeout: Option<Duration>,
     pub(super) content_length: Option<u64>,
@@ -76,39 +76,40 @@ struct Known<'a> {
     trace_parent: Option<&'a [u8]>,
 }
 
-pub(super) fn read(fields: &Fields) -> Result<Head, Malformed> {
+pub(super) fn read(fields: &HeaderFields) -> Result<Http2RequestHead, MalformedHeaders> {
     let known = Known::of(fields)?;
-    let method = known.method.ok_or(Malformed)?;
-    let path = known.path.and_then(|path| std::str::from_utf8(path).ok()).ok_or(Malformed)?;
+    let method = known.method.ok_or(MalformedHeaders)?;
+    let path =
+        known.path.and_then(|path| std::str::from_utf8(path).ok()).ok_or(MalformedHeaders)?;
     if known.scheme.is_none() || path.is_empty() {
-        return Err(Malformed);
+        return Err(MalformedHeaders);
     }
     let content_length = known.content_length.map(parse_length).transpose()?;
     let (target, timeout, encoding) = if known.content_type.is_some_and(grpc::is_grpc) {
         match route(method, path, &known) {
             Ok((method, timeout, encoding)) => {
-                (Target::Call(method, known.metadata()), timeout, encoding)
+                (RequestTarget::Call(method, known.metadata()), timeout, encoding)
             }
-            Err((http, status)) => (Target::Refused(http, status), None, Encoding::Identity),
+            Err((http, status)) => (RequestTarget::Refused(http, status), None, Encoding::Identity),
         }
     } else if Method::parse(path).is_some() {
-        (Target::Unsupported, None, Encoding::Identity)
+        (RequestTarget::Unsupported, None, Encoding::Identity)
     } else {
         let parts = Box::new(parts(fields, method, path, known.authority)?);
-        (Target::Http(parts), None, Encoding::Identity)
+        (RequestTarget::Http(parts), None, Encoding::Identity)
     };
     let client = std::str::from_utf8(known.client_version.unwrap_or_default());
     let client = client.unwrap_or_default().into();
-    Ok(Head { target, timeout, content_length, client, encoding })
+    Ok(Http2RequestHead { target, timeout, content_length, client, encoding })
 }
 
 /// Checks the names of trailers. Their values are not used.
-pub(super) fn check_trailers(fields: &Fields) -> Result<(), Malformed> {
-    if fields.iter().all(|(name, _)| is_field_name(name)) { Ok(()) } else { Err(Malformed) }
+pub(super) fn check_trailers(fields: &HeaderFields) -> Result<(), MalformedHeaders> {
+    if fields.iter().all(|(name, _)| is_field_name(name)) { Ok(()) } else { Err(MalformedHeaders) }
 }
 
 impl<'a> Known<'a> {
-    fn of(fields: &'a Fields) -> Result<Self, Malformed> {
+    fn of(fields: &'a HeaderFields) -> Result<Self, MalformedHeaders> {
         let mut known = Self::default();
         let mut regular = false;
         for (name, value) in fields.iter() {
@@ -127,18 +128,18 @@ impl<'a> Known<'a> {
                 b"grpcgateway-accept" => &mut known.gateway_accept,
                 b"client-api-version" => &mut known.client_version,
                 b"traceparent" => &mut known.trace_parent,
-                b"te" if value != b"trailers" => return Err(Malformed),
+                b"te" if value != b"trailers" => return Err(MalformedHeaders),
                 b"connection" | b"keep-alive" | b"proxy-connection" | b"transfer-encoding"
-                | b"upgrade" => return Err(Malformed),
+                | b"upgrade" => return Err(MalformedHeaders),
                 name if is_field_name(name) => {
                     regular = true;
                     continue;
                 }
-                _ => return Err(Malformed),
+                _ => return Err(MalformedHeaders),
             };
             let is_pseudo = name.first() == Some(&b':');
             if is_pseudo && (regular || place.is_some()) {
-                return Err(Malformed);
+                return Err(MalformedHeaders);
             }
             regular |= !is_pseudo;
             place.get_or_insert(value);
@@ -166,12 +167,12 @@ fn is_field_name(name: &[u8]) -> bool {
         })
 }
 
-fn parse_length(text: &[u8]) -> Result<u64, Malformed> {
+fn parse_length(text: &[u8]) -> Result<u64, MalformedHeaders> {
     if !text.iter().all(u8::is_ascii_digit) {
-        return Err(Malformed);
+        return Err(MalformedHeaders);
     }
-    let digits = std::str::from_utf8(text).map_err(|_| Malformed)?;
-    digits.parse().map_err(|_| Malformed)
+    let digits = std::str::from_utf8(text).map_err(|_| MalformedHeaders)?;
+    digits.parse().map_err(|_| MalformedHeaders)
 }
 
 /// Reads the method, the timeout and the message encoding of a gRPC call. The error is the response to an invalid call.
@@ -200,36 +201,36 @@ fn route(
 }
 
 fn parts(
-    fields: &Fields,
+    fields: &HeaderFields,
     method: &[u8],
     path: &str,
     authority: Option<&[u8]>,
-) -> Result<Parts, Malformed> {
+) -> Result<Parts, MalformedHeaders> {
     let mut request = Request::new(());
     *request.version_mut() = Version::HTTP_2;
-    *request.method_mut() = HttpMethod::from_bytes(method).map_err(|_| Malformed)?;
-    *request.uri_mut() = path.parse::<Uri>().map_err(|_| Malformed)?;
+    *request.method_mut() = HttpMethod::from_bytes(method).map_err(|_| MalformedHeaders)?;
+    *request.uri_mut() = path.parse::<Uri>().map_err(|_| MalformedHeaders)?;
     let headers = request.headers_mut();
     for (name, value) in fields.iter().filter(|(name, _)| name.first() != Some(&b':')) {
-        let name = HeaderName::from_bytes(name).map_err(|_| Malformed)?;
-        let value = HeaderValue::from_bytes(value).map_err(|_| Malformed)?;
+        let name = HeaderName::from_bytes(name).map_err(|_| MalformedHeaders)?;
+        let value = HeaderValue::from_bytes(value).map_err(|_| MalformedHeaders)?;
         // A request with more headers than a `HeaderMap` can hold counts as malformed.
-        headers.try_append(name, value).map_err(|_| Malformed)?;
+        headers.try_append(name, value).map_err(|_| MalformedHeaders)?;
     }
     if let Some(authority) = authority {
-        let value = HeaderValue::from_bytes(authority).map_err(|_| Malformed)?;
+        let value = HeaderValue::from_bytes(authority).map_err(|_| MalformedHeaders)?;
         headers
             .try_entry(http::header::HOST)
-            .map_err(|_| Malformed)?
+            .map_err(|_| MalformedHeaders)?
             .or_try_insert(value)
-            .map_err(|_| Malformed)?;
+            .map_err(|_| MalformedHeaders)?;
     }
     Ok(request.into_parts().0)
 }
 
 #[cfg(test)]
 mod tests {
-    use urd_proto::http2::hpack::{Decoder, put_literal};
+    use urd_proto::http2::hpack::{HeaderDecoder, put_literal};
 
     use super::*;
 
@@ -242,17 +243,17 @@ mod tests {
         ("te", "trailers"),
     ];
 
-    fn fields(list: &[(&str, &str)]) -> Fields {
+    fn fields(list: &[(&str, &str)]) -> HeaderFields {
         let mut block = Vec::new();
         for (name, value) in list {
             put_literal(&mut block, 0, 4, 0, name.as_bytes(), value.as_bytes());
         }
-        let mut fields = Fields::new(4096);
-        Decoder::new(0).decode(&block, &mut fields).unwrap();
+        let mut fields = HeaderFields::new(4096);
+        HeaderDecoder::new(0).decode(&block, &mut fields).unwrap();
         fields
     }
 
-    fn with(change: &[(&str, &str)]) -> Result<Head, Malformed> {
+    fn with(change: &[(&str, &str)]) -> Result<Http2RequestHead, MalformedHeaders> {
         let mut list: Vec<(&str, &str)> = GRPC.to_vec();
         for (name, value) in change {
             match list.iter_mut().find(|(known, _)| known == name) {
@@ -267,7 +268,7 @@ mod tests {
     fn path_and_content_type_identify_a_call() {
         let head = with(&[("grpc-timeout", "5S"), ("content-length", "12")]).unwrap();
         assert!(
-            matches!(head.target, Target::Call(Method::Put, metadata) if metadata == Metadata::default())
+            matches!(head.target, RequestTarget::Call(Method::Put, metadata) if metadata == Metadata::default())
         );
         assert_eq!(head.timeout, Some(Duration::from_secs(5)));
         assert_eq!(head.content_length, Some(12));
@@ -275,19 +276,19 @@ mod tests {
         assert_eq!(with(&[("grpc-encoding", "gzip")]).unwrap().encoding, Encoding::Gzip);
         let head = with(&[("hasleader", "true")]).unwrap();
         assert!(
-            matches!(head.target, Target::Call(Method::Put, metadata) if metadata.needs_leader)
+            matches!(head.target, RequestTarget::Call(Method::Put, metadata) if metadata.needs_leader)
         );
         let head = with(&[("authorization", "b"), ("token", "a")]).unwrap();
         let token = Some(Secret(Bytes::from_static(b"a")));
-        assert!(matches!(head.target, Target::Call(_, metadata) if metadata.token == token));
+        assert!(matches!(head.target, RequestTarget::Call(_, metadata) if metadata.token == token));
         let head = with(&[("content-type", "application/json")]).unwrap();
-        assert!(matches!(head.target, Target::Unsupported));
+        assert!(matches!(head.target, RequestTarget::Unsupported));
     }
 
     #[test]
     fn invalid_calls_get_the_status_of_gos_grpc() {
         let refused = |change: &[(&str, &str)]| match with(change).unwrap().target {
-            Target::Refused(http, status) => (http.as_u16(), status.code),
+            RequestTarget::Refused(http, status) => (http.as_u16(), status.code),
             other => panic!("{other:?}"),
         };
         assert_eq!(refused(&[(":method", "GET")]), (405, Code::Internal));
@@ -306,7 +307,7 @@ mod tests {
             ("accept", "a"),
             ("accept", "b"),
         ];
-        let Target::Http(parts) = read(&fields(&list)).unwrap().target else { panic!() };
+        let RequestTarget::Http(parts) = read(&fields(&list)).unwrap().target else { panic!() };
         assert_eq!(parts.uri.query(), Some("serializable=true"));
         assert_eq!(parts.headers.get("host").unwrap(), "host:1");
         assert_eq!(parts.headers.get_all("accept").iter().count(), 2);

@@ -4,10 +4,10 @@
 
 use std::cell::Cell;
 
-use urd_proto::http2::frame::{ErrorCode, HEAD_BYTES, Head, PAYLOAD_BYTES_MAX, flag};
-use urd_proto::http2::hpack::{Decoder, Fields, TABLE_BYTES_DEFAULT};
+use urd_proto::http2::frame::{ErrorCode, FrameHeader, HEAD_BYTES, PAYLOAD_BYTES_MAX, flag};
+use urd_proto::http2::hpack::{HeaderDecoder, HeaderFields, TABLE_BYTES_DEFAULT};
 
-use super::failure::{Failure, frame_size, protocol};
+use super::failure::{Http2Failure, frame_size, protocol};
 use crate::options::HEADER_LIST_BYTES;
 
 /// A header block may have this many CONTINUATION frames, and one more for each `CONTINUATION_BYTES_MIN` bytes.
@@ -20,21 +20,21 @@ const KEPT_LIST_BYTES: usize = 16 * 1024;
 
 thread_local! {
     /// The memory of the last header list. The connections of a thread share it, so that it stays in the CPU's cache.
-    pub(super) static SPARE_FIELDS: Cell<Option<Fields>> = const { Cell::new(None) };
+    pub(super) static SPARE_FIELDS: Cell<Option<HeaderFields>> = const { Cell::new(None) };
 }
 
 #[derive(Debug)]
 pub(super) struct Incoming {
     frame: Vec<u8>,
-    block: Option<Box<Block>>,
-    decoder: Decoder,
+    block: Option<Box<HeaderBlock>>,
+    decoder: HeaderDecoder,
     /// The client's first SETTINGS frame has arrived.
     pub(super) has_settings: bool,
 }
 
 /// A header block in several frames.
 #[derive(Debug)]
-pub(super) struct Block {
+pub(super) struct HeaderBlock {
     pub(super) stream: u32,
     pub(super) ends_stream: bool,
     pub(super) bytes: Vec<u8>,
@@ -46,7 +46,7 @@ impl Incoming {
         Self {
             frame: Vec::new(),
             block: None,
-            decoder: Decoder::new(TABLE_BYTES_DEFAULT),
+            decoder: HeaderDecoder::new(TABLE_BYTES_DEFAULT),
             has_settings: false,
         }
     }
@@ -63,9 +63,9 @@ impl Incoming {
     pub(super) fn complete_frame(
         &mut self,
         input: &mut &[u8],
-    ) -> Result<Option<(Head, Vec<u8>)>, Failure> {
+    ) -> Result<Option<(FrameHeader, Vec<u8>)>, Http2Failure> {
         self.add_up_to(HEAD_BYTES, input);
-        let Some(head) = Head::parse(&self.frame) else { return Ok(None) };
+        let Some(head) = FrameHeader::parse(&self.frame) else { return Ok(None) };
         check_length(head)?;
         self.add_up_to(HEAD_BYTES + head.length, input);
         if self.frame.len() != HEAD_BYTES + head.length {
@@ -94,15 +94,15 @@ impl Incoming {
 
     pub(super) fn begin_block(&mut self, stream: u32, ends_stream: bool, block: &[u8]) {
         let bytes = block.to_vec();
-        self.block = Some(Box::new(Block { stream, ends_stream, bytes, continuations: 0 }));
+        self.block = Some(Box::new(HeaderBlock { stream, ends_stream, bytes, continuations: 0 }));
     }
 
     /// Adds a CONTINUATION frame to the header block. Returns the block when it is complete.
     pub(super) fn continue_block(
         &mut self,
-        head: Head,
+        head: FrameHeader,
         payload: &[u8],
-    ) -> Result<Option<Box<Block>>, Failure> {
+    ) -> Result<Option<Box<HeaderBlock>>, Http2Failure> {
         let Some(mut block) = self.block.take() else { return Ok(None) };
         if block.stream != head.stream {
             return Err(protocol("CONTINUATION for another stream"));
@@ -112,7 +112,10 @@ impl Incoming {
         let continuations_max = CONTINUATIONS_MAX + block.bytes.len() / CONTINUATION_BYTES_MIN;
         if block.continuations > continuations_max || block.bytes.len() > HEADER_LIST_BYTES as usize
         {
-            return Err(Failure::Protocol(ErrorCode::ENHANCE_YOUR_CALM, "header block too large"));
+            return Err(Http2Failure::Protocol(
+                ErrorCode::ENHANCE_YOUR_CALM,
+                "header block too large",
+            ));
         }
         if head.has(flag::END_HEADERS) {
             return Ok(Some(block));
@@ -122,23 +125,23 @@ impl Incoming {
     }
 
     /// Decodes a complete header block. Give the result back to [`reuse_fields`].
-    pub(super) fn decode(&mut self, block: &[u8]) -> Result<Fields, Failure> {
+    pub(super) fn decode(&mut self, block: &[u8]) -> Result<HeaderFields, Http2Failure> {
         let spare = SPARE_FIELDS.take();
-        let mut fields = spare.unwrap_or_else(|| Fields::new(HEADER_LIST_BYTES as usize));
+        let mut fields = spare.unwrap_or_else(|| HeaderFields::new(HEADER_LIST_BYTES as usize));
         match self.decoder.decode(block, &mut fields) {
             Ok(()) => Ok(fields),
-            Err(_) => Err(Failure::Protocol(ErrorCode::COMPRESSION_ERROR, "header block")),
+            Err(_) => Err(Http2Failure::Protocol(ErrorCode::COMPRESSION_ERROR, "header block")),
         }
     }
 }
 
 /// Keeps the memory of a header list for the next one, unless the list is long.
-pub(super) fn reuse_fields(fields: Fields) {
+pub(super) fn reuse_fields(fields: HeaderFields) {
     if fields.list_bytes() <= KEPT_LIST_BYTES {
         SPARE_FIELDS.set(Some(fields));
     }
 }
 
-pub(super) fn check_length(head: Head) -> Result<(), Failure> {
+pub(super) fn check_length(head: FrameHeader) -> Result<(), Http2Failure> {
     if head.length > PAYLOAD_BYTES_MAX { Err(frame_size()) } else { Ok(()) }
 }

@@ -38,16 +38,16 @@ use http::{Method as HttpMethod, Request, Response, StatusCode};
 use urd_base::error::Unavailable;
 use urd_proto::http2::frame::PREFACE;
 use urd_rpc::responses::plain;
-use urd_rpc::{APART, Body, Client, Code, Method, Pieces, Scope, Service, Status, hosts};
+use urd_rpc::{APART, Body, ClientInfo, Code, Method, Pieces, Scope, Service, Status, hosts};
 use urd_runtime as runtime;
 
 use self::calls::Calls;
-use self::failure::Failure;
-use self::guard::{Guard, Limits};
-use self::head::{Metadata, Target};
-use self::session::{Event, Session, Shutdown};
+use self::failure::Http2Failure;
+use self::guard::{FloodLimits, Guard};
+use self::head::{Metadata, RequestTarget};
+use self::session::{Session, SessionEvent, Shutdown};
 use super::connections::{Connections, Expire};
-use super::control::{Control, Phase};
+use super::control::{ConnectionPhase, Control};
 use super::gateway;
 use super::gateway::too_many_requests;
 use super::options::{
@@ -59,14 +59,14 @@ use super::transport::Transport;
 pub(super) async fn serve<S: Service>(
     transport: &Rc<Transport>,
     scope: Scope,
-    client: Rc<Client>,
+    client: Rc<ClientInfo>,
     service: Rc<S>,
     connections: &Rc<Connections>,
     control: &Rc<Control>,
 ) {
     let options = connections.options();
-    control.enter(Phase::Http2, connections.tick());
-    let guard = Guard::new(Limits {
+    control.enter(ConnectionPhase::Http2, connections.tick());
+    let guard = Guard::new(FloodLimits {
         idle_frames_per_second: IDLE_FRAMES_PER_SECOND,
         resets_at_once: RESETS_PER_SECOND.max(options.streams_max.saturating_mul(4)),
         resets_per_second: RESETS_PER_SECOND,
@@ -95,7 +95,7 @@ pub(super) async fn serve<S: Service>(
     let mut session = calls.session();
     session.close();
     if let End::Failed(failure) = end {
-        if matches!(failure, Failure::Flood(_)) {
+        if matches!(failure, Http2Failure::Flood(_)) {
             add(&connections.statistics().floods, 1);
         }
         session.fail(failure);
@@ -109,7 +109,7 @@ enum End {
     /// The connection has ended because of a shutdown, a closed or broken socket, or a timeout.
     Done,
     /// The client violated the protocol or a limit.
-    Failed(Failure),
+    Failed(Http2Failure),
 }
 
 /// How a connection began, with respect to the [shedding](Connections::set_shedding) of clients.
@@ -255,12 +255,12 @@ impl<S: Service> Connection<S> {
         Ok(())
     }
 
-    fn on_event(&mut self, event: Event) {
+    fn on_event(&mut self, event: SessionEvent) {
         match event {
-            Event::Opened { key, timeout, whole } => self.open(key, timeout, whole),
-            Event::Whole(key) => self.whole(key),
-            Event::Refused(key, status) => self.refuse(key, &status),
-            Event::Reset(key) => {
+            SessionEvent::Opened { key, timeout, whole } => self.open(key, timeout, whole),
+            SessionEvent::Whole(key) => self.whole(key),
+            SessionEvent::Refused(key, status) => self.refuse(key, &status),
+            SessionEvent::Reset(key) => {
                 let handed =
                     (self.calls.session().streams.get(key)).is_none_or(|stream| stream.call.handed);
                 if !handed {
@@ -292,19 +292,21 @@ impl<S: Service> Connection<S> {
         let mut session = self.calls.session();
         let Some(stream) = session.streams.get_mut(key) else { return };
         match &mut stream.request.target {
-            Some(Target::Call(..) | Target::Refused(..)) if !self.scope.has_grpc() => {
+            Some(RequestTarget::Call(..) | RequestTarget::Refused(..))
+                if !self.scope.has_grpc() =>
+            {
                 stream.request.target = None;
                 drop(session);
                 return self.refuse_grpc(key);
             }
-            Some(Target::Refused(..)) => {
-                if let Some(Target::Refused(http, status)) = stream.request.target.take() {
+            Some(RequestTarget::Refused(..)) => {
+                if let Some(RequestTarget::Refused(http, status)) = stream.request.target.take() {
                     drop(session);
                     self.calls.refuse(key, http, &status);
                 }
                 return;
             }
-            Some(Target::Unsupported) => {
+            Some(RequestTarget::Unsupported) => {
                 drop(session);
                 let text = "this path takes content-type application/grpc\n";
                 let response = plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, text);
@@ -312,7 +314,7 @@ impl<S: Service> Connection<S> {
                 return;
             }
             // A call with a request stream goes to the service at once, before its messages arrive.
-            Some(Target::Call(method, metadata)) if method.streams_requests() => {
+            Some(RequestTarget::Call(method, metadata)) if method.streams_requests() => {
                 let method = *method;
                 let metadata = std::mem::take(metadata);
                 stream.request.target = None;
@@ -325,15 +327,15 @@ impl<S: Service> Connection<S> {
                 return self.start_call(key, method, metadata, Bytes::new());
             }
             // A request stream goes to the JSON gateway at once, before its body arrives.
-            Some(Target::Http(_)) if stream.request.messages.is_some() => {
+            Some(RequestTarget::Http(_)) if stream.request.messages.is_some() => {
                 let id = stream.id;
-                let Some(Target::Http(parts)) = stream.request.target.take() else { return };
+                let Some(RequestTarget::Http(parts)) = stream.request.target.take() else { return };
                 drop(session);
                 self.requests += 1;
                 let body = IncomingPieces { calls: Rc::clone(&self.calls), key, id };
                 return self.start_http(key, *parts, Body::Pieces(Box::new(body)));
             }
-            Some(Target::Call(..) | Target::Http(_)) | None => drop(session),
+            Some(RequestTarget::Call(..) | RequestTarget::Http(_)) | None => drop(session),
         }
         match timeout {
             Some(Duration::ZERO) => return self.calls.expire(key),
@@ -388,16 +390,18 @@ impl<S: Service> Connection<S> {
         self.requests += body.as_ref().map_or(0, Bytes::len) / POLL_REQUEST_BYTES;
         let allowance = self.calls.session().bounds.allowance;
         match (target, body) {
-            (Target::Call(..), Ok(message)) if allowance.refuses_body(message.len()) => {
+            (RequestTarget::Call(..), Ok(message)) if allowance.refuses_body(message.len()) => {
                 self.connections.options().memory.count_refused();
                 self.calls.refuse(key, StatusCode::OK, &Unavailable::TooManyRequests.into());
             }
-            (Target::Call(method, metadata), Ok(message)) => {
+            (RequestTarget::Call(method, metadata), Ok(message)) => {
                 self.start_call(key, method, metadata, message);
             }
-            (Target::Http(parts), Ok(body)) => self.start_http(key, *parts, Body::Whole(body)),
+            (RequestTarget::Http(parts), Ok(body)) => {
+                self.start_http(key, *parts, Body::Whole(body))
+            }
             (target, Err(status)) => self.refuse_as(key, &target, &status),
-            (Target::Refused(..) | Target::Unsupported, Ok(_)) => {}
+            (RequestTarget::Refused(..) | RequestTarget::Unsupported, Ok(_)) => {}
         }
     }
 
@@ -454,10 +458,12 @@ impl<S: Service> Connection<S> {
     }
 
     /// Refuses a request whose body is invalid or too large: with a gRPC status or an HTTP error, depending on `target`.
-    fn refuse_as(&self, key: usize, target: &Target, status: &Status) {
-        if matches!(target, Target::Http(_)) && *status == Unavailable::TooManyRequests.into() {
+    fn refuse_as(&self, key: usize, target: &RequestTarget, status: &Status) {
+        if matches!(target, RequestTarget::Http(_))
+            && *status == Unavailable::TooManyRequests.into()
+        {
             self.calls.respond_http(key, too_many_requests());
-        } else if matches!(target, Target::Http(_)) {
+        } else if matches!(target, RequestTarget::Http(_)) {
             let text = "the request body is too large\n";
             self.calls.respond_http(key, plain(StatusCode::PAYLOAD_TOO_LARGE, text));
         } else {

@@ -11,10 +11,10 @@ use http::{Response, StatusCode};
 use urd_rpc::status::DEADLINE_EXCEEDED;
 use urd_rpc::{Code, Encoded, Method, Status};
 
-use super::failure::Failure;
-use super::guard::{Guard, Limits};
-use super::head::Target;
-use super::session::{Event, Session};
+use super::failure::Http2Failure;
+use super::guard::{FloodLimits, Guard};
+use super::head::RequestTarget;
+use super::session::{Session, SessionEvent};
 use crate::grpc::{Assembler, Deframer, Encoding};
 use crate::options::{IDLE_FRAMES_PER_SECOND, RESETS_PER_SECOND};
 
@@ -74,7 +74,7 @@ pub struct Probe {
 impl Probe {
     /// Creates the server side of an HTTP/2 connection, as if the client's preface had been received.
     pub fn new(streams_max: u32, message_bytes_max: usize) -> Self {
-        let guard = Guard::new(Limits {
+        let guard = Guard::new(FloodLimits {
             idle_frames_per_second: IDLE_FRAMES_PER_SECOND,
             resets_at_once: RESETS_PER_SECOND,
             resets_per_second: RESETS_PER_SECOND,
@@ -95,8 +95,8 @@ impl Probe {
                     self.session.close();
                     self.session.fail(failure);
                     return Err(match failure {
-                        Failure::Protocol(code, reason) => format!("{code:?}: {reason}"),
-                        Failure::Flood(flood) => flood.reason().to_owned(),
+                        Http2Failure::Protocol(code, reason) => format!("{code:?}: {reason}"),
+                        Http2Failure::Flood(flood) => flood.reason().to_owned(),
                     });
                 }
             }
@@ -104,18 +104,18 @@ impl Probe {
         Ok(effects)
     }
 
-    fn on_event(&mut self, event: Event, effects: &mut Vec<Effect>) {
+    fn on_event(&mut self, event: SessionEvent, effects: &mut Vec<Effect>) {
         match event {
-            Event::Opened { key, timeout, whole } => self.open(key, timeout, whole, effects),
-            Event::Whole(key) => self.whole(key, effects),
-            Event::Refused(key, status) => {
+            SessionEvent::Opened { key, timeout, whole } => self.open(key, timeout, whole, effects),
+            SessionEvent::Whole(key) => self.whole(key, effects),
+            SessionEvent::Refused(key, status) => {
                 let target = (self.session.streams.get_mut(key))
                     .and_then(|stream| stream.request.target.take());
                 if let Some(target) = target {
                     self.refuse(key, &target, &status, effects);
                 }
             }
-            Event::Reset(key) => {
+            SessionEvent::Reset(key) => {
                 let handed = self.session.streams.get(key).is_none_or(|stream| stream.call.handed);
                 if !handed {
                     self.session.release(key);
@@ -134,7 +134,7 @@ impl Probe {
     ) {
         let Some(stream) = self.session.streams.get_mut(key) else { return };
         match &stream.request.target {
-            Some(Target::Refused(http, status)) => {
+            Some(RequestTarget::Refused(http, status)) => {
                 let http = *http;
                 let status = status.clone();
                 stream.request.target = None;
@@ -142,17 +142,17 @@ impl Probe {
                 self.session.release(key);
                 return effects.push(Effect::Refused(status.code));
             }
-            Some(Target::Unsupported) => {
+            Some(RequestTarget::Unsupported) => {
                 self.respond_http(key, 20);
                 return effects.push(Effect::Refused(Code::Unimplemented));
             }
-            Some(Target::Call(method, _)) if method.streams_requests() => {
+            Some(RequestTarget::Call(method, _)) if method.streams_requests() => {
                 let method = *method;
                 stream.request.target = None;
                 stream.call.handed = true;
                 return effects.push(Effect::Stream(key, method));
             }
-            Some(Target::Call(..) | Target::Http(_)) | None => {}
+            Some(RequestTarget::Call(..) | RequestTarget::Http(_)) | None => {}
         }
         if timeout == Some(Duration::ZERO) {
             self.expire(key);
@@ -166,16 +166,16 @@ impl Probe {
     fn whole(&mut self, key: usize, effects: &mut Vec<Effect>) {
         let Some((target, body, _)) = self.session.take_request(key) else { return };
         match (target, body) {
-            (Target::Call(method, _), Ok(message)) => {
+            (RequestTarget::Call(method, _), Ok(message)) => {
                 self.hand_over(key);
                 effects.push(Effect::Call(key, method, message));
             }
-            (Target::Http(_), Ok(_)) => {
+            (RequestTarget::Http(_), Ok(_)) => {
                 self.hand_over(key);
                 effects.push(Effect::Http(key));
             }
             (target, Err(status)) => self.refuse(key, &target, &status, effects),
-            (Target::Refused(..) | Target::Unsupported, Ok(_)) => {}
+            (RequestTarget::Refused(..) | RequestTarget::Unsupported, Ok(_)) => {}
         }
     }
 
@@ -185,8 +185,14 @@ impl Probe {
         }
     }
 
-    fn refuse(&mut self, key: usize, target: &Target, status: &Status, effects: &mut Vec<Effect>) {
-        if matches!(target, Target::Http(_)) {
+    fn refuse(
+        &mut self,
+        key: usize,
+        target: &RequestTarget,
+        status: &Status,
+        effects: &mut Vec<Effect>,
+    ) {
+        if matches!(target, RequestTarget::Http(_)) {
             self.respond_http(key, 30);
         } else {
             self.session.respond_status(key, StatusCode::OK, status);

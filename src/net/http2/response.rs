@@ -17,7 +17,7 @@ use urd_rpc::status::DROPPED;
 use urd_rpc::{Cancelled, Code, Encoded, Status};
 
 use super::session::Session;
-use super::stream::{End, Stream};
+use super::stream::{Http2Stream, ResponseEnd};
 use crate::grpc::Encoding;
 use crate::gzip;
 
@@ -53,7 +53,7 @@ impl Session {
         if written < frame_bytes {
             self.queue(key, message.into_bytes().slice(written..));
         }
-        self.end(key, End::Status(Status::OK));
+        self.end(key, ResponseEnd::Status(Status::OK));
         Ok(bytes)
     }
 
@@ -77,7 +77,7 @@ impl Session {
             self.close_if_done(key);
         } else {
             self.queue(key, body);
-            self.end(key, End::Plain);
+            self.end(key, ResponseEnd::Plain);
         }
     }
 
@@ -91,7 +91,7 @@ impl Session {
 
     pub(super) fn end_http(&mut self, key: usize) {
         if self.responding(key).is_some() {
-            self.end(key, End::Plain);
+            self.end(key, ResponseEnd::Plain);
         }
     }
 
@@ -167,7 +167,7 @@ impl Session {
 
     pub(super) fn end_stream(&mut self, key: usize, status: Status) {
         if self.responding(key).is_some() {
-            self.end(key, End::Status(status));
+            self.end(key, ResponseEnd::Status(status));
         }
     }
 
@@ -178,7 +178,7 @@ impl Session {
             return self.respond_status(key, StatusCode::OK, status);
         }
         if stream.response.pending.is_empty() && stream.response.missing == 0 {
-            return self.end(key, End::Status(status.clone()));
+            return self.end(key, ResponseEnd::Status(status.clone()));
         }
         // Reset an expired call with CANCEL as grpc-go's server does, so that its client reports the deadline.
         self.abort(key, ErrorCode::CANCEL);
@@ -202,7 +202,7 @@ impl Session {
             return;
         }
         if stream.response.begun {
-            self.end(key, End::Status(DROPPED));
+            self.end(key, ResponseEnd::Status(DROPPED));
         } else {
             self.respond_status(key, StatusCode::OK, &DROPPED);
         }
@@ -273,7 +273,7 @@ impl Session {
     }
 
     /// The stream in slot `key`, if its client still waits for a response.
-    fn responding(&mut self, key: usize) -> Option<&mut Stream> {
+    fn responding(&mut self, key: usize) -> Option<&mut Http2Stream> {
         self.streams.get_mut(key).filter(|stream| !stream.is_answered())
     }
 
@@ -285,7 +285,7 @@ impl Session {
         self.write_pending(key);
     }
 
-    fn end(&mut self, key: usize, end: End) {
+    fn end(&mut self, key: usize, end: ResponseEnd) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         if stream.response.missing > 0 {
             // Trailers cannot follow half a message, so reset the stream. etcd's clients resume a watch after INTERNAL_ERROR.
@@ -297,7 +297,7 @@ impl Session {
 
     /// Writes a stream's pending data and its end, as far as windows and buffer allow. [`Session::pump`] writes the rest.
     pub(super) fn write_pending(&mut self, key: usize) {
-        let Some(Stream { id, response, .. }) = self.streams.get_mut(key) else { return };
+        let Some(Http2Stream { id, response, .. }) = self.streams.get_mut(key) else { return };
         while let Some(data) = response.pending.front_mut() {
             let written = self.sender.data(*id, &mut response.window, data);
             self.queued -= written;
@@ -316,8 +316,8 @@ impl Session {
         response.pending = VecDeque::new();
         let id = *id;
         match response.end.take() {
-            Some(End::Status(status)) => self.sender.grpc_trailers(id, &status),
-            Some(End::Plain) => self.sender.end(id),
+            Some(ResponseEnd::Status(status)) => self.sender.grpc_trailers(id, &status),
+            Some(ResponseEnd::Plain) => self.sender.end(id),
             None => {
                 if let Some(stream) = self.streams.get_mut(key) {
                     stream.wake();

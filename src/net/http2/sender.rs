@@ -10,7 +10,7 @@
 
 use http::{HeaderMap, StatusCode};
 use urd_proto::http2::frame::{
-    ErrorCode, HEAD_BYTES, Head, PAYLOAD_BYTES_MAX, WINDOW_DEFAULT, WINDOW_MAX, flag, kind,
+    ErrorCode, FrameHeader, HEAD_BYTES, PAYLOAD_BYTES_MAX, WINDOW_DEFAULT, WINDOW_MAX, flag, kind,
 };
 use urd_proto::http2::hpack::{
     ENTRY_OVERHEAD_BYTES, STATIC_ENTRIES, TABLE_BYTES_DEFAULT, put_integer, put_literal,
@@ -137,7 +137,7 @@ impl Sender {
         let is_plain_data = kind == kind::DATA && flags == 0;
         self.last_data = if is_plain_data { Some(LastData { stream, at }) } else { None };
         self.measurable |= matches!(kind, kind::DATA | kind::HEADERS | kind::WINDOW_UPDATE);
-        Head { length: payload.len(), kind, flags, stream }.put(&mut self.out);
+        FrameHeader { length: payload.len(), kind, flags, stream }.put(&mut self.out);
         self.out.extend_from_slice(payload);
     }
 
@@ -308,7 +308,7 @@ impl Sender {
             return self.split_block(at, stream, flags);
         }
         let mut head = Vec::with_capacity(HEAD_BYTES);
-        Head { length, kind: kind::HEADERS, flags, stream }.put(&mut head);
+        FrameHeader { length, kind: kind::HEADERS, flags, stream }.put(&mut head);
         self.out.iter_mut().skip(at).zip(head).for_each(|(place, byte)| *place = byte);
     }
 
@@ -330,17 +330,17 @@ impl Sender {
 
 #[cfg(test)]
 mod tests {
-    use urd_proto::http2::hpack::{Decoder, Fields};
+    use urd_proto::http2::hpack::{HeaderDecoder, HeaderFields};
 
     use super::*;
 
     /// Decodes the header blocks in `sender`'s buffer.
-    fn blocks(sender: &mut Sender, decoder: &mut Decoder) -> Vec<Vec<(String, String)>> {
+    fn blocks(sender: &mut Sender, decoder: &mut HeaderDecoder) -> Vec<Vec<(String, String)>> {
         let out = std::mem::take(&mut sender.out);
         let mut rest = &out[..];
         let mut read = Vec::new();
         let mut block = Vec::new();
-        while let Some(head) = Head::parse(rest) {
+        while let Some(head) = FrameHeader::parse(rest) {
             let payload = &rest[HEAD_BYTES..HEAD_BYTES + head.length];
             rest = &rest[HEAD_BYTES + head.length..];
             if !matches!(head.kind, kind::HEADERS | kind::CONTINUATION) {
@@ -348,7 +348,7 @@ mod tests {
             }
             block.extend_from_slice(payload);
             if head.has(flag::END_HEADERS) {
-                let mut fields = Fields::new(1 << 20);
+                let mut fields = HeaderFields::new(1 << 20);
                 decoder.decode(&block, &mut fields).unwrap();
                 let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
                 read.push(fields.iter().map(|(name, value)| (text(name), text(value))).collect());
@@ -369,7 +369,7 @@ mod tests {
         let trailers = vec![pair("grpc-status", "0")];
         for table_bytes in [0, 50, 200, 4096] {
             let mut sender = Sender::new();
-            let mut decoder = Decoder::new(table_bytes);
+            let mut decoder = HeaderDecoder::new(table_bytes);
             sender.set_table_bytes(table_bytes as u32);
             for round in 0..3 {
                 sender.grpc_head(1, Encoding::Identity);
@@ -391,7 +391,7 @@ mod tests {
                 sender.set_table_bytes(table_bytes);
                 sender.grpc_head(7, Encoding::Identity);
                 sender.grpc_trailers(7, &Status::OK);
-                let mut decoder = Decoder::new(4096);
+                let mut decoder = HeaderDecoder::new(4096);
                 let read = blocks(&mut sender, &mut decoder);
                 assert_eq!(read, [head.clone(), trailers.clone()]);
             }
@@ -405,7 +405,7 @@ mod tests {
         sender.grpc_status_only(1, StatusCode::OK, &Status::new(Code::Internal, text.clone()));
         assert_eq!(sender.out[3], kind::HEADERS);
         assert_eq!(sender.out[4], flag::END_STREAM);
-        let read = blocks(&mut sender, &mut Decoder::new(4096));
+        let read = blocks(&mut sender, &mut HeaderDecoder::new(4096));
         assert_eq!(read[0].last().unwrap(), &pair("grpc-message", &text));
     }
 
@@ -416,7 +416,7 @@ mod tests {
         let lengths = |sender: &Sender| {
             let mut rest = &sender.out[..];
             let mut lengths = Vec::new();
-            while let Some(head) = Head::parse(rest) {
+            while let Some(head) = FrameHeader::parse(rest) {
                 lengths.push((head.stream, head.length));
                 rest = &rest[HEAD_BYTES + head.length..];
             }

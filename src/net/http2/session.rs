@@ -23,19 +23,19 @@ use http::{HeaderMap, StatusCode};
 use slab::Slab;
 use urd_base::error::Unavailable;
 use urd_proto::http2::frame::{
-    ErrorCode, HEAD_BYTES, Head as FrameHead, STREAM_ID_MAX, WINDOW_DEFAULT, WINDOW_MAX, flag,
-    kind, setting,
+    ErrorCode, FrameHeader as FrameHead, HEAD_BYTES, STREAM_ID_MAX, WINDOW_DEFAULT, WINDOW_MAX,
+    flag, kind, setting,
 };
-use urd_proto::http2::hpack::Fields;
-use urd_rpc::fair::Level;
+use urd_proto::http2::hpack::HeaderFields;
+use urd_rpc::fair::MemoryPressure;
 use urd_rpc::{Code, Status, gateway};
 
-use super::failure::{Failure, frame_size, protocol};
+use super::failure::{Http2Failure, frame_size, protocol};
 use super::guard::Guard;
-use super::head::{self, Head, Target};
+use super::head::{self, Http2RequestHead, RequestTarget};
 use super::incoming::{Incoming, check_length, reuse_fields};
 use super::sender::Sender;
-use super::stream::{CallState, IncomingRequest, Response, Stream, Window};
+use super::stream::{CallState, Http2Stream, IncomingRequest, ReceiveWindow, ResponseState};
 use crate::grpc::{Assembler, Deframer};
 use crate::options::{Allowance, CONNECTION_WINDOW_BYTES, HEADER_LIST_BYTES, STREAM_WINDOW_BYTES};
 
@@ -44,7 +44,7 @@ const PING_SHUTDOWN: [u8; 8] = *b"shutdown";
 const PING_KEEPALIVE: [u8; 8] = *b"urd live";
 /// The effect of a received frame on a request. Each `usize` is the stream's key in `Session::streams`.
 #[derive(Debug)]
-pub(super) enum Event {
+pub(super) enum SessionEvent {
     /// A request has begun. `whole`: it has no body.
     Opened { key: usize, timeout: Option<Duration>, whole: bool },
     /// The request on the stream with this key has been received in full.
@@ -66,7 +66,7 @@ pub(super) enum Shutdown {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Bounds {
+pub(super) struct SessionBounds {
     streams_max: usize,
     pub(super) message_bytes_max: usize,
     /// The connection's memory limits. Set before each poll of the connection.
@@ -75,17 +75,17 @@ pub(super) struct Bounds {
 
 #[derive(Debug)]
 pub(super) struct Session {
-    pub(super) bounds: Bounds,
+    pub(super) bounds: SessionBounds,
     incoming: Incoming,
     /// The newest stream that the client has opened.
     stream_last: u32,
-    window: Window,
+    window: ReceiveWindow,
     pub(super) guard: Guard,
     pub(super) shutdown: Shutdown,
     /// The client has sent GOAWAY.
     pub(super) client_shuts_down: bool,
 
-    pub(super) streams: Slab<Stream>,
+    pub(super) streams: Slab<Http2Stream>,
     /// Maps the HTTP/2 id of each stream that is not closed to its key in `streams`.
     pub(super) open: BTreeMap<u32, usize>,
     /// Buffered bytes of the request bodies that the service has not taken yet.
@@ -117,14 +117,14 @@ impl Session {
         let window_default = u32::try_from(WINDOW_DEFAULT).unwrap_or_default();
         sender.window_update(0, CONNECTION_WINDOW_BYTES.saturating_sub(window_default));
         Self {
-            bounds: Bounds {
+            bounds: SessionBounds {
                 streams_max: usize::try_from(streams_max).unwrap_or(usize::MAX),
                 message_bytes_max,
-                allowance: Allowance::at(Level::Plenty),
+                allowance: Allowance::at(MemoryPressure::Plenty),
             },
             incoming: Incoming::new(),
             stream_last: 0,
-            window: Window::new(CONNECTION_WINDOW_BYTES),
+            window: ReceiveWindow::new(CONNECTION_WINDOW_BYTES),
             guard,
             shutdown: Shutdown::No,
             client_shuts_down: false,
@@ -139,7 +139,10 @@ impl Session {
     }
 
     /// Consumes `input` up to and including the first frame that causes an event. `None` if no frame in `input` does.
-    pub(super) fn receive(&mut self, input: &mut &[u8]) -> Result<Option<Event>, Failure> {
+    pub(super) fn receive(
+        &mut self,
+        input: &mut &[u8],
+    ) -> Result<Option<SessionEvent>, Http2Failure> {
         loop {
             let event = if self.incoming.has_frame() {
                 let frame = self.incoming.complete_frame(input)?;
@@ -165,7 +168,11 @@ impl Session {
         Ok(None)
     }
 
-    fn frame(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<Event>, Failure> {
+    fn frame(
+        &mut self,
+        head: FrameHead,
+        payload: &[u8],
+    ) -> Result<Option<SessionEvent>, Http2Failure> {
         if self.incoming.has_block() != (head.kind == kind::CONTINUATION) {
             return Err(protocol("a frame inside a header block, or CONTINUATION without HEADERS"));
         }
@@ -192,18 +199,22 @@ impl Session {
     }
 
     /// The slot of an open stream. `None` if it is closed. An error if it was never opened.
-    fn find(&self, stream: u32) -> Result<Option<usize>, Failure> {
+    fn find(&self, stream: u32) -> Result<Option<usize>, Http2Failure> {
         if stream == 0 || stream > self.stream_last {
             return Err(protocol("a frame for a stream that was not opened"));
         }
         Ok(self.open.get(&stream).copied())
     }
 
-    fn data(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<Event>, Failure> {
+    fn data(
+        &mut self,
+        head: FrameHead,
+        payload: &[u8],
+    ) -> Result<Option<SessionEvent>, Http2Failure> {
         let found = self.find(head.stream)?;
         let length = u32::try_from(head.length).unwrap_or(u32::MAX);
         if !self.window.take(length) {
-            return Err(Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window exceeded"));
+            return Err(Http2Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window exceeded"));
         }
         if let Some(bytes) = self.window.refill() {
             self.sender.window_update(0, bytes);
@@ -238,7 +249,7 @@ impl Session {
         // The connection's count of buffered body bytes may also shrink here, because a refused request drops its body.
         self.bodies_bytes = self.bodies_bytes + request.held() - before;
         if let Err(status) = pushed {
-            return Ok(Some(Event::Refused(key, status)));
+            return Ok(Some(SessionEvent::Refused(key, status)));
         }
         let Allowance { bodies: bytes_max, is_reduced, .. } = self.bounds.allowance;
         if self.bodies_bytes > bytes_max && request.messages.is_some() {
@@ -251,7 +262,7 @@ impl Session {
                 true => Unavailable::TooManyRequests.into(),
                 false => Status::new(Code::ResourceExhausted, text),
             };
-            return Ok(Some(Event::Refused(key, status)));
+            return Ok(Some(SessionEvent::Refused(key, status)));
         }
         if request.messages.is_some() {
             stream.wake();
@@ -265,7 +276,7 @@ impl Session {
         Ok(None)
     }
 
-    fn end_request(&mut self, key: usize) -> Option<Event> {
+    fn end_request(&mut self, key: usize) -> Option<SessionEvent> {
         let request = &mut self.streams.get_mut(key)?.request;
         request.ended = true;
         if request.announced.is_some_and(|missing| missing > 0) {
@@ -275,10 +286,14 @@ impl Session {
             self.streams.get_mut(key)?.wake();
             return None;
         }
-        Some(Event::Whole(key))
+        Some(SessionEvent::Whole(key))
     }
 
-    fn headers(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<Event>, Failure> {
+    fn headers(
+        &mut self,
+        head: FrameHead,
+        payload: &[u8],
+    ) -> Result<Option<SessionEvent>, Http2Failure> {
         if head.stream.is_multiple_of(2) {
             return Err(protocol("a client's stream ids must be odd"));
         }
@@ -294,7 +309,11 @@ impl Session {
         Ok(None)
     }
 
-    fn continuation(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<Event>, Failure> {
+    fn continuation(
+        &mut self,
+        head: FrameHead,
+        payload: &[u8],
+    ) -> Result<Option<SessionEvent>, Http2Failure> {
         match self.incoming.continue_block(head, payload)? {
             Some(block) => self.header_block(block.stream, block.ends_stream, &block.bytes),
             None => Ok(None),
@@ -307,7 +326,7 @@ impl Session {
         stream: u32,
         ends: bool,
         block: &[u8],
-    ) -> Result<Option<Event>, Failure> {
+    ) -> Result<Option<SessionEvent>, Http2Failure> {
         let fields = self.incoming.decode(block)?;
         let event = if stream > self.stream_last {
             self.stream_last = stream;
@@ -326,11 +345,11 @@ impl Session {
         Ok(event)
     }
 
-    fn open(&mut self, id: u32, ends: bool, fields: &Fields) -> Option<Event> {
+    fn open(&mut self, id: u32, ends: bool, fields: &HeaderFields) -> Option<SessionEvent> {
         if self.shutdown == Shutdown::Final {
             return None;
         }
-        let Bounds { streams_max, message_bytes_max, .. } = self.bounds;
+        let SessionBounds { streams_max, message_bytes_max, .. } = self.bounds;
         if self.open.len() >= streams_max || self.streams.len() >= streams_max.saturating_mul(2) {
             self.sender.reset(id, ErrorCode::REFUSED_STREAM);
             return None;
@@ -350,23 +369,25 @@ impl Session {
                 return None;
             }
         };
-        let Head { target, timeout, content_length, client, encoding } = head;
+        let Http2RequestHead { target, timeout, content_length, client, encoding } = head;
         let body = match target {
-            Target::Http(ref parts) if gateway::is_ours(&parts.method, parts.uri.path()) => {
+            RequestTarget::Http(ref parts) if gateway::is_ours(&parts.method, parts.uri.path()) => {
                 Assembler::plain(gateway::body_bytes_max(message_bytes_max))
             }
-            Target::Http(_) => Assembler::plain(message_bytes_max),
+            RequestTarget::Http(_) => Assembler::plain(message_bytes_max),
             _ => Assembler::framed(message_bytes_max, encoding),
         };
         let messages = match &target {
-            Target::Call(method, _) if method.streams_requests() => Some(Deframer::new(encoding)),
-            Target::Http(parts) if gateway::streams_requests(parts.uri.path()) => {
+            RequestTarget::Call(method, _) if method.streams_requests() => {
+                Some(Deframer::new(encoding))
+            }
+            RequestTarget::Http(parts) if gateway::streams_requests(parts.uri.path()) => {
                 Some(Deframer::plain())
             }
             _ => None,
         };
-        let window = Window::new(STREAM_WINDOW_BYTES);
-        let key = self.streams.insert(Stream {
+        let window = ReceiveWindow::new(STREAM_WINDOW_BYTES);
+        let key = self.streams.insert(Http2Stream {
             id,
             request: IncomingRequest {
                 target: Some(target),
@@ -376,19 +397,23 @@ impl Session {
                 messages,
                 ended: ends,
             },
-            response: Response { window: self.window_initial, encoding, ..Response::default() },
+            response: ResponseState {
+                window: self.window_initial,
+                encoding,
+                ..ResponseState::default()
+            },
             call: CallState { client, ..CallState::default() },
             reset: false,
         });
         self.open.insert(id, key);
-        Some(Event::Opened { key, timeout, whole: ends })
+        Some(SessionEvent::Opened { key, timeout, whole: ends })
     }
 
     fn reset_by_client(
         &mut self,
         head: FrameHead,
         payload: &[u8],
-    ) -> Result<Option<Event>, Failure> {
+    ) -> Result<Option<SessionEvent>, Http2Failure> {
         if payload.len() != 4 {
             return Err(frame_size());
         }
@@ -397,20 +422,20 @@ impl Session {
         Ok(found.and_then(|key| self.give_up(key)))
     }
 
-    /// Sends RST_STREAM, and closes the stream. Returns `Event::Reset`, or `None` if slot `key` is empty.
-    pub(super) fn reset(&mut self, key: usize, code: ErrorCode) -> Option<Event> {
+    /// Sends RST_STREAM, and closes the stream. Returns `SessionEvent::Reset`, or `None` if slot `key` is empty.
+    pub(super) fn reset(&mut self, key: usize, code: ErrorCode) -> Option<SessionEvent> {
         let id = self.streams.get(key)?.id;
         self.sender.reset(id, code);
         self.give_up(key)
     }
 
-    pub(super) fn give_up(&mut self, key: usize) -> Option<Event> {
+    pub(super) fn give_up(&mut self, key: usize) -> Option<SessionEvent> {
         self.streams.get_mut(key)?.reset = true;
         self.close_if_done(key);
-        Some(Event::Reset(key))
+        Some(SessionEvent::Reset(key))
     }
 
-    fn settings(&mut self, head: FrameHead, payload: &[u8]) -> Result<(), Failure> {
+    fn settings(&mut self, head: FrameHead, payload: &[u8]) -> Result<(), Http2Failure> {
         if head.stream != 0 {
             return Err(protocol("settings of a stream"));
         }
@@ -447,8 +472,8 @@ impl Session {
     }
 
     /// Sets the initial send window, and shifts the windows of all streams by the change (RFC 9113, section 6.9.2).
-    fn set_window_initial(&mut self, value: u32) -> Result<(), Failure> {
-        let overflow = Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window too large");
+    fn set_window_initial(&mut self, value: u32) -> Result<(), Http2Failure> {
+        let overflow = Http2Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window too large");
         let value = i64::from(value);
         if value > WINDOW_MAX {
             return Err(overflow);
@@ -464,7 +489,7 @@ impl Session {
         Ok(())
     }
 
-    fn ping(&mut self, head: FrameHead, payload: &[u8]) -> Result<(), Failure> {
+    fn ping(&mut self, head: FrameHead, payload: &[u8]) -> Result<(), Http2Failure> {
         if head.stream != 0 {
             return Err(protocol("a ping on a stream"));
         }
@@ -484,7 +509,11 @@ impl Session {
         Ok(())
     }
 
-    fn window_update(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<Event>, Failure> {
+    fn window_update(
+        &mut self,
+        head: FrameHead,
+        payload: &[u8],
+    ) -> Result<Option<SessionEvent>, Http2Failure> {
         let Ok(bytes) = payload.try_into().map(u32::from_be_bytes) else {
             return Err(frame_size());
         };
@@ -493,7 +522,7 @@ impl Session {
             return match (bytes, self.sender.widen(bytes)) {
                 (0, _) => Err(protocol("a window update of 0")),
                 (_, false) => {
-                    Err(Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window too large"))
+                    Err(Http2Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window too large"))
                 }
                 (_, true) => Ok(None),
             };
@@ -514,8 +543,8 @@ impl Session {
     pub(super) fn take_request(
         &mut self,
         key: usize,
-    ) -> Option<(Target, Result<Bytes, Status>, bool)> {
-        let Stream { request, call, .. } = self.streams.get_mut(key)?;
+    ) -> Option<(RequestTarget, Result<Bytes, Status>, bool)> {
+        let Http2Stream { request, call, .. } = self.streams.get_mut(key)?;
         let target = request.target.take()?;
         let body = std::mem::replace(&mut request.body, Assembler::plain(0));
         self.bodies_bytes -= body.len();
@@ -537,16 +566,16 @@ impl Session {
     }
 
     /// Sends a GOAWAY frame with the reason why the connection ends.
-    pub(super) fn fail(&mut self, failure: Failure) {
+    pub(super) fn fail(&mut self, failure: Http2Failure) {
         let (code, reason) = match failure {
-            Failure::Protocol(code, reason) => (code, reason),
-            Failure::Flood(flood) => (ErrorCode::ENHANCE_YOUR_CALM, flood.reason()),
+            Http2Failure::Protocol(code, reason) => (code, reason),
+            Http2Failure::Flood(flood) => (ErrorCode::ENHANCE_YOUR_CALM, flood.reason()),
         };
         self.sender.go_away(self.stream_last, code, reason);
     }
 }
 
-fn unpad(head: FrameHead, payload: &[u8]) -> Result<&[u8], Failure> {
+fn unpad(head: FrameHead, payload: &[u8]) -> Result<&[u8], Http2Failure> {
     if !head.has(flag::PADDED) {
         return Ok(payload);
     }

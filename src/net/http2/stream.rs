@@ -9,18 +9,18 @@ use urd_rpc::counters::{ClientVersion, Moment};
 use urd_rpc::waker::WakerSlot;
 use urd_rpc::{Method, Status};
 
-use super::head::Target;
+use super::head::RequestTarget;
 use crate::deadline;
 use crate::grpc::{Assembler, Deframer, Encoding};
 
 /// A receive window (RFC 9113, section 5.2): the bytes that the client may send before the next window update.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Window {
+pub(super) struct ReceiveWindow {
     size: u32,
     left: u32,
 }
 
-impl Window {
+impl ReceiveWindow {
     pub(super) fn new(size: u32) -> Self {
         Self { size, left: size }
     }
@@ -45,10 +45,10 @@ impl Window {
 
 /// An HTTP/2 stream. The session keeps it from its first frame until it is closed *and* the service has dropped the call.
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(super) struct Http2Stream {
     pub(super) id: u32,
     pub(super) request: IncomingRequest,
-    pub(super) response: Response,
+    pub(super) response: ResponseState,
     pub(super) call: CallState,
     /// The client or the server has reset the stream.
     pub(super) reset: bool,
@@ -57,9 +57,9 @@ pub(super) struct Stream {
 #[derive(Debug)]
 pub(super) struct IncomingRequest {
     /// The request's gRPC method or HTTP head. `None` once the request was passed to the service.
-    pub(super) target: Option<Target>,
+    pub(super) target: Option<RequestTarget>,
     pub(super) body: Assembler,
-    pub(super) window: Window,
+    pub(super) window: ReceiveWindow,
     /// Bytes of the body that `content-length` has announced and that have not arrived. `None` without that header.
     pub(super) announced: Option<u64>,
     /// For a streaming request: the received messages that the service has not read yet.
@@ -75,7 +75,7 @@ impl IncomingRequest {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Response {
+pub(super) struct ResponseState {
     /// The stream's send window: the response bytes that the client's flow control still allows.
     pub(super) window: i64,
     pub(super) begun: bool,
@@ -86,7 +86,7 @@ pub(super) struct Response {
     /// Bytes that the service still has to supply of a message that it sends in parts.
     pub(super) missing: usize,
     /// The end of the response, which is written after the pending data. `None` if no end waits to be written.
-    pub(super) end: Option<End>,
+    pub(super) end: Option<ResponseEnd>,
     /// The stream is queued for its turn to send, in [`Session::ready`](super::session::Session::ready).
     pub(super) listed: bool,
     /// The whole response is written to the send buffer.
@@ -94,7 +94,7 @@ pub(super) struct Response {
 }
 
 #[derive(Debug)]
-pub(super) enum End {
+pub(super) enum ResponseEnd {
     /// The response ends with gRPC trailers that carry this status.
     Status(Status),
     /// The response ends with an empty DATA frame, without trailers.
@@ -104,7 +104,7 @@ pub(super) enum End {
 /// The state of the gRPC call or HTTP request on an HTTP/2 stream, such as its deadline and its waiting tasks.
 #[derive(Debug, Default)]
 pub(super) struct CallState {
-    pub(super) deadline: Option<deadline::Key>,
+    pub(super) deadline: Option<deadline::DeadlineKey>,
     /// The deadline is the server's timeout for receiving the body, and is removed when the body is complete.
     pub(super) deadline_is_ours: bool,
     /// Size of the request in bytes. Until the call ends, it counts against the connection's memory limit for running calls.
@@ -126,7 +126,7 @@ pub(super) struct CallState {
     pub(super) reader: WakerSlot,
 }
 
-impl Stream {
+impl Http2Stream {
     /// Whether nothing more can be received or sent.
     pub(super) fn is_closed(&self) -> bool {
         self.reset || (self.request.ended && self.response.ended)

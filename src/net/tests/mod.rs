@@ -22,7 +22,7 @@ use futures_lite::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use h2::client::SendRequest;
 use http::{HeaderMap, Method as HttpMethod, Request, Response, Version};
 use urd_rpc::cors::Origins;
-use urd_rpc::gateway::Settings;
+use urd_rpc::gateway::GatewaySettings;
 use urd_rpc::{
     Body, Call, Code, Encoded, Method, Pieces, Reply, ReplyStream, Scope, Service, Status,
 };
@@ -57,8 +57,8 @@ struct Toy {
 }
 
 impl Service for Toy {
-    fn gateway(&self) -> Option<Settings<'_>> {
-        let settings = Settings { origins: &self.origins, is_auth_enabled: false };
+    fn gateway(&self) -> Option<GatewaySettings<'_>> {
+        let settings = GatewaySettings { origins: &self.origins, is_auth_enabled: false };
         if self.has_gateway.get() { Some(settings) } else { None }
     }
 
@@ -92,7 +92,7 @@ impl Service for Toy {
     async fn http(
         self: &Rc<Self>,
         _: Scope,
-        client: &Rc<urd_rpc::Client>,
+        client: &Rc<urd_rpc::ClientInfo>,
         request: Request<Bytes>,
     ) -> Response<Body> {
         if request.uri().path() == "/connection" {

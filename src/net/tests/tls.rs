@@ -6,7 +6,7 @@ use futures_lite::io::AsyncWriteExt;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use urd_client::tls::authority::{Authority, CertificateRequest, self_signed};
-use urd_client::tls::{Identity, Settings, Stream};
+use urd_client::tls::{MaybeTlsStream, Settings, TlsIdentity};
 use urd_runtime as runtime;
 
 use super::*;
@@ -22,7 +22,7 @@ fn with_tls<F: Future<Output = ()>>(
     with_listener(listener, options, |server| test(server, client));
 }
 
-fn server_and_client() -> (Arc<Identity>, Arc<ClientConfig>) {
+fn server_and_client() -> (Arc<TlsIdentity>, Arc<ClientConfig>) {
     let directory = tempfile::tempdir().unwrap();
     let made = self_signed(&["127.0.0.1"], 1).unwrap();
     let certificate = directory.path().join("cert");
@@ -35,16 +35,16 @@ fn server_and_client() -> (Arc<Identity>, Arc<ClientConfig>) {
         ..Settings::default()
     };
     let client = Settings { trusted_ca_file: Some(certificate), ..Settings::default() };
-    let mut client = (*Identity::load(&client).unwrap().client()).clone();
+    let mut client = (*TlsIdentity::load(&client).unwrap().client()).clone();
     client.alpn_protocols = vec![b"h2".to_vec()];
-    (Identity::load(&server).unwrap(), Arc::new(client))
+    (TlsIdentity::load(&server).unwrap(), Arc::new(client))
 }
 
 impl Server {
-    async fn encrypted(&self, config: Arc<ClientConfig>) -> Stream<TcpStream> {
+    async fn encrypted(&self, config: Arc<ClientConfig>) -> MaybeTlsStream<TcpStream> {
         let stream = self.raw().await;
         let name = ServerName::try_from("127.0.0.1").unwrap();
-        Stream::connect(stream, config, name).await.unwrap()
+        MaybeTlsStream::connect(stream, config, name).await.unwrap()
     }
 }
 
@@ -76,7 +76,7 @@ fn connections_whose_handshakes_overlap_have_their_own_numbers() {
         let first = server.raw().await;
         let second = server.encrypted(Arc::clone(&config)).await;
         let name = ServerName::try_from("127.0.0.1").unwrap();
-        let first = Stream::connect(first, config, name).await.unwrap();
+        let first = MaybeTlsStream::connect(first, config, name).await.unwrap();
         for (mut stream, number) in [(first, "\n1"), (second, "\n2")] {
             stream.write_all(REQUEST).await.unwrap();
             let mut response = String::new();
@@ -125,7 +125,7 @@ fn only_metrics_addresses_check_the_address_in_a_certificate() {
             skip_client_san_verification,
             ..Settings::default()
         };
-        Identity::load(&settings).unwrap()
+        TlsIdentity::load(&settings).unwrap()
     };
     let own = load("127.0.0.1", false).client();
     let other = load("127.0.0.2", false).client();

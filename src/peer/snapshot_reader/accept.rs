@@ -6,31 +6,32 @@ use tokio::sync::mpsc;
 use urd_base::limits;
 
 use super::{Link, SnapshotReader};
-use crate::connection::{Broken, Reader, Writer};
-use crate::frame::{Kind, Malformed};
+use crate::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter};
+use crate::frame::{MalformedFrame, PeerFrameKind};
 use crate::remote::Remote;
-use crate::shared::Shared;
-use crate::transfer::Transfer;
+use crate::shared::TransportState;
+use crate::transfer::CountedTransfer;
 
 /// Most bytes in the body of a snapshot transfer's first frame, which describes the snapshot.
 const PEER_SNAPSHOT_HEADER_BYTES_MAX: usize = 1 << 20;
 
 /// Serves a peer's incoming snapshot connection: begins to receive a snapshot, or resumes the newest one after a lost connection.
 pub(crate) async fn accept_snapshot(
-    shared: &Shared,
+    shared: &TransportState,
     peer: &Remote,
-    mut reader: Reader,
-    writer: Writer,
-) -> Result<(), Broken> {
+    mut reader: PeerFrameReader,
+    writer: PeerFrameWriter,
+) -> Result<(), BrokenConnection> {
     reader.body_max = PEER_SNAPSHOT_HEADER_BYTES_MAX;
     let (kind, body) = reader.frame_within(limits::PEER_HANDSHAKE_TIMEOUT).await?;
     reader.body_max = limits::PEER_SNAPSHOT_CHUNK_BYTES;
     match (kind, body.split_first_chunk()) {
-        (Kind::Header, _) => {
+        (PeerFrameKind::Header, _) => {
             let (sender, links) = mpsc::channel(1);
             shared.resumable.0.replace(Some((peer.id, body.clone(), sender)));
             let traffic = Rc::clone(&peer.traffic);
-            let transfer = Transfer::begin(&traffic, |counted| &mut counted.snapshots_received);
+            let transfer =
+                CountedTransfer::begin(&traffic, |counted| &mut counted.snapshots_received);
             let link = Link { reader, writer, next: 0 };
             let reader = SnapshotReader {
                 link,
@@ -44,7 +45,7 @@ pub(crate) async fn accept_snapshot(
             };
             shared.handler.snapshot(peer.id, body, reader);
         }
-        (Kind::Resume, Some((next, header))) => {
+        (PeerFrameKind::Resume, Some((next, header))) => {
             let link = Link { reader, writer, next: u64::from_le_bytes(*next) };
             let newest = shared.resumable.0.borrow().clone();
             let refused =
@@ -56,7 +57,7 @@ pub(crate) async fn accept_snapshot(
                 link.end(&Err("it has no transfer to continue".to_owned())).await?;
             }
         }
-        _ => return Err(Malformed::Body("a snapshot without a header").into()),
+        _ => return Err(MalformedFrame::Body("a snapshot without a header").into()),
     }
     Ok(())
 }

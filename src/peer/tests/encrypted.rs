@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use urd_base::limits;
 use urd_client::tls::authority::{Authority, CertificateRequest, Issued};
-use urd_client::tls::{Identity, Settings};
+use urd_client::tls::{Settings, TlsIdentity};
 use urd_runtime::unix as socket;
 
 use super::*;
-use crate::Endpoint;
-use crate::outgoing::{Ended, dial};
+use crate::PeerEndpoint;
+use crate::outgoing::{ConnectionEnd, dial};
 
 /// A CA and a directory for its files.
 struct Issuer {
@@ -48,16 +48,17 @@ impl Issuer {
         }
     }
 
-    fn identity(&self, name: &str) -> Arc<Identity> {
-        Identity::load(&self.settings(name, self, &["127.0.0.1", "localhost"])).unwrap()
+    fn identity(&self, name: &str) -> Arc<TlsIdentity> {
+        TlsIdentity::load(&self.settings(name, self, &["127.0.0.1", "localhost"])).unwrap()
     }
 }
 
-fn encrypted(cluster: u64, member: u64, identity: &Arc<Identity>) -> Member {
+fn encrypted(cluster: u64, member: u64, identity: &Arc<TlsIdentity>) -> Member {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
-    let address = Address { is_encrypted: true, ..Address::plain("127.0.0.1", port) };
-    let options = Options { identity: Some(Arc::clone(identity)), ..options(cluster, member) };
+    let address = PeerAddress { is_encrypted: true, ..PeerAddress::plain("127.0.0.1", port) };
+    let options =
+        TransportOptions { identity: Some(Arc::clone(identity)), ..options(cluster, member) };
     Member::at(address, listener, options)
 }
 
@@ -101,8 +102,8 @@ fn members_talk_and_send_snapshots_over_tls() {
 fn members_without_certificate_files_connect_without_tls() {
     run(async {
         let member = |id| {
-            let identity = Some(Identity::load(&Settings::default()).unwrap());
-            let mut member = Member::new(Options { identity, ..options(9, id) });
+            let identity = Some(TlsIdentity::load(&Settings::default()).unwrap());
+            let mut member = Member::new(TransportOptions { identity, ..options(9, id) });
             member.address.is_encrypted = true;
             member
         };
@@ -111,7 +112,7 @@ fn members_without_certificate_files_connect_without_tls() {
         let text = reason(Some(&issuer.identity("one")), &member(2).address).await;
         assert!(text.contains("the member does not use TLS"), "{text}");
         let to = encrypted(9, 2, &issuer.identity("two"));
-        let without_files = Identity::load(&Settings::default()).unwrap();
+        let without_files = TlsIdentity::load(&Settings::default()).unwrap();
         let text = reason(Some(&without_files), &to.address).await;
         assert!(text.contains("must be in --peer-trusted-ca-file here"), "{text}");
     });
@@ -127,9 +128,9 @@ fn members_talk_over_unix_sockets() {
                 let (listener, file) = socket::bind_unix(&path).unwrap();
                 // The file is removed with the directory.
                 std::mem::forget(file);
-                let address = Address { endpoint: Endpoint::Unix(path), is_encrypted };
+                let address = PeerAddress { endpoint: PeerEndpoint::Unix(path), is_encrypted };
                 let identity = Some(issuer.identity(&format!("{id}")));
-                let options = Options { identity, ..options(9, id) };
+                let options = TransportOptions { identity, ..options(9, id) };
                 Member::at(address, listener.into(), options)
             };
             talk(&member(1), &member(2)).await;
@@ -138,19 +139,19 @@ fn members_talk_over_unix_sockets() {
 }
 
 /// Why a process with the certificate `from` cannot connect to `to`.
-async fn reason(from: Option<&Arc<Identity>>, to: &Address) -> String {
+async fn reason(from: Option<&Arc<TlsIdentity>>, to: &PeerAddress) -> String {
     let hello = Hello {
         understood: UNDERSTOOD,
         cluster: ClusterId(9),
         from: MemberId(0),
         to: MemberId(0),
-        purpose: Purpose::Request,
+        purpose: ConnectionPurpose::Request,
     };
     let dialled = dial(to, from.map(|it| &**it), hello, PATIENCE).await;
     match dialled {
         Ok(_) => "connected".to_owned(),
-        Err(Ended::Broken(text)) => text,
-        Err(Ended::Refused(refusal)) => refusal.to_string(),
+        Err(ConnectionEnd::Broken(text)) => text,
+        Err(ConnectionEnd::Refused(refusal)) => refusal.to_string(),
     }
 }
 
@@ -161,7 +162,7 @@ fn the_dialling_side_gets_the_cause_and_remedy_of_a_wrong_certificate() {
         let other = Issuer::new("other CA");
         let one = encrypted(9, 1, &issuer.identity("one"));
         let localhost = ["127.0.0.1"];
-        let load = |settings: Settings| Identity::load(&settings).unwrap();
+        let load = |settings: Settings| TlsIdentity::load(&settings).unwrap();
         let good = load(issuer.settings("good", &issuer, &localhost));
         assert_eq!(reason(Some(&good), &one.address).await, "connected");
 
@@ -219,12 +220,12 @@ fn new_connections_use_a_renewed_certificate() {
             cluster: ClusterId(9),
             from: MemberId(0),
             to: MemberId(1),
-            purpose: Purpose::Request,
+            purpose: ConnectionPurpose::Request,
         };
         let mut out = Vec::new();
         frame::put_hello(&mut out, &hello);
         writer.write(&out, PATIENCE).await.unwrap();
-        assert_eq!(reader.frame_within(PATIENCE).await.unwrap().0, Kind::Welcome);
+        assert_eq!(reader.frame_within(PATIENCE).await.unwrap().0, PeerFrameKind::Welcome);
     });
 }
 
@@ -234,8 +235,11 @@ fn a_member_tries_all_addresses_of_a_peer() {
     run(async {
         let issuer = Issuer::new("CA");
         let one = encrypted(9, 1, &issuer.identity("one"));
-        let two = Member::new(Options { identity: Some(issuer.identity("two")), ..options(9, 2) });
-        let gone = Address { is_encrypted: true, ..two.address.clone() };
+        let two = Member::new(TransportOptions {
+            identity: Some(issuer.identity("two")),
+            ..options(9, 2)
+        });
+        let gone = PeerAddress { is_encrypted: true, ..two.address.clone() };
         let peers =
             [one.peer(1), Peer { id: MemberId(2), addresses: vec![gone, two.address.clone()] }];
         introduce(&one, &two, &peers);

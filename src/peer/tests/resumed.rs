@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::*;
-use crate::Endpoint;
+use crate::PeerEndpoint;
 
 const CHUNKS: u8 = 20;
 const CHUNK_BYTES: usize = 100_000;
@@ -23,8 +23,8 @@ enum Cut {
 }
 
 /// Forwards connections to `to`, and cuts each within its fourth chunk. Returns its address, and counts the cuts.
-fn relay(to: &Address, cut: Cut, cuts: &Arc<AtomicUsize>) -> Address {
-    let Endpoint::Tcp { port: to, .. } = to.endpoint else { panic!("not a TCP address") };
+fn relay(to: &PeerAddress, cut: Cut, cuts: &Arc<AtomicUsize>) -> PeerAddress {
+    let PeerEndpoint::Tcp { port: to, .. } = to.endpoint else { panic!("not a TCP address") };
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let cuts = Arc::clone(cuts);
@@ -41,7 +41,7 @@ fn relay(to: &Address, cut: Cut, cuts: &Arc<AtomicUsize>) -> Address {
             }
         }
     });
-    Address::plain("127.0.0.1", port)
+    PeerAddress::plain("127.0.0.1", port)
 }
 
 /// Copies one direction. End 0 is the sender, and `bytes` counts what it has sent.

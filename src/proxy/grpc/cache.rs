@@ -66,7 +66,7 @@ pub(super) struct Cache {
 }
 
 /// A serializable read that has missed the cache, and whose response may be cached when it arrives.
-pub(super) struct Read {
+pub(super) struct MissedRead {
     key: Key,
     span: Span,
     /// The count of key ranges written through the proxy when the read began. Later writes may make its response stale.
@@ -79,7 +79,7 @@ impl Cache {
         &mut self,
         token: &Option<Bytes>,
         message: &Bytes,
-    ) -> Option<Result<Bytes, Read>> {
+    ) -> Option<Result<Bytes, MissedRead>> {
         let request = RangeRequest::decode(message.clone()).ok().filter(|it| it.serializable)?;
         let key = (token.clone(), message.clone());
         if let Some(cached) = self.responses.get(&key)
@@ -90,12 +90,12 @@ impl Cache {
         }
         self.misses += 1;
         let span = Span { begin: request.key, end: request.range_end };
-        Some(Err(Read { key, span, written: self.written }))
+        Some(Err(MissedRead { key, span, written: self.written }))
     }
 
     /// Caches `message`, the response to `read`, unless a concurrent write through the proxy may have changed the keys read.
-    pub(super) fn keep(&mut self, read: Read, message: &Bytes) {
-        let Read { key, span, written } = read;
+    pub(super) fn keep(&mut self, read: MissedRead, message: &Bytes) {
+        let MissedRead { key, span, written } = read;
         let since = usize::try_from(self.written - written).unwrap_or(usize::MAX);
         let is_known = since <= self.writes.len();
         if !is_known || self.writes.iter().rev().take(since).any(|write| write.overlaps(&span)) {

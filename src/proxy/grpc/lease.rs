@@ -16,7 +16,7 @@ use urd_api::node::after;
 use urd_api::v3::requests::decode;
 use urd_base::error::Unavailable;
 use urd_base::ids::LeaseId;
-use urd_client::{Metadata, Raw, Responses};
+use urd_client::{Metadata, Raw, ResponseReceiver};
 use urd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use urd_rpc::{Code, Method, ReplyStream, Status};
 use urd_runtime as runtime;
@@ -151,7 +151,7 @@ enum Next {
 
 fn poll_cluster(
     renewals: &Renewals,
-    responses: &mut Responses<Raw>,
+    responses: &mut ResponseReceiver<Raw>,
     context: &mut Context<'_>,
 ) -> Poll<Next> {
     renewals.waker.borrow_mut().register(context.waker());

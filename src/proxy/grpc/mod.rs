@@ -26,15 +26,15 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use urd_client::tls::{self, Identity};
-use urd_client::{Client, Source};
+use urd_client::tls::{self, TlsIdentity};
+use urd_client::{Client, SourceCluster};
 use urd_net as net;
 use urd_rpc::Scope;
 use urd_runtime as runtime;
 use urd_system::certificate::own_certificate;
 
 use self::proxy::Proxy;
-pub use self::settings::{Resolver, Settings};
+pub use self::settings::{ProxySettings, Resolver};
 
 pub struct GrpcProxy {
     /// For each listener: the services that it offers, its address, and whether it uses TLS.
@@ -43,11 +43,11 @@ pub struct GrpcProxy {
     /// Set if the proxy creates a self-signed certificate (`--auto-tls`).
     pub own: Option<OwnCertificate>,
     /// The cluster that requests are forwarded to.
-    pub cluster: Source,
+    pub cluster: SourceCluster,
     /// `--endpoints-auto-sync-interval`: how often the proxy fetches the members' client URLs. Zero means never.
     pub sync_interval: Duration,
     pub connections: net::Options,
-    pub settings: Settings,
+    pub settings: ProxySettings,
 }
 
 /// The self-signed certificate of `--auto-tls`.
@@ -68,7 +68,7 @@ impl GrpcProxy {
                 let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
                 Some(own_certificate(directory, "proxy", &self.tls, &hosts, *years)?)
             }
-            None if self.tls.has_certificate() => Some(Identity::load(&self.tls)?),
+            None if self.tls.has_certificate() => Some(TlsIdentity::load(&self.tls)?),
             None => None,
         };
         if let Some(identity) = &identity {

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use urd_base::error::Unavailable;
-use urd_client::{Metadata, Raw, Requests, Responses};
+use urd_client::{Metadata, Raw, RequestSender, ResponseReceiver};
 use urd_rpc::{Method, ReplyStream, Status};
 
 use super::proxy::{Proxy, copied};
@@ -59,9 +59,9 @@ enum Next {
 }
 
 struct Passing {
-    responses: Responses<Raw>,
+    responses: ResponseReceiver<Raw>,
     /// Sends the client's requests to the cluster. `None` once the client has sent its last request.
-    requests: Option<Requests<Raw>>,
+    requests: Option<RequestSender<Raw>>,
 }
 
 impl Passing {

@@ -16,15 +16,15 @@ use urd_rpc::{Code, Encoded, Method, Status};
 
 use super::cache::Cache;
 use super::renewals::Renewals;
-use super::settings::Settings;
+use super::settings::ProxySettings;
 use super::users::Users;
-use super::watch::hub::Hub;
+use super::watch::hub::ProxyWatchHub;
 use crate::grpc::standalone::Front;
 
 pub struct Proxy {
     pub(super) client: Client,
-    pub(super) settings: Settings,
-    pub(super) hub: RefCell<Hub>,
+    pub(super) settings: ProxySettings,
+    pub(super) hub: RefCell<ProxyWatchHub>,
     /// The clients' lease keep-alives, grouped by auth token. The key `None` is for clients without a token.
     pub(super) renewals: RefCell<BTreeMap<Option<Bytes>, Rc<Renewals>>>,
     pub(super) cache: RefCell<Cache>,
@@ -36,9 +36,9 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    pub fn new(client: Client, settings: Settings, front: Front) -> Proxy {
+    pub fn new(client: Client, settings: ProxySettings, front: Front) -> Proxy {
         let host_name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let hub = RefCell::new(Hub::new(settings.namespace.clone()));
+        let hub = RefCell::new(ProxyWatchHub::new(settings.namespace.clone()));
         Proxy {
             client,
             settings,

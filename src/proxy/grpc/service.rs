@@ -86,16 +86,16 @@ impl Service for Proxy {
         .detach();
     }
 
-    fn gateway(&self) -> Option<gateway::Settings<'_>> {
+    fn gateway(&self) -> Option<gateway::GatewaySettings<'_>> {
         // `is_auth_enabled` would make the JSON gateway reject client certificates with a common name. That is needless here: the
         // proxy never authenticates users by certificate.
-        Some(gateway::Settings { origins: &self.origins, is_auth_enabled: false })
+        Some(gateway::GatewaySettings { origins: &self.origins, is_auth_enabled: false })
     }
 
     async fn http(
         self: &Rc<Self>,
         _: Scope,
-        _: &Rc<urd_rpc::Client>,
+        _: &Rc<urd_rpc::ClientInfo>,
         request: http::Request<Bytes>,
     ) -> http::Response<Body> {
         pages::serve(self, &request).await.map(Body::Whole)

@@ -12,7 +12,7 @@ pub struct Resolver {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Settings {
+pub struct ProxySettings {
     /// `--max-send-bytes`: size of the largest request that is passed on.
     pub sent_bytes_max: usize,
     /// `--max-recv-bytes`: size of the largest response that is passed on.

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use urd_base::limits;
 use urd_net as net;
 use urd_rpc::Service;
-use urd_rpc::counters::Calls;
+use urd_rpc::counters::CallCounters;
 use urd_runtime as runtime;
 use urd_system::executor::{join, spawn};
 use urd_system::service_manager::ServiceManager;
@@ -20,7 +20,7 @@ pub struct Front {
     /// True once the proxy is shutting down, and must end its gRPC streams.
     pub is_draining: watch::Receiver<bool>,
     /// Counters of the gRPC calls that the proxy serves.
-    pub calls: Arc<Calls>,
+    pub calls: Arc<CallCounters>,
 }
 
 /// Runs the gRPC proxy until SIGTERM or SIGINT. `make` creates the handler of its calls, on the proxy's executor. Fails if the

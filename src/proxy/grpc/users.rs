@@ -14,7 +14,7 @@ const TOKENS_MAX: usize = 100_000;
 
 /// The user on whose behalf the proxy watches. Only clients with the same identity share a watch at the cluster.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Identity {
+pub enum WatchIdentity {
     /// A client without a token.
     #[default]
     Guest,
@@ -50,27 +50,27 @@ impl Users {
         }
     }
 
-    pub(super) fn identity(&self, token: &Option<Bytes>) -> Identity {
-        let Some(token) = token else { return Identity::Guest };
+    pub(super) fn identity(&self, token: &Option<Bytes>) -> WatchIdentity {
+        let Some(token) = token else { return WatchIdentity::Guest };
         match self.names.get(token) {
-            Some(name) => Identity::User(name.clone()),
-            None => Identity::Token(token.clone()),
+            Some(name) => WatchIdentity::User(name.clone()),
+            None => WatchIdentity::Token(token.clone()),
         }
     }
 
     /// The auth token with which the proxy watches for `identity`. `None` for clients without a token, and until the cluster has
     /// accepted a token of the user.
-    pub(super) fn token(&self, identity: &Identity) -> Option<Bytes> {
+    pub(super) fn token(&self, identity: &WatchIdentity) -> Option<Bytes> {
         match identity {
-            Identity::Guest => None,
-            Identity::Token(token) => Some(token.clone()),
-            Identity::User(name) => self.accepted.get(name).cloned(),
+            WatchIdentity::Guest => None,
+            WatchIdentity::Token(token) => Some(token.clone()),
+            WatchIdentity::User(name) => self.accepted.get(name).cloned(),
         }
     }
 
     /// Remembers an auth token that the cluster has accepted, so that the proxy can use it on behalf of the same user.
-    pub(super) fn accept(&mut self, identity: &Identity, token: &Option<Bytes>) {
-        if let (Identity::User(name), Some(token)) = (identity, token) {
+    pub(super) fn accept(&mut self, identity: &WatchIdentity, token: &Option<Bytes>) {
+        if let (WatchIdentity::User(name), Some(token)) = (identity, token) {
             self.accepted.insert(name.clone(), token.clone());
         }
     }
@@ -90,7 +90,7 @@ mod tests {
         }
         let identity = |token: &'static str| users.identity(&Some(token.into()));
         assert!(identity("one") == identity("two") && identity("one") != identity("three"));
-        assert!(users.identity(&None) == Identity::Guest);
+        assert!(users.identity(&None) == WatchIdentity::Guest);
         let app = identity("one");
         let two = Some("two".into());
         assert_eq!(users.token(&app), None);

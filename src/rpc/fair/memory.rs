@@ -1,6 +1,6 @@
 //! The budget of memory for the requests and responses of all connections.
 //!
-//! Connections count what they hold. If they hold too much together, each may hold less from then on ([`Level`]), large
+//! Connections count what they hold. If they hold too much together, each may hold less from then on ([`MemoryPressure`]), large
 //! reads wait, and large requests are refused. Small requests are always accepted.
 
 use std::sync::Arc;
@@ -13,7 +13,7 @@ const CHANGE_BYTES_MIN: usize = 8 * 1024;
 
 /// The memory budget for requests and responses. All shards share it.
 #[derive(Debug)]
-pub struct Memory {
+pub struct MemoryBudget {
     /// The memory limit of the whole process, in bytes.
     limit: AtomicU64,
     budget: AtomicUsize,
@@ -29,7 +29,7 @@ pub struct Memory {
 
 /// Memory pressure: how much of the memory budget for requests and responses is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
+pub enum MemoryPressure {
     Plenty,
     /// At least half of the memory budget for requests and responses is used.
     Short,
@@ -37,14 +37,14 @@ pub enum Level {
     Scarce,
 }
 
-impl Default for Memory {
+impl Default for MemoryBudget {
     /// An unlimited memory budget.
     fn default() -> Self {
         Self::new(u64::MAX)
     }
 }
 
-impl Memory {
+impl MemoryBudget {
     /// Requests and responses may use `1 / PART` of the process's memory. The data need the rest.
     const PART: u64 = 4;
 
@@ -80,12 +80,12 @@ impl Memory {
         self.used.load(Relaxed)
     }
 
-    pub fn level(&self) -> Level {
+    pub fn level(&self) -> MemoryPressure {
         let budget = self.budget();
         match self.used() {
-            used if used >= budget / 4 * 3 => Level::Scarce,
-            used if used >= budget / 2 => Level::Short,
-            _ => Level::Plenty,
+            used if used >= budget / 4 * 3 => MemoryPressure::Scarce,
+            used if used >= budget / 2 => MemoryPressure::Short,
+            _ => MemoryPressure::Plenty,
         }
     }
 
@@ -120,8 +120,8 @@ impl Memory {
     }
 }
 
-/// Each [`Held`] and [`Decoded`] keeps the budget alive, so all of them were dropped before.
-impl Drop for Memory {
+/// Each [`HeldMemory`] and [`Decoded`] keeps the budget alive, so all of them were dropped before.
+impl Drop for MemoryBudget {
     fn drop(&mut self) {
         let counts = [self.used(), self.decoded.load(Relaxed), self.in_calls.load(Relaxed)];
         debug_assert_eq!(counts, [0; 3], "invariant: the counts of memory return to zero");
@@ -130,19 +130,19 @@ impl Drop for Memory {
 
 /// The memory that one connection or one large read holds. Dropping it gives the memory back.
 #[derive(Debug)]
-pub struct Held {
-    memory: Arc<Memory>,
+pub struct HeldMemory {
+    memory: Arc<MemoryBudget>,
     counted: usize,
     is_in_call: bool,
 }
 
-impl Held {
-    pub fn new(memory: Arc<Memory>) -> Self {
+impl HeldMemory {
+    pub fn new(memory: Arc<MemoryBudget>) -> Self {
         Self { memory, counted: 0, is_in_call: false }
     }
 
     /// Tracks memory that a call frees only when it ends, such as the keys of a sorted range. Sending responses frees none of it.
-    pub fn until_the_end(memory: Arc<Memory>) -> Self {
+    pub fn until_the_end(memory: Arc<MemoryBudget>) -> Self {
         Self { memory, counted: 0, is_in_call: true }
     }
 
@@ -168,7 +168,7 @@ impl Held {
     pub fn try_set(&mut self, bytes: usize) -> bool {
         let before = self.counted;
         self.set(bytes);
-        let is_refused = self.counted > before && self.memory.level() == Level::Scarce;
+        let is_refused = self.counted > before && self.memory.level() == MemoryPressure::Scarce;
         if is_refused {
             self.memory.count_refused();
         }
@@ -176,23 +176,23 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for HeldMemory {
     fn drop(&mut self) {
         self.count(0);
     }
 }
 
-/// A reservation of memory for a decoded request, released on drop. It does not count in [`Memory::used`]: large reads pause
-/// while that is too high, so a read could wait forever for the memory that its request holds.
+/// A reservation of memory for a decoded request, released on drop. It does not count in [`MemoryBudget::used`]: large reads
+/// pause while that is too high, so a read could wait forever for the memory that its request holds.
 #[derive(Debug)]
 pub struct Decoded {
-    memory: Arc<Memory>,
+    memory: Arc<MemoryBudget>,
     bytes: usize,
 }
 
 impl Decoded {
     /// Reserves `bytes`. Returns `None`, and counts a refusal, if all decoded requests would then exceed `sum_max` bytes.
-    pub fn reserve(memory: &Arc<Memory>, bytes: usize, sum_max: usize) -> Option<Self> {
+    pub fn reserve(memory: &Arc<MemoryBudget>, bytes: usize, sum_max: usize) -> Option<Self> {
         let sum = memory.decoded.fetch_add(bytes, Relaxed) + bytes;
         let decoded = Self { memory: Arc::clone(memory), bytes };
         if sum > sum_max {
@@ -214,18 +214,18 @@ impl Drop for Decoded {
 const COUNTED_BYTES_MIN: usize = 64 * 1024;
 
 /// Charges the bytes of a large response to the memory budget, until the returned `Bytes` and its clones are dropped.
-pub fn counted(memory: &Arc<Memory>, bytes: Bytes) -> Bytes {
+pub fn counted(memory: &Arc<MemoryBudget>, bytes: Bytes) -> Bytes {
     if bytes.len() < COUNTED_BYTES_MIN {
         return bytes;
     }
-    let mut held = Held::new(Arc::clone(memory));
+    let mut held = HeldMemory::new(Arc::clone(memory));
     held.set(bytes.len());
     Bytes::from_owner(HeldBytes { bytes, _held: held })
 }
 
 struct HeldBytes {
     bytes: Bytes,
-    _held: Held,
+    _held: HeldMemory,
 }
 
 impl AsRef<[u8]> for HeldBytes {
@@ -244,11 +244,11 @@ mod tests {
 
     #[test]
     fn calls_that_wait_for_turns_cannot_stop_them() {
-        let memory = Arc::new(Memory::new(16 * MIB as u64));
-        let mut call = Held::until_the_end(Arc::clone(&memory));
+        let memory = Arc::new(MemoryBudget::new(16 * MIB as u64));
+        let mut call = HeldMemory::until_the_end(Arc::clone(&memory));
         assert!(call.try_set(2 * MIB) && !call.try_set(5 * MIB));
         assert!(!memory.is_exhausted());
-        let mut responses = Held::new(Arc::clone(&memory));
+        let mut responses = HeldMemory::new(Arc::clone(&memory));
         responses.set(MIB);
         assert!(memory.is_exhausted() && call.try_set(4 * MIB));
         drop((call, responses));
@@ -257,26 +257,26 @@ mod tests {
 
     #[test]
     fn levels_follow_what_connections_hold() {
-        let memory = Arc::new(Memory::new(4 * 10 * MIB as u64));
-        assert_eq!((memory.budget(), memory.level()), (10 * MIB, Level::Plenty));
-        let mut one = Held::new(Arc::clone(&memory));
-        let mut other = Held::new(Arc::clone(&memory));
+        let memory = Arc::new(MemoryBudget::new(4 * 10 * MIB as u64));
+        assert_eq!((memory.budget(), memory.level()), (10 * MIB, MemoryPressure::Plenty));
+        let mut one = HeldMemory::new(Arc::clone(&memory));
+        let mut other = HeldMemory::new(Arc::clone(&memory));
         one.set(5 * MIB);
-        assert_eq!(memory.level(), Level::Short);
+        assert_eq!(memory.level(), MemoryPressure::Short);
         other.set(3 * MIB);
-        assert_eq!((memory.level(), memory.is_exhausted()), (Level::Scarce, false));
+        assert_eq!((memory.level(), memory.is_exhausted()), (MemoryPressure::Scarce, false));
         other.set(5 * MIB);
         assert!(memory.is_exhausted());
         one.set(0);
-        assert_eq!(memory.level(), Level::Short);
+        assert_eq!(memory.level(), MemoryPressure::Short);
         drop(other);
-        assert_eq!((memory.used(), memory.level()), (0, Level::Plenty));
-        assert_eq!(Memory::default().level(), Level::Plenty);
+        assert_eq!((memory.used(), memory.level()), (0, MemoryPressure::Plenty));
+        assert_eq!(MemoryBudget::default().level(), MemoryPressure::Plenty);
     }
 
     #[test]
     fn a_response_counts_until_its_last_part_is_dropped() {
-        let memory = Arc::new(Memory::new(1 << 40));
+        let memory = Arc::new(MemoryBudget::new(1 << 40));
         let mut response = counted(&memory, vec![7; MIB].into());
         let part = response.split_to(100);
         drop(response);
@@ -290,10 +290,10 @@ mod tests {
     /// The sum is wrong by less than one small change for each connection, and right again at the end.
     #[test]
     fn the_sum_follows_any_changes() {
-        let memory = Arc::new(Memory::new(1 << 40));
+        let memory = Arc::new(MemoryBudget::new(1 << 40));
         let mut random = SplitMix64::new(1);
-        let mut held: Vec<(Held, usize)> =
-            (0..10).map(|_| (Held::new(Arc::clone(&memory)), 0)).collect();
+        let mut held: Vec<(HeldMemory, usize)> =
+            (0..10).map(|_| (HeldMemory::new(Arc::clone(&memory)), 0)).collect();
         for _ in 0..10_000 {
             let nth = random.draw() as usize % held.len();
             let bytes = random.draw() as usize % (4 * CHANGE_BYTES_MIN);

@@ -6,12 +6,12 @@
 //!
 //! - [`Rounds`] is the queue: users take turns, then the connections of a user, then the calls of a connection.
 //! - [`Turns`] lets a task wait for its turn. The shard's executor grants them (`server/shard/slices`).
-//! - [`Memory`] is the budget for requests and responses.
+//! - [`MemoryBudget`] is the budget for requests and responses.
 
 mod memory;
 mod rounds;
 mod turns;
 
-pub use self::memory::{Decoded, Held, Level, Memory, counted};
-pub use self::rounds::{Rounds, Share, Waiting};
+pub use self::memory::{Decoded, HeldMemory, MemoryBudget, MemoryPressure, counted};
+pub use self::rounds::{QueuedCounts, Rounds, Share};
 pub use self::turns::{Credit, Turns};

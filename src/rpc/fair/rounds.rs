@@ -21,7 +21,7 @@ pub struct Rounds<T> {
 
 /// The numbers of queued items of one user, and of one of its connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Waiting {
+pub struct QueuedCounts {
     pub user: usize,
     pub connection: usize,
 }
@@ -68,10 +68,10 @@ impl<T> Rounds<T> {
     }
 
     /// Counts the queued items of the user and of the connection that `share` names.
-    pub fn of(&self, share: &Share) -> Waiting {
-        let Some(user) = self.users.queues.get(&share.user) else { return Waiting::default() };
+    pub fn of(&self, share: &Share) -> QueuedCounts {
+        let Some(user) = self.users.queues.get(&share.user) else { return QueuedCounts::default() };
         let connection = user.queues.get(&share.connection).map_or(0, VecDeque::len);
-        Waiting { user: user.len, connection }
+        QueuedCounts { user: user.len, connection }
     }
 }
 
@@ -150,8 +150,8 @@ mod tests {
             rounds.push(&share("", connection), item);
         }
         assert_eq!(rounds.len(), 6);
-        assert_eq!(rounds.of(&share("", 3)), Waiting { user: 6, connection: 2 });
-        assert_eq!(rounds.of(&share("other", 3)), Waiting::default());
+        assert_eq!(rounds.of(&share("", 3)), QueuedCounts { user: 6, connection: 2 });
+        assert_eq!(rounds.of(&share("other", 3)), QueuedCounts::default());
         assert_eq!(drained(&mut rounds), ["1a", "2a", "3a", "1b", "3b", "1c"]);
         assert!(rounds.is_empty());
     }

@@ -7,7 +7,7 @@ use std::task::{Poll, Waker};
 
 use tokio::sync::oneshot;
 
-use super::memory::Memory;
+use super::memory::MemoryBudget;
 use super::rounds::{Rounds, Share};
 
 /// Most large reads that one connection may have queued. etcd refuses requests if 5,000 wait in the whole member.
@@ -27,7 +27,7 @@ pub struct Credit(usize);
 /// A shard's fair scheduler for large reads: each waits for a turn, in which it does one bounded step of its work.
 #[derive(Default)]
 pub struct Turns {
-    memory: Arc<Memory>,
+    memory: Arc<MemoryBudget>,
     waiting: RefCell<Rounds<Waiting>>,
     /// Wakes the task that grants turns to large reads. It sleeps while none is queued.
     granter: RefCell<Option<Waker>>,
@@ -36,7 +36,7 @@ pub struct Turns {
 struct Waiting {
     /// Wakes the waiting task. `None` once its turn is granted.
     grant: Option<oneshot::Sender<()>>,
-    memory: Arc<Memory>,
+    memory: Arc<MemoryBudget>,
 }
 
 impl Waiting {
@@ -53,12 +53,12 @@ impl Drop for Waiting {
 }
 
 impl Turns {
-    pub fn new(memory: Arc<Memory>) -> Self {
+    pub fn new(memory: Arc<MemoryBudget>) -> Self {
         Self { memory, waiting: RefCell::default(), granter: RefCell::default() }
     }
 
     /// The memory budget. No large read gets a turn while the budget is exhausted.
-    pub fn memory(&self) -> &Arc<Memory> {
+    pub fn memory(&self) -> &Arc<MemoryBudget> {
         &self.memory
     }
 
@@ -132,7 +132,7 @@ mod tests {
     use std::pin::pin;
     use std::task::Context;
 
-    use super::super::memory::Held;
+    use super::super::memory::HeldMemory;
     use super::*;
 
     const fn share(connection: u64) -> Share {
@@ -202,10 +202,10 @@ mod tests {
 
     #[test]
     fn turns_wait_for_memory() {
-        let memory = Arc::new(Memory::new(4 << 20));
+        let memory = Arc::new(MemoryBudget::new(4 << 20));
         let turns = Turns::new(Arc::clone(&memory));
         let context = &mut Context::from_waker(Waker::noop());
-        let mut held = Held::new(Arc::clone(&memory));
+        let mut held = HeldMemory::new(Arc::clone(&memory));
         held.set(1 << 20);
         let share = share(1);
         let mut waits = pin!(turns.next(&share));

@@ -16,17 +16,17 @@ use std::task::{Context, Poll};
 use bytes::{Bytes, BytesMut};
 use http::{Response, StatusCode};
 
-use super::connection::{Backlog, Connection};
+use super::connection::{Backlog, GatewayConnection};
 use super::errors::{self, response};
-use super::large::Writer;
+use super::large::JsonWriter;
 use super::messages::describe;
-use super::requests::Requests;
+use super::requests::JsonRequests;
 use super::routes::Route;
 use crate::body::{Body, Pieces};
 use crate::encoded::Encoded;
-use crate::fair::{Held, Level, Memory, counted};
+use crate::fair::{HeldMemory, MemoryBudget, MemoryPressure, counted};
 use crate::method::Streaming;
-use crate::reply::{Cancelled, Event, Proven, Reply, ReplyStream, Respond};
+use crate::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond};
 use crate::status::{Code, DROPPED, Status};
 use crate::waker::WakerSlot;
 
@@ -43,7 +43,7 @@ const WHOLE_PART_OF_BUDGET: usize = 32;
 /// The state of one call of the gateway, shared by the service's reply and the HTTP response.
 pub(super) struct Exchange {
     route: &'static Route,
-    memory: Arc<Memory>,
+    memory: Arc<MemoryBudget>,
     state: RefCell<State>,
 }
 
@@ -62,7 +62,7 @@ struct State {
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
     /// Converts the large message that the client is reading to JSON, part by part.
-    writer: Option<Writer>,
+    writer: Option<JsonWriter>,
     end: Option<Status>,
     has_left: bool,
     /// Wakes the task of the HTTP response.
@@ -75,8 +75,8 @@ impl Exchange {
     /// Creates the service's end and the HTTP client's end of a call. `requests` is set if the method streams its requests.
     pub(super) fn begin(
         route: &'static Route,
-        requests: Option<Requests>,
-        connection: &Connection,
+        requests: Option<JsonRequests>,
+        connection: &GatewayConnection,
     ) -> (GatewayReply, ClientEnd) {
         let memory = Arc::clone(&connection.memory);
         let exchange = Rc::new(Self { route, memory, state: RefCell::default() });
@@ -90,7 +90,8 @@ impl Exchange {
     fn is_small(&self, bytes: usize) -> bool {
         let bytes_max = if self.is_stream() { WHOLE_LINE_BYTES_MAX } else { WHOLE_BYTES_MAX };
         let bytes_max = bytes_max.min(self.memory.budget() / WHOLE_PART_OF_BUDGET);
-        bytes <= WAITING_BYTES_MAX || (bytes <= bytes_max && self.memory.level() == Level::Plenty)
+        bytes <= WAITING_BYTES_MAX
+            || (bytes <= bytes_max && self.memory.level() == MemoryPressure::Plenty)
     }
 
     /// The JSON text before and after each message: a stream wraps its messages in `{"result":...}` lines.
@@ -113,8 +114,8 @@ impl Exchange {
         Ok(counted(&self.memory, json.into()))
     }
 
-    fn writer(&self, message_bytes: usize) -> Writer {
-        Writer::new(describe(self.route.method).output(), message_bytes)
+    fn writer(&self, message_bytes: usize) -> JsonWriter {
+        JsonWriter::new(describe(self.route.method).output(), message_bytes)
     }
 
     /// Converts the next part of a large response message from protobuf to JSON.
@@ -197,7 +198,7 @@ impl Drop for Sender {
 
 pub(super) struct GatewayReply {
     sender: Sender,
-    requests: Option<Requests>,
+    requests: Option<JsonRequests>,
     connection: u64,
     backlog: Rc<dyn Backlog>,
 }
@@ -220,7 +221,7 @@ impl Respond for GatewayReply {
         None
     }
 
-    fn record(&mut self, _: Event<'_>) {}
+    fn record(&mut self, _: CallEvent<'_>) {}
 }
 
 impl Reply for GatewayReply {
@@ -249,7 +250,7 @@ impl Reply for GatewayReply {
 /// The service's end of a gateway response that has several messages, or a large one in parts.
 struct GatewayStream {
     sender: Sender,
-    requests: Option<Requests>,
+    requests: Option<JsonRequests>,
     /// The parts so far of a response message that is small enough to be converted to JSON at once.
     collected: Option<Collected>,
 }
@@ -257,7 +258,7 @@ struct GatewayStream {
 struct Collected {
     bytes: BytesMut,
     missing: usize,
-    _held: Held,
+    _held: HeldMemory,
 }
 
 impl GatewayStream {
@@ -304,7 +305,7 @@ impl ReplyStream for GatewayStream {
         if !exchange.is_small(missing) {
             return self.sender.queue(Waiting::Begin(missing));
         }
-        let mut held = Held::until_the_end(Arc::clone(&exchange.memory));
+        let mut held = HeldMemory::until_the_end(Arc::clone(&exchange.memory));
         held.set(missing);
         self.collected =
             Some(Collected { bytes: BytesMut::with_capacity(missing), missing, _held: held });
@@ -371,7 +372,7 @@ impl ClientEnd {
 
     /// Whether the client has read the beginning of a message, but not its end.
     fn is_in_message(&self) -> bool {
-        self.exchange.state.borrow().writer.as_ref().is_some_and(Writer::has_begun)
+        self.exchange.state.borrow().writer.as_ref().is_some_and(JsonWriter::has_begun)
     }
 
     /// Waits for the first message, which decides the HTTP status.

@@ -15,7 +15,7 @@ use crate::status::{Code, Status};
 const HEAD_BYTES_MAX: usize = 20;
 
 /// Converts one encoded response to JSON, part by part.
-pub(super) struct Writer {
+pub(super) struct JsonWriter {
     /// The stack of nested protobuf messages whose JSON objects are still open, the outermost first.
     open: Vec<Object>,
     /// Bytes of the protobuf message that have been converted to JSON so far.
@@ -37,7 +37,7 @@ struct Object {
 
 struct Malformed;
 
-impl Writer {
+impl JsonWriter {
     /// Creates a converter to JSON for a protobuf message of type `message` that is `bytes` bytes long.
     pub(super) fn new(message: MessageDescriptor, bytes: usize) -> Self {
         let open = vec![Object { message, end: bytes, last: None }];
@@ -196,7 +196,7 @@ mod tests {
     fn assert_same_json(method: Method, response: &(impl Message + Serialize)) {
         let message = response.encode_to_vec();
         for size in [1, 2, 3, 7, 100, message.len()] {
-            let mut writer = Writer::new(describe(method).output(), message.len());
+            let mut writer = JsonWriter::new(describe(method).output(), message.len());
             let mut json = Vec::new();
             for part in message.chunks(size) {
                 assert!(!writer.has_ended() && writer.rest.len() < HEAD_BYTES_MAX);
@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn a_malformed_message_is_an_error() {
         for message in [&[0xff; 30][..], b"\x12\x05\x0a\x09key"] {
-            let mut writer = Writer::new(describe(Method::Range).output(), message.len());
+            let mut writer = JsonWriter::new(describe(Method::Range).output(), message.len());
             assert!(writer.write(message, &mut Vec::new()).is_err());
         }
     }

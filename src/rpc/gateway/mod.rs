@@ -30,13 +30,13 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode, header};
 
-pub use self::connection::{Backlog, Connection, OneAtATime, body_bytes_max};
+pub use self::connection::{Backlog, GatewayConnection, OneAtATime, body_bytes_max};
 pub use self::errors::{last_line, refusal, refuse};
 use self::exchange::{ClientEnd, Exchange};
-use self::requests::Requests;
+use self::requests::JsonRequests;
 use self::routes::Route;
 use super::body::Body;
-use super::call::{Call, Client, Credentials};
+use super::call::{Call, ClientInfo, Credentials};
 use super::cors::Origins;
 use super::responses::plain;
 use super::status::{Code, Status};
@@ -46,7 +46,7 @@ use crate::Secret;
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 
 /// The settings of the JSON gateway, which the service provides.
-pub struct Settings<'a> {
+pub struct GatewaySettings<'a> {
     /// Origins that browsers may use the gateway from.
     pub origins: &'a Origins,
     /// Whether authentication is enabled for the v3 API.
@@ -79,8 +79,8 @@ fn find(path: &str) -> Option<&'static Route> {
 /// Answers a request to the JSON gateway. `call` passes the resulting gRPC call to the service. The caller adds the CORS headers.
 /// Dropping the future, or the body that it returns, cancels the call.
 pub async fn serve(
-    settings: &Settings<'_>,
-    connection: &Connection,
+    settings: &GatewaySettings<'_>,
+    connection: &GatewayConnection,
     request: Request<Body>,
     call: impl FnOnce(Call),
 ) -> Response<Body> {
@@ -101,7 +101,7 @@ pub async fn serve(
 fn begin(
     parts: &http::request::Parts,
     body: Body,
-    connection: &Connection,
+    connection: &GatewayConnection,
 ) -> Result<(Call, ClientEnd), Status> {
     let client = &connection.client;
     let message_bytes_max = connection.message_bytes_max;
@@ -111,7 +111,7 @@ fn begin(
     }
     let (message, requests) = match body {
         body if route.method.streams_requests() => {
-            (Bytes::new(), Some(Requests::new(route, body, connection)))
+            (Bytes::new(), Some(JsonRequests::new(route, body, connection)))
         }
         Body::Whole(body) => {
             (route.codec.read_message(route.method, &body, message_bytes_max)?, None)
@@ -143,7 +143,7 @@ fn metadata<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
 
 /// The credentials of a gateway request: only the auth token in its headers. The client's certificate authenticates no user, as
 /// in etcd, whose gateway forwards requests over a separate gRPC connection.
-fn credentials(headers: &HeaderMap, client: &Rc<Client>) -> Credentials {
+fn credentials(headers: &HeaderMap, client: &Rc<ClientInfo>) -> Credentials {
     let token = metadata(headers, "token")
         .or_else(|| headers.get(header::AUTHORIZATION))
         .or_else(|| metadata(headers, "authorization"));

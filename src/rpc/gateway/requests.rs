@@ -8,36 +8,36 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes, BytesMut};
 use urd_base::error::Unavailable;
 
-use super::connection::{Connection, body_bytes_max};
+use super::connection::{GatewayConnection, body_bytes_max};
 use super::routes::Route;
 use crate::body::Body;
-use crate::fair::{Held, Level, Memory};
+use crate::fair::{HeldMemory, MemoryBudget, MemoryPressure};
 use crate::status::{Status, too_large};
 
-/// Most bytes of an incomplete JSON request that a stream may buffer under severe memory pressure (`Level::Scarce`).
+/// Most bytes of an incomplete JSON request that a stream may buffer under severe memory pressure (`MemoryPressure::Scarce`).
 const SCARCE_BYTES_MAX: usize = 256 * 1024;
 
 /// Splits an HTTP body into the JSON objects of a request stream.
-pub(super) struct Requests {
+pub(super) struct JsonRequests {
     route: &'static Route,
     /// The rest of the HTTP request's body. `None` once it has ended.
     body: Option<Body>,
     unread: BytesMut,
     /// Counts the bytes of `unread` in the memory budget.
-    held: Held,
-    memory: Arc<Memory>,
+    held: HeldMemory,
+    memory: Arc<MemoryBudget>,
     scanner: Scanner,
     message_bytes_max: usize,
 }
 
-impl Requests {
-    pub(super) fn new(route: &'static Route, body: Body, connection: &Connection) -> Self {
+impl JsonRequests {
+    pub(super) fn new(route: &'static Route, body: Body, connection: &GatewayConnection) -> Self {
         Self {
             route,
             body: Some(body),
             unread: BytesMut::new(),
             scanner: Scanner::default(),
-            held: Held::new(Arc::clone(&connection.memory)),
+            held: HeldMemory::new(Arc::clone(&connection.memory)),
             memory: Arc::clone(&connection.memory),
             message_bytes_max: connection.message_bytes_max,
         }
@@ -58,7 +58,8 @@ impl Requests {
                 return Poll::Ready(Some(self.read(&object)));
             }
             self.held.set(self.unread.len());
-            if self.unread.len() > SCARCE_BYTES_MAX && self.memory.level() == Level::Scarce {
+            if self.unread.len() > SCARCE_BYTES_MAX && self.memory.level() == MemoryPressure::Scarce
+            {
                 self.memory.count_refused();
                 self.end();
                 return Poll::Ready(Some(Err(Unavailable::TooManyRequests.into())));

@@ -31,13 +31,18 @@ fn ask(request: Request<Body>, call: impl FnOnce(Call)) -> Response<Body> {
 }
 
 fn ask_as(
-    client: &Rc<Client>,
+    client: &Rc<ClientInfo>,
     is_auth_enabled: bool,
     request: Request<Body>,
     call: impl FnOnce(Call),
 ) -> Response<Body> {
-    let settings = Settings { origins: &Origins::default(), is_auth_enabled };
-    block_on(serve(&settings, &Connection::unlimited(Rc::clone(client), BYTES_MAX), request, call))
+    let settings = GatewaySettings { origins: &Origins::default(), is_auth_enabled };
+    block_on(serve(
+        &settings,
+        &GatewayConnection::unlimited(Rc::clone(client), BYTES_MAX),
+        request,
+        call,
+    ))
 }
 
 /// The status and the text of a response that does not come in pieces.
@@ -246,9 +251,11 @@ fn a_reply_has_the_backlog_of_its_connection() {
             true
         }
     }
-    let settings = Settings { origins: &Origins::default(), is_auth_enabled: false };
-    let connection =
-        Connection { backlog: Rc::new(Busy), ..Connection::unlimited(Rc::default(), BYTES_MAX) };
+    let settings = GatewaySettings { origins: &Origins::default(), is_auth_enabled: false };
+    let connection = GatewayConnection {
+        backlog: Rc::new(Busy),
+        ..GatewayConnection::unlimited(Rc::default(), BYTES_MAX)
+    };
     let mut seen = None;
     block_on(serve(&settings, &connection, request("/v3/kv/put", "{}"), |call| {
         seen = Some((call.reply.under_way(), call.reply.congested()));
@@ -333,7 +340,7 @@ fn headers_are_metadata() {
 
 #[test]
 fn a_certificate_proves_no_user() {
-    let client = Rc::new(Client { common_name: Some("root".into()), ..Client::default() });
+    let client = Rc::new(ClientInfo { common_name: Some("root".into()), ..ClientInfo::default() });
     let range = || request("/v3/kv/range", "{}");
     ask_as(&client, false, range(), |call| {
         assert_eq!(call.credentials.client.common_name, None);
@@ -460,8 +467,8 @@ fn a_service_that_waits_for_a_request_is_woken_when_the_client_leaves() {
 #[test]
 fn dropping_a_response_cancels_the_call() {
     let reply = RefCell::new(None);
-    let settings = Settings { origins: &Origins::default(), is_auth_enabled: false };
-    let connection = Connection::unlimited(Rc::default(), BYTES_MAX);
+    let settings = GatewaySettings { origins: &Origins::default(), is_auth_enabled: false };
+    let connection = GatewayConnection::unlimited(Rc::default(), BYTES_MAX);
     {
         let request = request("/v3/kv/range", "{}");
         let answer = serve(&settings, &connection, request, |call| {

@@ -19,13 +19,13 @@ const FIRST_BUFFERS: u16 = 64;
 const ADDED_BUFFERS: u16 = 8;
 pub(super) const BUFFER_BYTES: usize = 4096;
 
-/// A buffer that the kernel has filled, and does not touch until [`Buffers::give_back`].
-pub(super) struct Filled {
+/// A buffer that the kernel has filled, and does not touch until [`ReceiveBuffers::give_back`].
+pub(super) struct FilledBuffer {
     id: u16,
     bytes: usize,
 }
 
-pub(super) struct Buffers {
+pub(super) struct ReceiveBuffers {
     /// The circular list of free buffers, which is shared with the kernel.
     list: MmapRaw,
     memory: MmapRaw,
@@ -33,11 +33,11 @@ pub(super) struct Buffers {
     tail: Cell<u16>,
     /// The number of buffers that were ever in use.
     count: Cell<u16>,
-    /// The number of [`Filled`] buffers.
+    /// The number of [`FilledBuffer`] buffers.
     held: Cell<u16>,
 }
 
-impl Buffers {
+impl ReceiveBuffers {
     /// # Safety
     /// The result must outlive all receives of `ring`.
     pub(super) unsafe fn register(ring: &IoUring) -> io::Result<Self> {
@@ -79,22 +79,22 @@ impl Buffers {
     ///
     /// # Safety
     /// `id` and `bytes` are those of a completion of this ring, which is passed only once.
-    pub(super) unsafe fn take(&self, id: u16, bytes: usize) -> Filled {
+    pub(super) unsafe fn take(&self, id: u16, bytes: usize) -> FilledBuffer {
         assert!(
             id < BUFFERS && bytes <= BUFFER_BYTES,
             "invariant: the kernel fills a buffer of the list"
         );
         self.held.set(self.held.get() + 1);
-        Filled { id, bytes }
+        FilledBuffer { id, bytes }
     }
 
-    pub(super) fn bytes<'a>(&'a self, filled: &'a Filled) -> &'a [u8] {
+    pub(super) fn bytes<'a>(&'a self, filled: &'a FilledBuffer) -> &'a [u8] {
         // SAFETY: the buffer is part of `memory`. It is not in the list while `filled` exists, so the kernel does not write to
         // it.
         unsafe { std::slice::from_raw_parts(self.address(filled.id), filled.bytes) }
     }
 
-    pub(super) fn give_back(&self, filled: Filled) {
+    pub(super) fn give_back(&self, filled: FilledBuffer) {
         self.held.set(self.held.get() - 1);
         self.provide(filled.id);
     }

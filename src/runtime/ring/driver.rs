@@ -20,7 +20,7 @@ use io_uring::types::Fd;
 use rustix::io::Errno;
 
 use super::crowd::GATHERED_MAX;
-use super::queue::{Owner, RING, Ring, Urgency};
+use super::queue::{RING, RequestOwner, Ring, Urgency};
 use super::wakers::{Mailbox, Tracked, WAKERS, Wakers};
 use crate::alarm::SOON;
 use crate::entered::Entered;
@@ -147,7 +147,7 @@ impl Doorbell {
     }
 }
 
-impl Owner for Doorbell {
+impl RequestOwner for Doorbell {
     fn complete(self: Rc<Self>, _: &Ring, _: Result<usize, Errno>, _: u32) {
         self.is_read.set(false);
     }

@@ -21,16 +21,16 @@ use io_uring::{cqueue, opcode};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 
-use super::buffers::{BUFFER_BYTES, Buffers, Filled, GROUP};
+use super::buffers::{BUFFER_BYTES, FilledBuffer, GROUP, ReceiveBuffers};
 use super::crowd::Period;
-use super::queue::{Key, Owner, Ring, Urgency};
+use super::queue::{RequestOwner, Ring, RingRequestKey, Urgency};
 
 /// A socket that has more unread buffers than this stops its multishot receive.
 const UNREAD_MAX: usize = 2;
 
 /// Whether a read consumes the bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reading {
+pub(super) enum ReadMode {
     Take,
     Peek,
 }
@@ -42,8 +42,8 @@ enum Source {
     Idle,
     /// `recv` may find bytes.
     Readable,
-    Polling(Key),
-    Multishot(Key),
+    Polling(RingRequestKey),
+    Multishot(RingRequestKey),
     /// A cancelled multishot receive, which may still fill buffers.
     Stopping,
     /// The socket's EOF, or its error.
@@ -57,7 +57,7 @@ pub(super) struct Inbound {
 
 struct State {
     source: Source,
-    unread: VecDeque<Filled>,
+    unread: VecDeque<FilledBuffer>,
     /// Bytes of the first unread buffer that the reader has taken.
     taken: usize,
     /// Bytes that `recv` has returned since the socket was last empty.
@@ -87,14 +87,14 @@ impl Inbound {
         ring: &Ring,
         context: &Context<'_>,
         buffer: &mut [u8],
-        reading: Reading,
+        reading: ReadMode,
     ) -> Poll<Result<usize, Errno>> {
         let state = &mut *self.state.borrow_mut();
         if let Some(buffers) = ring.buffers()
             && !state.unread.is_empty()
         {
             let copied = state.copy(buffers, buffer);
-            if reading == Reading::Take {
+            if reading == ReadMode::Take {
                 state.consume(buffers, copied);
             }
             return Poll::Ready(Ok(copied));
@@ -110,7 +110,7 @@ impl Inbound {
         }
         if matches!(state.source, Source::Idle) {
             let is_bulk = std::mem::take(&mut state.burst) > UNREAD_MAX * BUFFER_BYTES;
-            state.source = self.wait(ring, !is_bulk && reading == Reading::Take);
+            state.source = self.wait(ring, !is_bulk && reading == ReadMode::Take);
         }
         match &mut state.reader {
             Some(reader) => reader.clone_from(context.waker()),
@@ -122,7 +122,7 @@ impl Inbound {
     /// Queues the request that waits for the next bytes.
     fn wait(self: &Rc<Self>, ring: &Ring, wants_multishot: bool) -> Source {
         let socket = Fd(self.socket.as_raw_fd());
-        let has_buffer = ring.buffers().is_some_and(Buffers::has_free);
+        let has_buffer = ring.buffers().is_some_and(ReceiveBuffers::has_free);
         // SAFETY: `self` keeps the socket open. The entries name no memory but the ring's buffers.
         let queue = |entry| unsafe { ring.queue(entry, self.clone(), Urgency::Later) };
         match wants_multishot && has_buffer {
@@ -150,9 +150,9 @@ impl State {
         &mut self,
         socket: &OwnedFd,
         buffer: &mut [u8],
-        reading: Reading,
+        reading: ReadMode,
     ) -> Result<usize, Errno> {
-        if reading == Reading::Peek {
+        if reading == ReadMode::Peek {
             return Ok(recv(socket, buffer, RecvFlags::DONTWAIT | RecvFlags::PEEK)?.0);
         }
         let (received, _) = recv(socket, &mut *buffer, RecvFlags::DONTWAIT)?;
@@ -165,7 +165,7 @@ impl State {
     }
 
     /// Copies as many unread bytes as fit into `buffer`, and returns their number.
-    fn copy(&self, buffers: &Buffers, buffer: &mut [u8]) -> usize {
+    fn copy(&self, buffers: &ReceiveBuffers, buffer: &mut [u8]) -> usize {
         let mut skipped = self.taken;
         let mut copied = 0;
         for filled in &self.unread {
@@ -181,7 +181,7 @@ impl State {
         copied
     }
 
-    fn consume(&mut self, buffers: &Buffers, bytes: usize) {
+    fn consume(&mut self, buffers: &ReceiveBuffers, bytes: usize) {
         self.taken += bytes;
         while let Some(read) = self.unread.pop_front_if(|it| buffers.bytes(it).len() <= self.taken)
         {
@@ -218,7 +218,7 @@ impl State {
     }
 }
 
-impl Owner for Inbound {
+impl RequestOwner for Inbound {
     fn complete(self: Rc<Self>, ring: &Ring, result: Result<usize, Errno>, flags: u32) {
         let state = &mut *self.state.borrow_mut();
         if let Some(id) = cqueue::buffer_select(flags) {

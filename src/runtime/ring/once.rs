@@ -15,7 +15,7 @@ use io_uring::{opcode, squeue};
 use rustix::io::Errno;
 use urd_wal::disk::real::RealBuffer;
 
-use super::queue::{Key, Owner, Ring, Urgency};
+use super::queue::{RequestOwner, Ring, RingRequestKey, Urgency};
 
 struct Once<T> {
     /// The request's descriptor and memory.
@@ -23,10 +23,10 @@ struct Once<T> {
     result: Cell<Option<Result<usize, Errno>>>,
     waiter: Cell<Option<Waker>>,
     /// `None` once the request has completed.
-    key: Cell<Option<Key>>,
+    key: Cell<Option<RingRequestKey>>,
 }
 
-impl<T> Owner for Once<T> {
+impl<T> RequestOwner for Once<T> {
     fn complete(self: Rc<Self>, _: &Ring, result: Result<usize, Errno>, _: u32) {
         self.key.set(None);
         self.result.set(Some(result));
@@ -61,7 +61,7 @@ impl<T: 'static> Once<T> {
 }
 
 /// Cancels a request when it is dropped, at once: a listener's port must be free when its task is gone.
-struct Canceller<'a>(&'a Ring, &'a Cell<Option<Key>>);
+struct Canceller<'a>(&'a Ring, &'a Cell<Option<RingRequestKey>>);
 
 impl Drop for Canceller<'_> {
     fn drop(&mut self) {

@@ -14,7 +14,7 @@ use io_uring::types::Fd;
 use rustix::io::Errno;
 use rustix::net::{SendFlags, send};
 
-use super::queue::{Key, Owner, Ring, Urgency};
+use super::queue::{RequestOwner, Ring, RingRequestKey, Urgency};
 
 /// The most bytes of a socket that wait for the ring, besides as many that it is sending.
 pub(super) const QUEUED_BYTES_MAX: usize = 4096;
@@ -27,7 +27,7 @@ pub(super) struct Outbound {
 #[derive(Default)]
 struct State {
     /// The request that sends `sending`.
-    request: Option<Key>,
+    request: Option<RingRequestKey>,
     /// Must not change while there is a request.
     sending: Vec<u8>,
     /// The bytes that follow `sending`. Empty if there is no request.
@@ -107,7 +107,7 @@ impl Outbound {
     }
 }
 
-impl Owner for Outbound {
+impl RequestOwner for Outbound {
     fn complete(self: Rc<Self>, ring: &Ring, result: Result<usize, Errno>, _: u32) {
         let state = &mut *self.state.borrow_mut();
         state.request = None;

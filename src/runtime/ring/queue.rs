@@ -16,7 +16,7 @@ use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 use rustix::io::Errno;
 use slab::Slab;
 
-use super::buffers::Buffers;
+use super::buffers::ReceiveBuffers;
 use super::crowd::Crowd;
 use crate::entered::Current;
 
@@ -37,7 +37,7 @@ const DROP_PATIENCE: Duration = Duration::from_millis(100);
 
 /// The features of io_uring that a ring uses. A higher level needs a newer kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Level {
+pub(crate) enum RingLevel {
     /// Linux 5.8: sends go through the ring. A receive is a poll, and then a system call.
     Basic,
     /// Linux 5.19: completions do not interrupt the thread (`COOP_TASKRUN`), and a wait needs no request for its timeout.
@@ -46,25 +46,25 @@ pub(crate) enum Level {
     Multishot,
 }
 
-impl Display for Level {
+impl Display for RingLevel {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
-            Level::Basic => "batched sends, polled receives",
-            Level::Cooperative => "batched sends, polled receives, COOP_TASKRUN",
-            Level::Multishot => "batched sends, multishot receives, DEFER_TASKRUN",
+            RingLevel::Basic => "batched sends, polled receives",
+            RingLevel::Cooperative => "batched sends, polled receives, COOP_TASKRUN",
+            RingLevel::Multishot => "batched sends, multishot receives, DEFER_TASKRUN",
         })
     }
 }
 
 /// The owner of a request's descriptor and memory.
-pub(super) trait Owner {
+pub(super) trait RequestOwner {
     /// Takes a completion of the request. It may queue requests and wake tasks.
     fn complete(self: Rc<Self>, ring: &Ring, result: Result<usize, Errno>, flags: u32);
 }
 
 /// Names a request until its last completion.
 #[derive(Clone, Copy)]
-pub(super) struct Key(usize);
+pub(super) struct RingRequestKey(usize);
 
 /// When a queued request is submitted.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,10 +77,10 @@ pub(super) enum Urgency {
 
 pub(crate) struct Ring {
     uring: RefCell<IoUring>,
-    level: Level,
-    /// `None` below [`Level::Multishot`].
-    buffers: Option<Buffers>,
-    owners: RefCell<Slab<Rc<dyn Owner>>>,
+    level: RingLevel,
+    /// `None` below [`RingLevel::Multishot`].
+    buffers: Option<ReceiveBuffers>,
+    owners: RefCell<Slab<Rc<dyn RequestOwner>>>,
     queued: RefCell<VecDeque<squeue::Entry>>,
     is_urgent: Cell<bool>,
     /// Whether the executor runs. Otherwise nothing submits the queued requests.
@@ -91,23 +91,23 @@ pub(crate) struct Ring {
 impl Ring {
     /// Makes a ring with the highest level that the kernel has.
     pub(crate) fn new() -> io::Result<Self> {
-        let best = Self::of(Level::Multishot).or_else(|_| Self::of(Level::Cooperative));
-        best.or_else(|_| Self::of(Level::Basic))
+        let best = Self::of(RingLevel::Multishot).or_else(|_| Self::of(RingLevel::Cooperative));
+        best.or_else(|_| Self::of(RingLevel::Basic))
     }
 
-    pub(crate) fn of(level: Level) -> io::Result<Self> {
+    pub(crate) fn of(level: RingLevel) -> io::Result<Self> {
         let mut builder = IoUring::builder();
         builder.setup_cqsize(COMPLETIONS);
         match level {
-            Level::Basic => &mut builder,
-            Level::Cooperative => builder.setup_coop_taskrun(),
-            Level::Multishot => builder.setup_single_issuer().setup_defer_taskrun(),
+            RingLevel::Basic => &mut builder,
+            RingLevel::Cooperative => builder.setup_coop_taskrun(),
+            RingLevel::Multishot => builder.setup_single_issuer().setup_defer_taskrun(),
         };
         let uring = builder.build(SUBMISSIONS)?;
         let mut buffers = None;
-        if level == Level::Multishot {
+        if level == RingLevel::Multishot {
             // SAFETY: `drop` frees the buffers only if no request is left.
-            buffers = Some(unsafe { Buffers::register(&uring) }?);
+            buffers = Some(unsafe { ReceiveBuffers::register(&uring) }?);
         }
         Ok(Self {
             uring: RefCell::new(uring),
@@ -121,11 +121,11 @@ impl Ring {
         })
     }
 
-    pub(crate) fn level(&self) -> Level {
+    pub(crate) fn level(&self) -> RingLevel {
         self.level
     }
 
-    pub(super) fn buffers(&self) -> Option<&Buffers> {
+    pub(super) fn buffers(&self) -> Option<&ReceiveBuffers> {
         self.buffers.as_ref()
     }
 
@@ -136,17 +136,17 @@ impl Ring {
     pub(super) unsafe fn queue(
         &self,
         entry: squeue::Entry,
-        owner: Rc<dyn Owner>,
+        owner: Rc<dyn RequestOwner>,
         urgency: Urgency,
-    ) -> Key {
+    ) -> RingRequestKey {
         let key = self.owners.borrow_mut().insert(owner);
         self.push(entry.user_data(key as u64), urgency);
-        Key(key)
+        RingRequestKey(key)
     }
 
     /// Asks the kernel to end a request early. The request still completes. The kernel takes requests in their order, so a later
     /// one that gets the same key is not affected.
-    pub(super) fn cancel(&self, key: Key) {
+    pub(super) fn cancel(&self, key: RingRequestKey) {
         let entry = opcode::AsyncCancel::new(key.0 as u64).build();
         self.push(entry.user_data(CANCELLATION), Urgency::Soon);
     }
@@ -179,7 +179,7 @@ impl Ring {
     /// Submits the queued requests, sleeps until there are `wanted` completions or for `pause`, and handles the completions.
     pub(super) fn wait(&self, wanted: usize, pause: Duration) {
         let timeout = Timespec::from(pause);
-        if self.level == Level::Basic {
+        if self.level == RingLevel::Basic {
             let owner = Rc::new(Timeout(timeout));
             let entry = opcode::Timeout::new(&owner.0).count(wanted as u32).build();
             // SAFETY: the owner has the timeout, and the entry names no descriptor.
@@ -187,7 +187,7 @@ impl Ring {
         }
         self.fill();
         let uring = self.uring.borrow();
-        if self.level == Level::Basic {
+        if self.level == RingLevel::Basic {
             check(uring.submit_and_wait(wanted));
         } else {
             // Without the flag, the kernel reports the sleep as a wait for a disk.
@@ -267,10 +267,10 @@ fn check(entered: io::Result<usize>) -> usize {
     }
 }
 
-/// The end of a wait at [`Level::Basic`].
+/// The end of a wait at [`RingLevel::Basic`].
 struct Timeout(Timespec);
 
-impl Owner for Timeout {
+impl RequestOwner for Timeout {
     fn complete(self: Rc<Self>, _: &Ring, _: Result<usize, Errno>, _: u32) {}
 }
 
@@ -285,7 +285,7 @@ impl Drop for Ring {
                 return;
             }
             for (key, _) in self.owners.borrow().iter() {
-                self.cancel(Key(key));
+                self.cancel(RingRequestKey(key));
             }
             self.collect();
             if !self.owners.borrow().is_empty() {

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use rustix::net::RecvFlags;
 
-use super::inbound::{Inbound, Reading};
+use super::inbound::{Inbound, ReadMode};
 use super::outbound::Outbound;
 use super::queue::Ring;
 
@@ -39,7 +39,7 @@ impl RingStream {
         buffer: &mut [u8],
         flags: RecvFlags,
     ) -> Poll<io::Result<usize>> {
-        let reading = if flags.contains(RecvFlags::PEEK) { Reading::Peek } else { Reading::Take };
+        let reading = if flags.contains(RecvFlags::PEEK) { ReadMode::Peek } else { ReadMode::Take };
         self.inbound.poll_receive(&self.ring, context, buffer, reading).map_err(io::Error::from)
     }
 

@@ -10,15 +10,15 @@ use futures_lite::future::{poll_once, yield_now, zip};
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use rustix::net::sockopt::set_socket_send_buffer_size;
 
-use super::buffers::Buffers;
+use super::buffers::ReceiveBuffers;
 use super::outbound::QUEUED_BYTES_MAX;
-use super::queue::{Level, RING, Ring};
+use super::queue::{RING, Ring, RingLevel};
 use crate::entered::current;
 use crate::{Executor, TcpListener, TcpStream, sleep, spawn_local};
 
 fn at_each_level(test: impl AsyncFn()) {
     let highest = Ring::new().unwrap().level();
-    for level in [Level::Basic, Level::Cooperative, Level::Multishot] {
+    for level in [RingLevel::Basic, RingLevel::Cooperative, RingLevel::Multishot] {
         if level <= highest {
             println!("at {level:?}");
             Executor::on_ring(Ring::of(level).unwrap()).unwrap().run(test());
@@ -46,7 +46,7 @@ async fn begin_reading(stream: &mut TcpStream) {
 }
 
 fn held_buffers() -> u16 {
-    current(&RING).buffers().map_or(0, Buffers::held)
+    current(&RING).buffers().map_or(0, ReceiveBuffers::held)
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn sockets_are_served_while_slow_readers_hold_all_buffers() {
         let (mut early, mut early_far) = pair();
         begin_reading(&mut early).await;
         let mut slow = Vec::new();
-        let has_free = || current(&RING).buffers().is_some_and(Buffers::has_free);
+        let has_free = || current(&RING).buffers().is_some_and(ReceiveBuffers::has_free);
         while slow.is_empty() || has_free() {
             assert!(slow.len() < 400, "slow readers hold fewer buffers than expected");
             let (mut near, mut far) = pair();

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use urd_base::history::LogId;
 use urd_config::Config;
-use urd_member::admission::{Request, Response, Running};
+use urd_member::admission::{AdmissionRequest, AdmissionResponse, RunningMember};
 use urd_runtime as runtime;
 
-use super::session::Start;
+use super::session::StartContext;
 use super::wire;
 use crate::error::RunError;
-use crate::repair::known::Known;
+use crate::repair::known::KnownMembers;
 
 /// The other members are usually gone. A start does not wait longer for them.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -20,8 +20,14 @@ const PATIENCE: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// A majority of `log` runs, or a signal has arrived.
-pub fn check(config: &Config, own: u64, log: LogId, start: Start<'_>) -> Result<(), RunError> {
-    let known = Known::read(&config.state_dir()).map(|known| known.members()).unwrap_or_default();
+pub fn check(
+    config: &Config,
+    own: u64,
+    log: LogId,
+    start: StartContext<'_>,
+) -> Result<(), RunError> {
+    let known =
+        KnownMembers::read(&config.state_dir()).map(|known| known.members()).unwrap_or_default();
     let others = known.into_iter().filter(|member| member.id != own);
     let peers: Vec<Vec<String>> = others.map(|member| member.peer_ur_ls).collect();
     if peers.is_empty() {
@@ -30,15 +36,15 @@ pub fn check(config: &Config, own: u64, log: LogId, start: Start<'_>) -> Result<
     let certificate = Arc::clone(&start.certificates.peer);
     let ask = move || {
         let executor = runtime::Executor::new().ok()?;
-        Some(
-            executor.run(async move { wire::ask_all(peers, &Request::Status, &certificate).await }),
-        )
+        Some(executor.run(async move {
+            wire::ask_all(peers, &AdmissionRequest::Status, &certificate).await
+        }))
     };
     let replies = start.stop.unless_set(PATIENCE, ask)?.flatten().unwrap_or_default();
     let running = |reply| match reply {
-        Ok(Response::Running(member)) => Some(member),
+        Ok(AdmissionResponse::Running(member)) => Some(member),
         _ => None,
     };
-    let members: Vec<Running> = replies.into_iter().filter_map(running).collect();
-    if Running::have_majority(&members, log) { Err(RunError::MajorityRuns) } else { Ok(()) }
+    let members: Vec<RunningMember> = replies.into_iter().filter_map(running).collect();
+    if RunningMember::have_majority(&members, log) { Err(RunError::MajorityRuns) } else { Ok(()) }
 }

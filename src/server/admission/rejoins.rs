@@ -7,13 +7,13 @@ use std::rc::{Rc, Weak};
 use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::{Mutex, oneshot};
-use urd_api::node::{Log, State, Tasks};
+use urd_api::node::{LogAccess, StateAccess, Tasks};
 use urd_base::ids::MemberId;
-use urd_member::admission::rejoin::{Change, Leader, RejoinRequest};
-use urd_peer::{Records, Transport};
+use urd_member::admission::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
+use urd_peer::{DiskRecords, Transport};
 use urd_proto::etcdserverpb::MemberRemoveRequest;
 use urd_rpc::reply::callback;
-use urd_store::command::{BatchBuilder, Command, Kind, MemberAdd};
+use urd_store::command::{BatchBuilder, Command, CommandKind, MemberAdd};
 
 use super::roster::Roster;
 use crate::shard::Shard;
@@ -53,32 +53,32 @@ impl Rejoins {
             tracing::warn!(%member, new.name = request.name, "replacing a member that has lost its data");
         };
         match self.decide(&request)? {
-            Change::Nothing => {}
-            Change::Record(disk) => self.propose(&Command::Identify(disk)).await?,
-            Change::Replace(add) => {
+            RejoinChange::Nothing => {}
+            RejoinChange::Record(disk) => self.propose(&Command::Identify(disk)).await?,
+            RejoinChange::Replace(add) => {
                 warn(add.replaces);
                 self.propose(&Command::MemberAdd(add)).await?;
             }
-            Change::RemoveAndAdd(MemberId(id), add) => {
+            RejoinChange::RemoveAndAdd(MemberId(id), add) => {
                 warn(id);
                 self.to_add.borrow_mut().insert(request.peer_urls.clone(), add);
                 self.propose(&Command::MemberRemove(MemberRemoveRequest { id })).await?;
                 self.add_again(&request.peer_urls).await?;
             }
-            Change::Vacant => self.add_again(&request.peer_urls).await?,
+            RejoinChange::Vacant => self.add_again(&request.peer_urls).await?,
         }
         let members = self.shard.published().view.members().to_vec();
         Ok(member_list::response(self.shard.state().identity.cluster, members))
     }
 
-    fn decide(&self, request: &RejoinRequest) -> Result<Change, String> {
+    fn decide(&self, request: &RejoinRequest) -> Result<RejoinChange, String> {
         let published = self.shard.published();
         let own = self.shard.state().identity.member;
         let transport = self.transport.get().and_then(Weak::upgrade).ok_or("it is stopping")?;
         let members = published.view.members();
         let ids = members.iter().map(|member| MemberId(member.id));
         let connected: Vec<MemberId> = ids.filter(|id| transport.answers(*id)).collect();
-        let leader = Leader {
+        let leader = RejoinLeader {
             own,
             leads: published.leader == Some(own),
             rejoins: self.replaces,
@@ -102,7 +102,7 @@ impl Rejoins {
         let (sender, response) = oneshot::channel();
         let reply = callback(move |it| drop(sender.send(it)));
         if let Command::Identify(request) = command {
-            self.shard.propose(Kind::Identify, &request.encode_to_vec().into(), reply);
+            self.shard.propose(CommandKind::Identify, &request.encode_to_vec().into(), reply);
         } else {
             let mut batch = BatchBuilder::default();
             batch.append_command(command);

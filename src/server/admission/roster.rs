@@ -8,9 +8,9 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
-use urd_member::admission::{Card, DiskRecord, Marks};
+use urd_member::admission::{Card, DiskRecord, TermMarks};
 use urd_monitoring::metrics::Metrics;
-use urd_peer::{Records, Stored};
+use urd_peer::{DiskRecorded, DiskRecords};
 use urd_runtime as runtime;
 use urd_store::history::Recorded;
 
@@ -85,13 +85,13 @@ impl Roster {
     }
 }
 
-impl Records for Roster {
+impl DiskRecords for Roster {
     fn card(&self) -> Card {
-        let marks = self.member.as_ref().map(|member| Marks::of(&member.publication.load()));
+        let marks = self.member.as_ref().map(|member| TermMarks::of(&member.publication.load()));
         self.record.borrow().card(self.own, marks.unwrap_or_default())
     }
 
-    fn meet(self: Rc<Self>, peer: MemberId, card: &Card) -> Stored {
+    fn meet(self: Rc<Self>, peer: MemberId, card: &Card) -> DiskRecorded {
         if let Some(member) = &self.member {
             member.metrics.conflicts.end(peer);
         }

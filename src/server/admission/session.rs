@@ -15,14 +15,15 @@ use prost::Message as _;
 use raft::eraftpb::Message;
 use urd_base::ids::MemberId;
 use urd_base::random;
-use urd_client::tls::Identity;
+use urd_client::tls::TlsIdentity;
 use urd_config::Config;
 use urd_member::admission::rejoin::RejoinRequest;
 use urd_member::admission::{
-    Admitted, DiskRecord, Newcomer, Plan, Request, Response, Role, Running, Step, Wait,
+    AdmissionRequest, AdmissionResponse, Admitted, DiskRecord, Newcomer, NewcomerPlan,
+    NewcomerRole, NewcomerStep, RunningMember, Wait,
 };
-use urd_member::peer_request::Kind;
-use urd_peer::{Anonymous, Handler, Refusal, ResponseFuture, SnapshotReader, Transport};
+use urd_member::peer_request::PeerRequestKind;
+use urd_peer::{Anonymous, Handler, PeerRefusal, ResponseFuture, SnapshotReader, Transport};
 use urd_runtime as runtime;
 use urd_system::service_manager::ServiceManager;
 use urd_system::stop::{POLL_INTERVAL, Stop};
@@ -49,7 +50,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The parts of a start that a session needs.
 #[derive(Clone, Copy)]
-pub struct Start<'a> {
+pub struct StartContext<'a> {
     pub certificates: &'a Certificates,
     /// The ports for clients and peers, which the first session opens. As in etcd, clients' connections wait there.
     pub listeners: &'a OnceCell<Listeners>,
@@ -67,8 +68,8 @@ pub enum Decision {
 }
 
 /// The plan of an empty directory, from the flags.
-pub fn plan(config: &Config, role: Role) -> Plan {
-    Plan {
+pub fn plan(config: &Config, role: NewcomerRole) -> NewcomerPlan {
+    NewcomerPlan {
         identity: config.identity(),
         founders: config.initial_members(),
         role,
@@ -81,9 +82,9 @@ pub fn plan(config: &Config, role: Role) -> Plan {
 ///
 /// # Errors
 /// A port fails, or a signal has arrived.
-pub fn cluster_runs(config: &Config, start: Start<'_>) -> Result<bool, RunError> {
+pub fn cluster_runs(config: &Config, start: StartContext<'_>) -> Result<bool, RunError> {
     let record = DiskRecord::new(disk_file::draw_id(&config.state_dir())?);
-    let decision = run(config, plan(config, Role::Restorer), record, start)?;
+    let decision = run(config, plan(config, NewcomerRole::Restorer), record, start)?;
     Ok(!matches!(decision, Decision::Runs(false)))
 }
 
@@ -93,13 +94,13 @@ pub fn cluster_runs(config: &Config, start: Start<'_>) -> Result<bool, RunError>
 /// The member must not join, a port or the directory fails, or a signal has arrived.
 pub fn run(
     config: &Config,
-    plan: Plan,
+    plan: NewcomerPlan,
     record: DiskRecord,
-    start: Start<'_>,
+    start: StartContext<'_>,
 ) -> Result<Decision, RunError> {
-    let Start { certificates, cpus, stop, manager, .. } = start;
+    let StartContext { certificates, cpus, stop, manager, .. } = start;
     let is_alone = plan.founders.len() == 1;
-    let is_asked = plan.role != Role::Joiner;
+    let is_asked = plan.role != NewcomerRole::Joiner;
     let random = random::unpredictable().map_err(RunError::Random)?;
     let newcomer = Newcomer::new(plan, record, random);
     let session = Session {
@@ -126,7 +127,7 @@ pub fn run(
 }
 
 /// Opens all ports, so that a member which cannot serve takes no part. Returns second descriptors of those for peers.
-fn peer_ports(config: &Config, start: Start<'_>) -> Result<Vec<Listening>, RunError> {
+fn peer_ports(config: &Config, start: StartContext<'_>) -> Result<Vec<Listening>, RunError> {
     let listeners = match start.listeners.get() {
         Some(listeners) => listeners,
         None => {
@@ -143,7 +144,7 @@ fn peer_ports(config: &Config, start: Start<'_>) -> Result<Vec<Listening>, RunEr
 #[derive(Clone)]
 struct Session {
     config: Config,
-    certificate: Arc<Identity>,
+    certificate: Arc<TlsIdentity>,
     stop: Stop,
 }
 
@@ -151,14 +152,14 @@ impl Session {
     /// A sole founder has nobody to ask, so it needs no executor and stores no vote.
     fn decide_alone(&self, mut newcomer: Newcomer) -> Result<Decision, RunError> {
         let mut step = newcomer.begin();
-        while let Step::Ask { .. } = step {
+        while let NewcomerStep::Ask { .. } = step {
             step = newcomer.receive(Vec::new(), Duration::ZERO, |_| None);
         }
         match step {
-            Step::Admitted(admitted) => {
+            NewcomerStep::Admitted(admitted) => {
                 Ok(Decision::Admitted(admitted, Box::new(newcomer.record().clone())))
             }
-            Step::Restore => Ok(Decision::Runs(false)),
+            NewcomerStep::Restore => Ok(Decision::Runs(false)),
             _ => Err(RunError::NothingToJoin { reasons: String::new() }),
         }
     }
@@ -190,20 +191,20 @@ impl Session {
         let mut silence = Vec::new();
         loop {
             match step {
-                Step::Ask { peers, request } => {
-                    if request != Request::Status {
+                NewcomerStep::Ask { peers, request } => {
+                    if request != AdmissionRequest::Status {
                         service.store()?;
                     }
                     let replies = wire::ask_all(peers, &request, &self.certificate).await;
                     silence = replies.iter().filter_map(|reply| reply.clone().err()).collect();
-                    let find_own = |running: &Running| {
+                    let find_own = |running: &RunningMember| {
                         self.find_own(running).map_err(|error| misfit = Some(error)).ok()
                     };
                     step =
                         service.newcomer.borrow_mut().receive(replies, begun.elapsed(), find_own);
                     continue;
                 }
-                Step::Rejoin { peers, request } => {
+                NewcomerStep::Rejoin { peers, request } => {
                     service.store()?;
                     if let Err(reasons) = self.ask_leader(&peers, &request).await {
                         let text = format!(
@@ -215,14 +216,14 @@ impl Session {
                         }
                     }
                 }
-                Step::Wait(wait) => self.warn(&wait, &mut warnings),
-                Step::Admitted(admitted) => {
+                NewcomerStep::Wait(wait) => self.warn(&wait, &mut warnings),
+                NewcomerStep::Admitted(admitted) => {
                     let record = Box::new(service.newcomer.borrow().record().clone());
                     return Ok(Decision::Admitted(admitted, record));
                 }
-                Step::Restore => return Ok(Decision::Runs(false)),
-                Step::SkipRestore => return Ok(Decision::Runs(true)),
-                Step::NothingToJoin => {
+                NewcomerStep::Restore => return Ok(Decision::Runs(false)),
+                NewcomerStep::SkipRestore => return Ok(Decision::Runs(true)),
+                NewcomerStep::NothingToJoin => {
                     let reasons = silence.join("; ");
                     return Err(discovery::silence(
                         &self.config,
@@ -231,8 +232,8 @@ impl Session {
                         &self.stop,
                     ));
                 }
-                Step::Known(member) => return Err(RunError::AlreadyBootstrapped(member)),
-                Step::Unknown(running) => {
+                NewcomerStep::Known(member) => return Err(RunError::AlreadyBootstrapped(member)),
+                NewcomerStep::Unknown(running) => {
                     let cluster = list(&running).to_string();
                     return Err(misfit.unwrap_or(RunError::NotAMember { cluster }));
                 }
@@ -252,8 +253,13 @@ impl Session {
     ) -> Result<(), String> {
         let mut reasons = Vec::new();
         for urls in peers {
-            match wire::send(urls, Kind::Rejoin, request.encode_to_vec().into(), &self.certificate)
-                .await
+            match wire::send(
+                urls,
+                PeerRequestKind::Rejoin,
+                request.encode_to_vec().into(),
+                &self.certificate,
+            )
+            .await
             {
                 Ok(_) => return Ok(()),
                 Err(reason) => reasons.push(format!("{}: {reason}", urls.join(","))),
@@ -262,7 +268,7 @@ impl Session {
         Err(reasons.join("; "))
     }
 
-    fn find_own(&self, running: &Running) -> Result<MemberId, RunError> {
+    fn find_own(&self, running: &RunningMember) -> Result<MemberId, RunError> {
         bootstrap::find_own(&list(running), &self.config, &Resolver::new(&self.stop))
     }
 
@@ -287,7 +293,7 @@ impl Session {
     }
 }
 
-fn list(running: &Running) -> MemberList {
+fn list(running: &RunningMember) -> MemberList {
     MemberList { cluster: running.cluster, members: running.members.clone() }
 }
 
@@ -324,11 +330,11 @@ impl Service {
     }
 
     fn respond(&self, kind: u8, body: &[u8]) -> Result<Bytes, String> {
-        if Kind::from_byte(kind) != Some(Kind::Admission) {
+        if PeerRequestKind::from_byte(kind) != Some(PeerRequestKind::Admission) {
             return Err("this member has not joined the cluster yet".to_owned());
         }
         let response = self.newcomer.borrow_mut().respond(&wire::decode_request(body)?);
-        if let Response::Founder(_) = response {
+        if let AdmissionResponse::Founder(_) = response {
             self.store().map_err(|error| error.to_string())?;
         }
         Ok(wire::encode_response(&response))
@@ -347,7 +353,7 @@ impl Handler for Service {
 
     fn snapshot(&self, _: MemberId, _: Bytes, _: SnapshotReader) {}
 
-    fn refused(&self, _: &Refusal) {}
+    fn refused(&self, _: &PeerRefusal) {}
 
     fn was_removed(&self, _: MemberId) -> bool {
         false

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use urd_base::url::Url;
-use urd_client::tls::Identity;
-use urd_member::admission::{Reply, Request, Response, Running};
-use urd_member::peer_request::Kind;
+use urd_client::tls::TlsIdentity;
+use urd_member::admission::{AdmissionReply, AdmissionRequest, AdmissionResponse, RunningMember};
+use urd_member::peer_request::PeerRequestKind;
 use urd_peer::{RequestError, request_once};
 use urd_runtime as runtime;
 
@@ -17,10 +17,10 @@ use crate::start::member_list::{self, MemberList};
 const PATIENCE: Duration = Duration::from_secs(2);
 
 #[must_use]
-pub fn encode_response(response: &Response) -> Bytes {
+pub fn encode_response(response: &AdmissionResponse) -> Bytes {
     let mut bytes = serde_json::to_vec(response).expect("invariant: numbers and maps are JSON");
     bytes.push(b'\n');
-    if let Response::Running(running) = response
+    if let AdmissionResponse::Running(running) = response
         && !running.members.is_empty()
     {
         bytes.extend(member_list::response(running.cluster, running.members.clone()));
@@ -32,12 +32,12 @@ pub fn encode_response(response: &Response) -> Bytes {
 ///
 /// # Errors
 /// The bytes are not a response.
-pub fn decode_response(bytes: &[u8]) -> Reply {
+pub fn decode_response(bytes: &[u8]) -> AdmissionReply {
     let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
     let response = serde_json::from_slice(parts.next().unwrap_or_default());
     let mut response = response.map_err(|error| format!("a malformed response: {error}"))?;
     let list = parts.next().unwrap_or_default();
-    if let Response::Running(running) = &mut response
+    if let AdmissionResponse::Running(running) = &mut response
         && !list.is_empty()
     {
         running.members = MemberList::decode(list).map_err(|error| error.to_string())?.members;
@@ -49,16 +49,16 @@ pub fn decode_response(bytes: &[u8]) -> Reply {
 ///
 /// # Errors
 /// The bytes are not a request.
-pub fn decode_request(bytes: &[u8]) -> Result<Request, String> {
+pub fn decode_request(bytes: &[u8]) -> Result<AdmissionRequest, String> {
     serde_json::from_slice(bytes).map_err(|error| format!("a malformed request: {error}"))
 }
 
 /// Sends `request` to all `peers` at once. Returns their replies in the same order.
 pub(super) async fn ask_all(
     peers: Vec<Vec<String>>,
-    request: &Request,
-    certificate: &Arc<Identity>,
-) -> Vec<Reply> {
+    request: &AdmissionRequest,
+    certificate: &Arc<TlsIdentity>,
+) -> Vec<AdmissionReply> {
     let start = |urls: Vec<String>| {
         let request = request.clone();
         let certificate = Arc::clone(certificate);
@@ -73,16 +73,24 @@ pub(super) async fn ask_all(
 }
 
 /// Sends `request` to the process at `urls`. A member of an earlier release is asked for its list of members instead.
-async fn ask(urls: &[String], request: &Request, certificate: &Identity) -> Reply {
+async fn ask(
+    urls: &[String],
+    request: &AdmissionRequest,
+    certificate: &TlsIdentity,
+) -> AdmissionReply {
     let body = serde_json::to_vec(request).expect("invariant: numbers and maps are JSON");
-    match send(urls, Kind::Admission, body.into(), certificate).await {
+    match send(urls, PeerRequestKind::Admission, body.into(), certificate).await {
         Ok(response) => decode_response(&response),
         Err(RequestError::Failed(_)) => {
             let body = Bytes::from_static(member_list::REQUEST);
-            let list = send(urls, Kind::Members, body, certificate).await;
+            let list = send(urls, PeerRequestKind::Members, body, certificate).await;
             let list = MemberList::decode(&list.map_err(|error| error.to_string())?);
             let MemberList { cluster, members } = list.map_err(|error| error.to_string())?;
-            Ok(Response::Running(Running { cluster, members, ..Running::default() }))
+            Ok(AdmissionResponse::Running(RunningMember {
+                cluster,
+                members,
+                ..RunningMember::default()
+            }))
         }
         Err(error) => Err(error.to_string()),
     }
@@ -91,9 +99,9 @@ async fn ask(urls: &[String], request: &Request, certificate: &Identity) -> Repl
 /// Sends a request to one of a peer's `urls` after another, until the peer responds.
 pub(super) async fn send(
     urls: &[String],
-    kind: Kind,
+    kind: PeerRequestKind,
     body: Bytes,
-    certificate: &Identity,
+    certificate: &TlsIdentity,
 ) -> Result<Bytes, RequestError> {
     let mut outcome = Err(RequestError::Unreachable("it has no valid peer URL".to_owned()));
     for url in urls.iter().filter_map(|url| Url::parse(url).ok()) {

@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use tonic::{Code, Status};
 use urd_base::ids::{MemberId, Term};
-use urd_base::takeover::{Program, Report};
+use urd_base::takeover::{MemberProgram, TakeoverReport};
 use urd_client::CALL_TIMEOUT;
 use urd_config::Config;
 
 use super::peers;
-use super::session::{Board, Local, Session, endpoints};
+use super::session::{Board, CarrierSession, LocalReport, endpoints};
 
 /// The pause between two rounds, and the one while the member waits for the others to be prepared.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ pub(super) enum Advice {
     Stay,
     /// The cluster does not respond.
     Unknown,
-    /// Do all that shortens the switch, and then set [`Report::is_prepared`].
+    /// Do all that shortens the switch, and then set [`TakeoverReport::is_prepared`].
     Prepare,
     Switch(Switch),
 }
@@ -47,7 +47,7 @@ pub(super) struct Switch {
 
 pub(super) struct Agent {
     config: Config,
-    session: Option<Session>,
+    session: Option<CarrierSession>,
     /// The member that has answered the last read, with its term.
     last_read: Option<(MemberId, Term)>,
     served: Term,
@@ -76,7 +76,7 @@ impl Agent {
     }
 
     /// Publishes the report, and reads the order.
-    pub(super) fn round(&mut self, local: &Local) -> Advice {
+    pub(super) fn round(&mut self, local: &LocalReport) -> Advice {
         let timeout = if local.report.is_prepared { TIMEOUT_WHILE_PREPARED } else { CALL_TIMEOUT };
         match self.exchange(local, timeout) {
             Ok(board) => self.decide(local, &board),
@@ -92,12 +92,12 @@ impl Agent {
         }
     }
 
-    fn exchange(&mut self, local: &Local, timeout: Duration) -> Result<Board, Status> {
+    fn exchange(&mut self, local: &LocalReport, timeout: Duration) -> Result<Board, Status> {
         let endpoints = endpoints(local);
         self.session.take_if(|session| session.endpoints != endpoints);
         let session = match &mut self.session {
             Some(session) => session,
-            empty => empty.insert(Session::start(&self.config, local, endpoints)?),
+            empty => empty.insert(CarrierSession::start(&self.config, local, endpoints)?),
         };
         // The order counts even if the cluster refuses the report, as it does under an alarm.
         let board = session.read(local, timeout)?;
@@ -115,7 +115,7 @@ impl Agent {
         Ok(board)
     }
 
-    fn decide(&mut self, local: &Local, board: &Board) -> Advice {
+    fn decide(&mut self, local: &LocalReport, board: &Board) -> Advice {
         let runs = local.report.runs;
         let order = board.order.filter(|order| order.program != runs);
         let is_confirmed =
@@ -126,12 +126,12 @@ impl Agent {
         }
         if self.is_first_order_due(local, board) {
             tracing::info!("all members have been ready for --takeover-after: ordering the switch");
-            self.order(local, board, Program::Urd);
+            self.order(local, board, MemberProgram::Urd);
         }
         let obeys = order.is_some_and(|it| it.revision > local.spent) && local.report.is_ready();
         let may_switch = obeys && local.report.is_prepared && is_confirmed;
         let has_waited = is_due(&mut self.prepared_at, may_switch, PREPARATION_MAX);
-        let is_awaited = |it: &Report| it.runs == runs && it.is_ready() && !it.is_prepared;
+        let is_awaited = |it: &TakeoverReport| it.runs == runs && it.is_ready() && !it.is_prepared;
         if may_switch && (has_waited || !board.reports.iter().flatten().any(is_awaited)) {
             return Advice::Switch(Switch { served: self.served });
         }
@@ -139,7 +139,7 @@ impl Agent {
     }
 
     /// Whether most voters run `wanted`, or are prepared for it.
-    fn is_confirmed(&self, local: &Local, board: &Board, wanted: Program) -> bool {
+    fn is_confirmed(&self, local: &LocalReport, board: &Board, wanted: MemberProgram) -> bool {
         if has_majority(local, board, |it| it.runs == wanted || it.is_prepared) {
             return true;
         }
@@ -149,15 +149,16 @@ impl Agent {
     }
 
     /// Whether all members have been ready for `--takeover-after`, and have never switched.
-    fn is_first_order_due(&mut self, local: &Local, board: &Board) -> bool {
+    fn is_first_order_due(&mut self, local: &LocalReport, board: &Board) -> bool {
         let Some(delay) = self.config.takeover.after else { return false };
         let is_first =
-            board.order.is_none() && local.report.runs == Program::Etcd && local.spent.0 == 0;
-        let is_ready = |it: &Option<Report>| it.as_ref().is_some_and(Report::is_ready);
+            board.order.is_none() && local.report.runs == MemberProgram::Etcd && local.spent.0 == 0;
+        let is_ready =
+            |it: &Option<TakeoverReport>| it.as_ref().is_some_and(TakeoverReport::is_ready);
         is_due(&mut self.ready_at, is_first && board.reports.iter().all(is_ready), delay)
     }
 
-    fn order(&self, local: &Local, board: &Board, program: Program) {
+    fn order(&self, local: &LocalReport, board: &Board, program: MemberProgram) {
         let session = self.session.as_ref().expect("invariant: it has read the board");
         if let Err(status) = session.order(local, board, program) {
             tracing::warn!("cannot give the order: {}", status.message());
@@ -193,7 +194,11 @@ fn is_due(since: &mut Option<Instant>, holds: bool, time: Duration) -> bool {
 }
 
 /// Whether most voters have a report that `counts`.
-fn has_majority(local: &Local, board: &Board, counts: impl Fn(&Report) -> bool) -> bool {
+fn has_majority(
+    local: &LocalReport,
+    board: &Board,
+    counts: impl Fn(&TakeoverReport) -> bool,
+) -> bool {
     let voters =
         || local.members.iter().zip(&board.reports).filter(|(member, _)| !member.is_learner);
     let counted = voters().filter(|(_, report)| report.as_ref().is_some_and(&counts)).count();

@@ -1,7 +1,7 @@
 //! The checks of a member's report. Their texts change rarely, because each change is a write to the cluster.
 
-use urd_base::identity::Identity;
-use urd_base::takeover::Check;
+use urd_base::identity::MemberIdentity;
+use urd_base::takeover::TakeoverCheck;
 use urd_config::Config;
 use urd_proto::etcdserverpb::Member;
 use urd_store::View;
@@ -20,7 +20,7 @@ const CONVERSION_BYTES_MIN: u64 = 30 * MEGABYTE;
 const LOG_BYTES: u64 = 200 * MEGABYTE;
 
 /// Whether Urd would start with the member's flags on this machine.
-pub(super) fn flags(config: &Config, refusal: Option<&str>) -> Check {
+pub(super) fn flags(config: &Config, refusal: Option<&str>) -> TakeoverCheck {
     let outcome = match refusal {
         Some(refusal) => Err(refusal.to_owned()),
         None if config.force_new_cluster => Err("remove --force-new-cluster".to_owned()),
@@ -29,11 +29,15 @@ pub(super) fn flags(config: &Config, refusal: Option<&str>) -> Check {
             Err(error) => Err(error.to_string()),
         },
     };
-    Check::new("flags", outcome)
+    TakeoverCheck::new("flags", outcome)
 }
 
 /// Whether Urd loads the member's certificates, and accepts the one at its peer URLs as its peers will.
-pub(super) fn certificates(config: &Config, identity: Identity, members: &[Member]) -> Check {
+pub(super) fn certificates(
+    config: &Config,
+    identity: MemberIdentity,
+    members: &[Member],
+) -> TakeoverCheck {
     let own = members.iter().find(|member| member.id == identity.member.0);
     let urls =
         own.map_or_else(|| config.initial_advertise_peer_urls.clone(), member_list::peer_urls);
@@ -44,7 +48,7 @@ pub(super) fn certificates(config: &Config, identity: Identity, members: &[Membe
             .map_err(|it| format!("Urd cannot connect to the peer URL {it}"))?;
         Ok(if is_encrypted { "Urd accepts them" } else { "none are used" }.to_owned())
     };
-    Check::new("certificates", outcome())
+    TakeoverCheck::new("certificates", outcome())
 }
 
 /// Whether a conversion fits into the memory beside an etcd that uses `etcd_bytes`.
@@ -62,18 +66,18 @@ pub(super) fn memory(config: &Config, etcd_bytes: u64, database_bytes: u64) -> R
 }
 
 /// Whether the disk has space for the data as etcd's files.
-pub(super) fn space_for_etcd(config: &Config, bytes_in_use: u64) -> Check {
+pub(super) fn space_for_etcd(config: &Config, bytes_in_use: u64) -> TakeoverCheck {
     // etcd's pages are not full.
     let needed = (2 * bytes_in_use + LOG_BYTES).next_multiple_of(100 * MEGABYTE);
     let outcome = match free_bytes(&config.data_dir) >= needed {
         true => Ok("enough for etcd's files".to_owned()),
         false => Err(format!("etcd's files need about {} MB: free some space", needed / MEGABYTE)),
     };
-    Check::new("space", outcome)
+    TakeoverCheck::new("space", outcome)
 }
 
 /// Whether etcd `version` starts with the data in `view`.
-pub(super) fn data_for_etcd(view: &View, version: &str) -> Check {
+pub(super) fn data_for_etcd(view: &View, version: &str) -> TakeoverCheck {
     let outcome = if view.mirror().is_some() {
         Err("the cluster follows another one: finish that migration".to_owned())
     } else if version.starts_with("3.6.") && view.v2_has_nodes() {
@@ -81,11 +85,11 @@ pub(super) fn data_for_etcd(view: &View, version: &str) -> Check {
     } else {
         Ok("etcd can read them".to_owned())
     };
-    Check::new("data", outcome)
+    TakeoverCheck::new("data", outcome)
 }
 
 /// The check that keeps a member from repeating a switch that has failed.
-pub(super) fn last_switch(failure: Option<&str>) -> Option<Check> {
+pub(super) fn last_switch(failure: Option<&str>) -> Option<TakeoverCheck> {
     let text = format!("{}; restart the member to try again", failure?);
-    Some(Check::new("last switch", Err(text)))
+    Some(TakeoverCheck::new("last switch", Err(text)))
 }

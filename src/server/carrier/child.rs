@@ -22,11 +22,11 @@ const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
 /// The binary of the carried etcd.
 #[derive(Clone, Debug)]
-pub(super) struct Etcd {
+pub(super) struct EtcdBinary {
     pub(super) path: PathBuf,
 }
 
-impl Etcd {
+impl EtcdBinary {
     pub(super) fn new(path: PathBuf) -> Self {
         Self { path }
     }
@@ -57,7 +57,7 @@ impl Etcd {
     }
 
     /// Starts etcd. Call it on the main thread, because the kernel kills the child when the calling thread ends.
-    pub(super) fn start(&self) -> io::Result<Child> {
+    pub(super) fn start(&self) -> io::Result<RunningEtcd> {
         fs::metadata(&self.path)?;
         let mut signals = Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2])?;
         let mut value = std::ffi::OsString::from(format!("{} ", process::id()));
@@ -67,8 +67,10 @@ impl Etcd {
         if env::var_os(NOTIFY_SOCKET).is_some() {
             command.env(NOTIFY_SOCKET, relay_readiness()?);
         }
-        let child =
-            Child { process: Arc::new(Mutex::new(command.spawn()?)), signals: signals.handle() };
+        let child = RunningEtcd {
+            process: Arc::new(Mutex::new(command.spawn()?)),
+            signals: signals.handle(),
+        };
         let process = Arc::clone(&child.process);
         urd_base::thread::spawn("urd-signals", move || {
             for signal in signals.forever().filter_map(Signal::from_named_raw) {
@@ -95,7 +97,7 @@ pub fn become_etcd_if_child() -> io::Result<()> {
     if parent.parse() != Ok(Pid::as_raw(getppid())) {
         return Err(io::Error::other("the process that carries etcd has ended"));
     }
-    let error = Etcd::new(path.into()).command().env_remove(BECOME).exec();
+    let error = EtcdBinary::new(path.into()).command().env_remove(BECOME).exec();
     Err(io::Error::new(error.kind(), format!("cannot run the carried etcd {path}: {error}")))
 }
 
@@ -112,12 +114,12 @@ fn relay_readiness() -> io::Result<impl AsRef<OsStr>> {
 }
 
 /// The running etcd.
-pub(super) struct Child {
+pub(super) struct RunningEtcd {
     process: Arc<Mutex<process::Child>>,
     signals: Handle,
 }
 
-impl Child {
+impl RunningEtcd {
     fn process(&self) -> std::sync::MutexGuard<'_, process::Child> {
         self.process.lock().unwrap_or_else(PoisonError::into_inner)
     }

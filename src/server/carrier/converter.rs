@@ -2,19 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-use urd_base::identity::Identity;
+use urd_base::identity::MemberIdentity;
 use urd_base::ids::{ClusterId, MemberId, Revision};
-use urd_base::takeover::{Check, Report};
+use urd_base::takeover::{TakeoverCheck, TakeoverReport};
 use urd_config::Config;
 use urd_formats::etcd::wal::message::Owner;
 use urd_formats::etcd::{import, restore};
 use urd_proto::etcdserverpb::Member;
 
 use super::checks;
-use super::child::Child;
-use super::session::Local;
+use super::child::RunningEtcd;
+use super::session::LocalReport;
 use crate::data_dir::free_bytes;
-use crate::takeover::ahead::{Ahead, Progress};
+use crate::takeover::ahead::{Ahead, ConversionProgress};
 use crate::takeover::{self, back};
 
 /// Interval at which the members and the size of etcd's database are read.
@@ -33,7 +33,7 @@ struct Look {
 
 /// A conversion that has failed, or could not begin.
 struct Failure {
-    check: Check,
+    check: TakeoverCheck,
     retry_at: Instant,
     free_bytes: u64,
 }
@@ -41,7 +41,7 @@ struct Failure {
 pub(super) struct Converter<'a> {
     config: &'a Config,
     /// The report with the checks that do not change.
-    report: Report,
+    report: TakeoverReport,
     spent: Revision,
     look: Option<Look>,
     ahead: Option<Ahead>,
@@ -50,7 +50,7 @@ pub(super) struct Converter<'a> {
 }
 
 impl<'a> Converter<'a> {
-    pub(super) fn new(config: &'a Config, report: Report) -> Self {
+    pub(super) fn new(config: &'a Config, report: TakeoverReport) -> Self {
         let spent = back::reverted_revision(&config.data_dir);
         Self {
             config,
@@ -68,37 +68,37 @@ impl<'a> Converter<'a> {
     }
 
     /// Does a part of the work. `is_ordered` says whether the switch is near.
-    pub(super) fn step(&mut self, child: &Child, is_ordered: bool) -> Progress {
+    pub(super) fn step(&mut self, child: &RunningEtcd, is_ordered: bool) -> ConversionProgress {
         if self.look.as_ref().is_none_or(|look| look.at.elapsed() >= LOOK_INTERVAL) {
             self.look_again();
         }
-        let Some(look) = &self.look else { return Progress::Idle };
+        let Some(look) = &self.look else { return ConversionProgress::Idle };
         let free = free_bytes(&self.config.data_dir);
         self.failure
             .take_if(|it| Instant::now() >= it.retry_at || free > it.free_bytes + RETRY_WITH_BYTES);
         if self.failure.is_some() {
-            return Progress::Idle;
+            return ConversionProgress::Idle;
         }
         if self.ahead.is_none()
             && let Err(text) =
                 checks::memory(self.config, child.memory_bytes(), look.database_bytes)
         {
             self.fail("memory", text, 10 * LOOK_INTERVAL);
-            return Progress::Idle;
+            return ConversionProgress::Idle;
         }
         self.convert(look.owner, is_ordered).unwrap_or_else(|error| {
             self.ahead = None;
             let name =
                 if matches!(error, takeover::Error::NoSpace { .. }) { "space" } else { "data" };
             self.fail(name, error.to_string(), RETRY_AFTER);
-            Progress::Idle
+            ConversionProgress::Idle
         })
     }
 
     fn fail(&mut self, name: &str, text: String, pause: Duration) {
         tracing::warn!(check = name, "this member cannot switch to Urd: {text}");
         self.failure = Some(Failure {
-            check: Check::new(name, Err(text)),
+            check: TakeoverCheck::new(name, Err(text)),
             retry_at: Instant::now() + pause,
             free_bytes: free_bytes(&self.config.data_dir),
         });
@@ -125,7 +125,11 @@ impl<'a> Converter<'a> {
         }
     }
 
-    fn convert(&mut self, owner: Owner, is_ordered: bool) -> Result<Progress, takeover::Error> {
+    fn convert(
+        &mut self,
+        owner: Owner,
+        is_ordered: bool,
+    ) -> Result<ConversionProgress, takeover::Error> {
         let ahead = match self.ahead.take() {
             Some(ahead) => ahead,
             None => Ahead::begin(self.config, owner)?,
@@ -145,29 +149,31 @@ impl<'a> Converter<'a> {
         }
         // A merge may take seconds, and would delay the switch.
         let job = ahead.run_job(!is_ordered)?;
-        Ok(if job == Progress::Busy { job } else { progress })
+        Ok(if job == ConversionProgress::Busy { job } else { progress })
     }
 
     /// The state for the agent. `None` until etcd has written its files.
-    pub(super) fn local(&self, is_ordered: bool) -> Option<Local> {
+    pub(super) fn local(&self, is_ordered: bool) -> Option<LocalReport> {
         let look = self.look.as_ref()?;
         let mut report = self.report.clone();
         match (&self.failure, &self.ahead) {
             (Some(failure), _) => report.checks.push(failure.check.clone()),
             (None, Some(ahead)) if ahead.has_caught_up() => report.checks.extend([
-                Check::new("memory", Ok("enough".to_owned())),
-                Check::new("space", Ok("enough".to_owned())),
-                Check::new("data", Ok("converted, and kept up to date".to_owned())),
+                TakeoverCheck::new("memory", Ok("enough".to_owned())),
+                TakeoverCheck::new("space", Ok("enough".to_owned())),
+                TakeoverCheck::new("data", Ok("converted, and kept up to date".to_owned())),
             ]),
             (None, _) => {
-                report.checks.push(Check::new("data", Err("being converted: wait".to_owned())));
+                report
+                    .checks
+                    .push(TakeoverCheck::new("data", Err("being converted: wait".to_owned())));
             }
         }
         report.is_prepared = is_ordered && self.has_made_space;
-        let identity = Identity {
+        let identity = MemberIdentity {
             cluster: ClusterId(look.owner.cluster),
             member: MemberId(look.owner.member),
         };
-        Some(Local { identity, members: look.members.clone(), report, spent: self.spent })
+        Some(LocalReport { identity, members: look.members.clone(), report, spent: self.spent })
     }
 }

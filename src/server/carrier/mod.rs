@@ -31,16 +31,16 @@ use std::env;
 use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 
-use urd_base::takeover::Program;
+use urd_base::takeover::MemberProgram;
 use urd_config::Config;
 use urd_system::stop::Stop;
 use urd_system::{SystemError, process};
 
-use self::child::Etcd;
+use self::child::EtcdBinary;
 pub use self::child::become_etcd_if_child;
+use self::setup::CarrierSetup;
 pub use self::setup::Error;
-use self::setup::Setup;
-use self::with_etcd::Outcome;
+use self::with_etcd::EtcdEnd;
 use super::data_dir::{DataDir, has_log};
 use super::error::RunError;
 use super::start::{self, contents};
@@ -52,7 +52,7 @@ const CARRIED: &str = "carried-etcd";
 const FAILED: &str = "_URD_SWITCH_FAILED";
 
 /// A member that carries etcd.
-pub struct Carrier(Setup);
+pub struct Carrier(CarrierSetup);
 
 impl Carrier {
     /// `None` if the member carries no etcd.
@@ -61,9 +61,9 @@ impl Carrier {
             || Some(env::current_exe().ok()?.with_file_name(CARRIED)).filter(|it| it.exists());
         let path = config.takeover.etcd.clone().or_else(beside)?;
         let failure = env::var(FAILED).ok();
-        Some(Self(Setup {
+        Some(Self(CarrierSetup {
             config: contents::with_data_dir(config),
-            etcd: Etcd::new(path),
+            etcd: EtcdBinary::new(path),
             refusal,
             failure,
         }))
@@ -75,8 +75,8 @@ impl Carrier {
         let mut ahead = None;
         if let Some(lock) = self.lock_for_etcd(&stop)? {
             match with_etcd::run(&self.0, &stop)? {
-                Outcome::Ended(code) => return Ok(code),
-                Outcome::Killed(converted) => ahead = Some(*converted),
+                EtcdEnd::Ended(code) => return Ok(code),
+                EtcdEnd::Killed(converted) => ahead = Some(*converted),
             }
             drop(lock);
         }
@@ -84,7 +84,7 @@ impl Carrier {
             return Err(Error::Flags(refusal));
         }
         let takes_over = ahead.is_some();
-        let watch = with_urd::Watch::new(&self.0, &stop);
+        let watch = with_urd::RevertWatch::new(&self.0, &stop);
         match start::run_with(&self.0.config, &stop, ahead, &|identity, publication| {
             watch.start(identity, publication)
         }) {
@@ -113,15 +113,15 @@ impl Carrier {
             || config.state_dir().exists()
             || has_log(&config.log_dir());
         let program = if contents::is_of_etcd(config, &data_dir) {
-            Program::Etcd
+            MemberProgram::Etcd
         } else if has_files_of_urd {
-            Program::Urd
+            MemberProgram::Urd
         } else {
             peers::program_of_newcomer(config)
         };
         match program {
-            Program::Etcd => Ok(Some(data_dir)),
-            Program::Urd => Ok(None),
+            MemberProgram::Etcd => Ok(Some(data_dir)),
+            MemberProgram::Urd => Ok(None),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Finds out at their peer URLs which program the members run. That needs no login and no leader.
 
-use urd_base::takeover::Program;
+use urd_base::takeover::MemberProgram;
 use urd_base::url::Url;
 use urd_config::Config;
 use urd_proto::etcdserverpb::Member;
@@ -9,14 +9,14 @@ use crate::start::discovery::etcd::ask_versions;
 use crate::start::member_list::peer_urls;
 
 /// The program at the first of `urls` that responds, or why none does.
-pub(super) fn program(config: &Config, urls: Vec<Url>) -> Result<Program, String> {
+pub(super) fn program(config: &Config, urls: Vec<Url>) -> Result<MemberProgram, String> {
     let mut tls = config.tls.peer.clone();
     tls.skip_server_verification |= config.tls.peer_auto && !tls.has_certificate();
     let mut reasons = Vec::new();
     for (url, versions) in ask_versions(urls, tls)? {
         match versions {
-            Ok(versions) if versions.is_urd() => return Ok(Program::Urd),
-            Ok(_) => return Ok(Program::Etcd),
+            Ok(versions) if versions.is_urd() => return Ok(MemberProgram::Urd),
+            Ok(_) => return Ok(MemberProgram::Etcd),
             Err(reason) => reasons.push(format!("{url}: {reason}")),
         }
     }
@@ -25,14 +25,14 @@ pub(super) fn program(config: &Config, urls: Vec<Url>) -> Result<Program, String
 
 /// The program for a member without data: that of most other members. A new cluster begins with etcd, unless a flag for the first
 /// start needs Urd.
-pub(super) fn program_of_newcomer(config: &Config) -> Program {
+pub(super) fn program_of_newcomer(config: &Config) -> MemberProgram {
     let others = config.initial_cluster.members.iter().filter(|(name, _)| **name != config.name);
     let count = Count::of(config, others.map(|(_, urls)| urls.clone()));
     let needs_urd = config.auth.root_password_file.is_some()
         || config.restore.is_some()
         || config.migrate_from.is_some();
     let prefers_urd = count.urd > 0 || needs_urd;
-    if prefers_urd && count.urd >= count.etcd { Program::Urd } else { Program::Etcd }
+    if prefers_urd && count.urd >= count.etcd { MemberProgram::Urd } else { MemberProgram::Etcd }
 }
 
 /// Whether a member that runs etcd should change to Urd without an order: a voter runs Urd, and too few run etcd for a majority.
@@ -41,11 +41,15 @@ pub(super) fn is_urd_needed(config: &Config, members: &[Member]) -> bool {
     count.urd > 0 && count.etcd <= count.asked / 2
 }
 
-pub(super) fn is_run_by_majority(config: &Config, members: &[Member], program: Program) -> bool {
+pub(super) fn is_run_by_majority(
+    config: &Config,
+    members: &[Member],
+    program: MemberProgram,
+) -> bool {
     let count = Count::of_voters(config, members);
     match program {
-        Program::Etcd => count.etcd > count.asked / 2,
-        Program::Urd => count.urd > count.asked / 2,
+        MemberProgram::Etcd => count.etcd > count.asked / 2,
+        MemberProgram::Urd => count.urd > count.asked / 2,
     }
 }
 
@@ -67,8 +71,8 @@ impl Count {
         for urls in members {
             count.asked += 1;
             match program(config, urls) {
-                Ok(Program::Etcd) => count.etcd += 1,
-                Ok(Program::Urd) => count.urd += 1,
+                Ok(MemberProgram::Etcd) => count.etcd += 1,
+                Ok(MemberProgram::Urd) => count.urd += 1,
                 Err(_) => {}
             }
         }

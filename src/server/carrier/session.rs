@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use tonic::Status;
-use urd_base::identity::Identity;
+use urd_base::identity::MemberIdentity;
 use urd_base::ids::{LeaseId, MemberId, Revision, Term};
-use urd_base::takeover::{Keys, Program, Report};
+use urd_base::takeover::{MemberProgram, TakeoverKeys, TakeoverReport};
 use urd_base::tls;
 use urd_base::url::Url;
-use urd_client::{Client, Source};
+use urd_client::{Client, SourceCluster};
 use urd_config::Config;
 use urd_proto::etcdserverpb::{self as pb, compare, request_op};
 
@@ -19,16 +19,16 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The state of the member, as its program knows it.
 #[derive(Clone, Debug)]
-pub(super) struct Local {
-    pub(super) identity: Identity,
+pub(super) struct LocalReport {
+    pub(super) identity: MemberIdentity,
     pub(super) members: Vec<pb::Member>,
-    pub(super) report: Report,
+    pub(super) report: TakeoverReport,
     /// Orders up to this revision are ignored.
     pub(super) spent: Revision,
 }
 
 /// The client URLs of all members, this member's first.
-pub(super) fn endpoints(local: &Local) -> Vec<Url> {
+pub(super) fn endpoints(local: &LocalReport) -> Vec<Url> {
     let mut members: Vec<_> = local.members.iter().collect();
     members.sort_by_key(|member| member.id != local.identity.member.0);
     let urls = members.into_iter().flat_map(|member| &member.client_ur_ls);
@@ -36,41 +36,41 @@ pub(super) fn endpoints(local: &Local) -> Vec<Url> {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Order {
-    pub(super) program: Program,
+pub(super) struct SwitchOrder {
+    pub(super) program: MemberProgram,
     pub(super) revision: Revision,
 }
 
 /// The cluster's keys, as of one linearizable read.
 pub(super) struct Board {
-    pub(super) order: Option<Order>,
+    pub(super) order: Option<SwitchOrder>,
     roll_call: Revision,
-    own: Option<Report>,
-    /// The report of each member, if it has one, in the order of [`Local::members`].
-    pub(super) reports: Vec<Option<Report>>,
+    own: Option<TakeoverReport>,
+    /// The report of each member, if it has one, in the order of [`LocalReport::members`].
+    pub(super) reports: Vec<Option<TakeoverReport>>,
     /// The member that has answered.
     pub(super) member: MemberId,
     pub(super) term: Term,
 }
 
 /// A connection, and the lease of the report.
-pub(super) struct Session {
+pub(super) struct CarrierSession {
     client: Client,
     pub(super) endpoints: Vec<Url>,
     /// The report's lease, and the time of its last renewal.
     lease: Option<(LeaseId, Instant)>,
 }
 
-impl Session {
+impl CarrierSession {
     pub(super) fn start(
         config: &Config,
-        local: &Local,
+        local: &LocalReport,
         endpoints: Vec<Url>,
     ) -> Result<Self, Status> {
         if endpoints.is_empty() {
             return Err(Status::unavailable("no member has published its client URLs yet"));
         }
-        let source = Source {
+        let source = SourceCluster {
             endpoints: endpoints.clone(),
             tls: tls_of(config),
             login: config.takeover.login.clone(),
@@ -81,16 +81,16 @@ impl Session {
         Ok(Self { client, endpoints, lease: None })
     }
 
-    pub(super) fn read(&self, local: &Local, timeout: Duration) -> Result<Board, Status> {
-        let keys = Keys(local.identity.cluster);
+    pub(super) fn read(&self, local: &LocalReport, timeout: Duration) -> Result<Board, Status> {
+        let keys = TakeoverKeys(local.identity.cluster);
         let [key, range_end] = keys.range().map(Into::into);
         let request = pb::RangeRequest { key, range_end, ..Default::default() };
         let read = self.client.unary_within(timeout, "/etcdserverpb.KV/Range", request);
         let response: pb::RangeResponse = block_on(read)?;
         let find = |key: String| response.kvs.iter().find(|it| it.key == key);
         let order = find(keys.order()).and_then(|it| {
-            Some(Order {
-                program: Program::of_order(&it.value)?,
+            Some(SwitchOrder {
+                program: MemberProgram::of_order(&it.value)?,
                 revision: Revision(it.mod_revision),
             })
         });
@@ -109,11 +109,11 @@ impl Session {
     /// Puts the member's report unless `board` has it already. Otherwise renews its lease if that is due.
     pub(super) fn publish(
         &mut self,
-        local: &Local,
+        local: &LocalReport,
         board: &Board,
         timeout: Duration,
     ) -> Result<(), Status> {
-        let report = Report { roll_call: board.roll_call.0, ..local.report.clone() };
+        let report = TakeoverReport { roll_call: board.roll_call.0, ..local.report.clone() };
         let fresh = self.lease.filter(|(_, renewed_at)| renewed_at.elapsed() < RENEWAL_INTERVAL);
         if let Some((id, _)) = self.lease
             && board.own.as_ref() == Some(&report)
@@ -132,7 +132,7 @@ impl Session {
         };
         let value = serde_json::to_vec(&report).expect("invariant: a report is JSON");
         let request = pb::PutRequest {
-            key: Keys(local.identity.cluster).report(local.identity.member).into(),
+            key: TakeoverKeys(local.identity.cluster).report(local.identity.member).into(),
             value: value.into(),
             lease: lease.0,
             ..Default::default()
@@ -152,12 +152,12 @@ impl Session {
     /// Orders all members to run `program`, unless the order has changed since `board` was read.
     pub(super) fn order(
         &self,
-        local: &Local,
+        local: &LocalReport,
         board: &Board,
-        program: Program,
+        program: MemberProgram,
     ) -> Result<(), Status> {
         let revision = board.order.map_or(0, |order| order.revision.0);
-        let key = Keys(local.identity.cluster).order();
+        let key = TakeoverKeys(local.identity.cluster).order();
         let is_unchanged = pb::Compare {
             key: key.clone().into(),
             target: compare::CompareTarget::Mod.into(),

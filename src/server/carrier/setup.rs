@@ -7,13 +7,13 @@ use thiserror::Error;
 use urd_config::Config;
 use urd_system::SystemError;
 
-use super::child::Etcd;
+use super::child::EtcdBinary;
 use crate::error::RunError;
 
 #[derive(Clone)]
-pub(super) struct Setup {
+pub(super) struct CarrierSetup {
     pub(super) config: Config,
-    pub(super) etcd: Etcd,
+    pub(super) etcd: EtcdBinary,
     /// Why Urd refuses the member's flags. `config` has only the essential ones then.
     pub(super) refusal: Option<String>,
     /// The error of a switch that has failed in the previous process.

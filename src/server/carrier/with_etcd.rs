@@ -5,24 +5,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use urd_base::takeover::{Check, Program, Report};
+use urd_base::takeover::{MemberProgram, TakeoverCheck, TakeoverReport};
 use urd_config::Config;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
 use super::agent::{Advice, Agent, GRACE, Switch};
 use super::converter::Converter;
-use super::session::Local;
-use super::setup::{Error, Setup};
+use super::session::LocalReport;
+use super::setup::{CarrierSetup, Error};
 use super::{checks, peers};
 use crate::takeover;
-use crate::takeover::ahead::{Ahead, Progress};
+use crate::takeover::ahead::{Ahead, ConversionProgress};
 
 /// Interval at which certificates are checked again after they have passed.
 const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(600);
 /// A member changes to Urd without an order after so many rounds in a row in which its peers need that.
 const ROUNDS_WITHOUT_MAJORITY: u32 = 2;
 
-pub(super) enum Outcome {
+pub(super) enum EtcdEnd {
     Ended(ExitCode),
     /// etcd was killed for the switch to Urd.
     Killed(Box<Ahead>),
@@ -31,7 +31,7 @@ pub(super) enum Outcome {
 /// The state that the two threads share.
 struct Shared {
     /// `None` until etcd has written its files.
-    local: Option<Local>,
+    local: Option<LocalReport>,
     advice: Advice,
 }
 
@@ -39,25 +39,25 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(super) fn run(setup: &Setup, stop: &Stop) -> Result<Outcome, Error> {
+pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, Error> {
     let config = &setup.config;
     let failed = |source| Error::Etcd { path: setup.etcd.path.clone(), source };
     let version = setup.etcd.version().unwrap_or_default();
     let log_check = takeover::try_log(config, stop).map(|()| "Urd can replay it".to_owned());
     if stop.is_set() {
-        return Ok(Outcome::Ended(ExitCode::SUCCESS));
+        return Ok(EtcdEnd::Ended(ExitCode::SUCCESS));
     }
     tracing::info!(path = ?setup.etcd.path, version, "running the carried etcd until `urdctl takeover`");
     let child = setup.etcd.start().map_err(failed)?;
     let mut checks = vec![
         checks::flags(config, setup.refusal.as_deref()),
-        Check::new("log", log_check.map_err(|error| error.to_string())),
+        TakeoverCheck::new("log", log_check.map_err(|error| error.to_string())),
     ];
     checks.extend(checks::last_switch(setup.failure.as_deref()));
     for check in checks.iter().filter(|check| !check.has_passed) {
         tracing::warn!(check = check.name, "this member cannot switch to Urd: {}", check.text);
     }
-    let report = Report::new(Program::Etcd, version, checks);
+    let report = TakeoverReport::new(MemberProgram::Etcd, version, checks);
 
     let shared = Arc::new(Mutex::new(Shared { local: None, advice: Advice::Stay }));
     let advise = {
@@ -69,7 +69,7 @@ pub(super) fn run(setup: &Setup, stop: &Stop) -> Result<Outcome, Error> {
     let mut converter = Converter::new(config, report);
     loop {
         if let Some(code) = child.end() {
-            return Ok(Outcome::Ended(code));
+            return Ok(EtcdEnd::Ended(code));
         }
         let advice = lock(&shared).advice;
         if matches!(advice, Advice::Switch(_))
@@ -78,12 +78,12 @@ pub(super) fn run(setup: &Setup, stop: &Stop) -> Result<Outcome, Error> {
         {
             tracing::info!("killing etcd to switch to Urd");
             child.kill().map_err(failed)?;
-            return Ok(Outcome::Killed(Box::new(ahead)));
+            return Ok(EtcdEnd::Killed(Box::new(ahead)));
         }
         let is_ordered = matches!(advice, Advice::Prepare | Advice::Switch(_));
         let progress = converter.step(&child, is_ordered);
         lock(&shared).local = converter.local(is_ordered);
-        if progress == Progress::Idle {
+        if progress == ConversionProgress::Idle {
             sleep(if is_ordered { POLL_INTERVAL / 10 } else { POLL_INTERVAL });
         }
     }
@@ -92,7 +92,7 @@ pub(super) fn run(setup: &Setup, stop: &Stop) -> Result<Outcome, Error> {
 /// Runs the agent until it advises the switch.
 fn advise(config: &Config, shared: &Mutex<Shared>) {
     let mut agent = Agent::new(config);
-    let mut certificates: Option<(Check, Instant)> = None;
+    let mut certificates: Option<(TakeoverCheck, Instant)> = None;
     let mut rounds_without_majority = 0;
     loop {
         let Some(mut local) = lock(shared).local.clone() else {

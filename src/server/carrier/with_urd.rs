@@ -3,37 +3,37 @@
 use std::sync::{Arc, OnceLock};
 use std::thread::sleep;
 
-use urd_base::identity::Identity;
+use urd_base::identity::MemberIdentity;
 use urd_base::ids::Revision;
-use urd_base::takeover::{Check, Program, Report};
+use urd_base::takeover::{MemberProgram, TakeoverCheck, TakeoverReport};
 use urd_config::Config;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
 use super::agent::{Advice, Agent, GRACE, Switch};
 use super::checks;
-use super::session::Local;
-use super::setup::Setup;
+use super::session::LocalReport;
+use super::setup::CarrierSetup;
 use crate::mesh::publication::Publication;
 use crate::start;
-use crate::takeover::back::{self, Member, Options, Revert};
+use crate::takeover::back::{self, Revert, RevertOptions, RevertedMember};
 
 /// The text that failed probes show while the data are converted back.
 const STATUS: &str = "converting the data back for etcd";
 
 /// Waits for an order to switch back to etcd.
 #[derive(Clone)]
-pub(super) struct Watch {
-    setup: Setup,
+pub(super) struct RevertWatch {
+    setup: CarrierSetup,
     stop: Stop,
     switch: Arc<OnceLock<Switch>>,
 }
 
-impl Watch {
-    pub(super) fn new(setup: &Setup, stop: &Stop) -> Self {
+impl RevertWatch {
+    pub(super) fn new(setup: &CarrierSetup, stop: &Stop) -> Self {
         Self { setup: setup.clone(), stop: stop.clone(), switch: Arc::default() }
     }
 
-    pub(super) fn start(&self, identity: Identity, publication: &Arc<Publication>) {
+    pub(super) fn start(&self, identity: MemberIdentity, publication: &Arc<Publication>) {
         let watch = self.clone();
         let publication = Arc::clone(publication);
         let run = move || watch.run(identity, &publication);
@@ -47,7 +47,7 @@ impl Watch {
         self.switch.get().copied()
     }
 
-    fn run(&self, identity: Identity, publication: &Publication) {
+    fn run(&self, identity: MemberIdentity, publication: &Publication) {
         let config = &self.setup.config;
         let version = self.setup.etcd.version();
         let mut agent = Agent::new(config);
@@ -74,25 +74,28 @@ impl Watch {
 
     fn local(
         &self,
-        identity: Identity,
+        identity: MemberIdentity,
         publication: &Publication,
         version: &Result<String, String>,
         is_prepared: bool,
-    ) -> Local {
+    ) -> LocalReport {
         let published = publication.load();
         let view = &published.view;
         let accepts = version.clone().map(|it| format!("the carried etcd {it} accepts them"));
         let mut checks = vec![
-            Check::new("flags", accepts),
+            TakeoverCheck::new("flags", accepts),
             checks::space_for_etcd(&self.setup.config, published.sizes.bytes_in_use),
             checks::data_for_etcd(view, version.as_deref().unwrap_or_default()),
         ];
         checks.extend(checks::last_switch(self.setup.failure.as_deref()));
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        Local {
+        LocalReport {
             identity,
             members: view.members().iter().cloned().collect(),
-            report: Report { is_prepared, ..Report::new(Program::Urd, version, checks) },
+            report: TakeoverReport {
+                is_prepared,
+                ..TakeoverReport::new(MemberProgram::Urd, version, checks)
+            },
             spent: Revision(0),
         }
     }
@@ -102,9 +105,10 @@ impl Watch {
 pub(super) fn revert(config: &Config, switch: Switch) -> Result<(), back::Error> {
     tracing::info!("{STATUS}");
     let _probes = start::answer_probes(config, STATUS);
-    let (_lock, member) = Member::read(config)?;
+    let (_lock, member) = RevertedMember::read(config)?;
     // A leader of a later term has committed without this member, so it has all acknowledged writes.
-    let options = Options { has_v2: true, drops_uncommitted: switch.served > member.last_term() };
+    let options =
+        RevertOptions { has_v2: true, drops_uncommitted: switch.served > member.last_term() };
     match Revert::new(&config.data_dir, config.wal_dir.as_deref()).run(member, options) {
         Ok(kept) => tracing::info!(?kept, "the data directory is etcd's again"),
         Err(back::Error::Uncommitted(index)) => {

@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use urd_config::{log_dir, snap_dir, tree_dir};
+use urd_config::{engine_dir, log_dir, snap_dir};
 use urd_store::storage::CHECKPOINT_FILE;
 use urd_wal::is_owner_file;
 
@@ -57,7 +57,7 @@ pub fn is_checkpoint(database: &Path) -> bool {
 }
 
 fn to_checkpoint() -> PathBuf {
-    tree_dir(Path::new("urd")).join(CHECKPOINT_FILE)
+    engine_dir(Path::new("urd")).join(CHECKPOINT_FILE)
 }
 
 /// Makes etcd exit if it is started on this data directory, and links `member/snap/db`. That file must not be etcd's.

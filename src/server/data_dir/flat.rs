@@ -12,7 +12,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use urd_config::{MEMBER, tree_dir};
+use urd_config::{MEMBER, engine_dir};
 use urd_store::storage::CHECKPOINT_FILE;
 
 use super::error::{DataDirError, io_error};
@@ -49,7 +49,7 @@ pub(super) fn has_member(data_dir: &Path) -> Result<bool, DataDirError> {
 /// Finds an earlier release's data: `data_dir/tree` with a checkpoint, or else `data_dir/wal` with a log. Ignores `data_dir/wal`
 /// if `--wal-dir` points to it or into it.
 pub fn data(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
-    let tree = tree_dir(data_dir);
+    let tree = engine_dir(data_dir);
     if tree.join(CHECKPOINT_FILE).exists() {
         return Some(tree);
     }
@@ -72,8 +72,8 @@ pub fn was_moved(data_dir: &Path) -> bool {
 
 /// Whether one of `tree` and `member/urd/tree` is a link to the other.
 fn is_linked(data_dir: &Path) -> bool {
-    let moved = tree_dir(&nested::directory(data_dir));
-    is_left(data_dir, "tree") || is_same(&moved, &tree_dir(data_dir))
+    let moved = engine_dir(&nested::directory(data_dir));
+    is_left(data_dir, "tree") || is_same(&moved, &engine_dir(data_dir))
 }
 
 /// The target of the link `name` in the data directory: `member/urd/NAME`.
@@ -110,7 +110,7 @@ pub(super) fn move_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), 
             .map_err(|source| io_error("move", &from, source))?;
     }
     // Create missing directories now, so that they get links: an earlier release would create them outside `member/urd`.
-    for directory in [tree_dir(&staging), packed(&staging)] {
+    for directory in [engine_dir(&staging), packed(&staging)] {
         if !directory.is_symlink() {
             make_private(&directory)?;
         }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use urd_config::{state_dir, tree_dir};
+use urd_config::{engine_dir, state_dir};
 use urd_store::storage::CHECKPOINT_FILE;
 
 use super::error::DataDirError;
@@ -12,7 +12,7 @@ use super::{flat, log_move, nested};
 
 /// Where a data directory has the files of its member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Layout {
+pub enum DataDirLayout {
     /// In `member/snap` and `member/wal`, or there is no member yet.
     Current,
     /// In `member/urd`, as release 0.2.0 has them.
@@ -23,7 +23,7 @@ pub enum Layout {
     Moving,
 }
 
-impl Layout {
+impl DataDirLayout {
     pub(super) fn of(data_dir: &Path) -> Result<Self, DataDirError> {
         Ok(if flat::is_moving(data_dir) {
             Self::Moving
@@ -48,8 +48,9 @@ impl Layout {
 
 /// Whether a state directory has a member's identity or data. Until it has, a start there is a first one.
 pub fn has_member(state: &Path) -> bool {
-    let files = [state.join(IDENTITY), state.join(MEMBERS), tree_dir(state).join(CHECKPOINT_FILE)];
+    let files =
+        [state.join(IDENTITY), state.join(MEMBERS), engine_dir(state).join(CHECKPOINT_FILE)];
     files.iter().any(|file| file.exists())
         || has_log(&log_move::packed(state))
-        || names(&tree_dir(state)).any(|name| name.ends_with(".history"))
+        || names(&engine_dir(state)).any(|name| name.ends_with(".history"))
 }

@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use urd_wal::{KnownEnd, LostEnd, Position, SegmentId};
+use urd_wal::{KnownEnd, LogPosition, LostEnd, SegmentId};
 
 use super::error::{DataDirError, io_error};
 
@@ -21,7 +21,7 @@ const CLOSED: u64 = 0;
 /// The contents of `log-end`.
 #[derive(Clone, Copy)]
 struct Record {
-    end: Position,
+    end: LogPosition,
     /// The [`file_id`] of `log-end` itself while a server runs, and then [`CLOSED`]. `None` in format 1, of release 0.2.0.
     file: Option<u64>,
 }
@@ -29,7 +29,7 @@ struct Record {
 impl Record {
     /// A line with a checksum. Its length is fixed and within one sector, so it can be overwritten in place.
     fn encode(self) -> String {
-        let Position { segment, offset } = self.end;
+        let LogPosition { segment, offset } = self.end;
         let line = match self.file {
             Some(file) => format!("{MAGIC} 2 {segment} {offset:08x} {file:016x}"),
             None => format!("{MAGIC} 1 {segment} {offset:08x}"),
@@ -42,7 +42,7 @@ impl Record {
         let mut fields = text.strip_prefix(MAGIC)?.split_whitespace();
         let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
         let format = number()?;
-        let end = Position { segment: SegmentId(number()?), offset: number()?.try_into().ok()? };
+        let end = LogPosition { segment: SegmentId(number()?), offset: number()?.try_into().ok()? };
         let file = if format == 1 { None } else { Some(number()?) };
         let record = Self { end, file };
         if record.encode() == text { Some(record) } else { None }
@@ -82,7 +82,7 @@ pub(super) fn write_for_0_2(state_dir: &Path) -> Result<(), DataDirError> {
     if known == KnownEnd::default() {
         return Ok(());
     }
-    let end = if known.is_of_live_copy { Position::default() } else { known.position };
+    let end = if known.is_of_live_copy { LogPosition::default() } else { known.position };
     // Write in place, so that the file keeps its owner.
     let written = fs::write(&path, Record { end, file: None }.encode());
     written.map_err(|source| io_error("write", &path, source))
@@ -112,7 +112,7 @@ pub(crate) struct LogEndFile {
 
 impl LogEndFile {
     /// Opens or creates the file `log-end`, and records in it that the raft log is durable up to `end`.
-    pub(crate) fn create(state_dir: &Path, end: Position) -> io::Result<Self> {
+    pub(crate) fn create(state_dir: &Path, end: LogPosition) -> io::Result<Self> {
         let path = state_dir.join(LOG_END);
         let file = File::options().write(true).create(true).truncate(false).open(path)?;
         let created = Self { id: file_id(&file.metadata()?), file };
@@ -121,12 +121,12 @@ impl LogEndFile {
         Ok(created)
     }
 
-    fn line(&self, end: Position) -> String {
+    fn line(&self, end: LogPosition) -> String {
         Record { end, file: Some(self.id) }.encode()
     }
 
     /// Writes `end` to `log-end` without a sync: the page cache outlives a killed process. The log must be durable up to `end`.
-    pub(crate) fn write(&self, end: Position) -> io::Result<()> {
+    pub(crate) fn write(&self, end: LogPosition) -> io::Result<()> {
         self.file.write_all_at(self.line(end).as_bytes(), 0)
     }
 
@@ -135,7 +135,7 @@ impl LogEndFile {
     }
 
     /// Records durably that the log ends at `end` and gets no more entries, so that any copy of it must reach `end`.
-    pub(crate) fn close(mut self, end: Position) -> io::Result<()> {
+    pub(crate) fn close(mut self, end: LogPosition) -> io::Result<()> {
         self.id = CLOSED;
         self.write(end)?;
         self.sync()
@@ -146,7 +146,7 @@ impl LogEndFile {
 mod tests {
     use super::*;
 
-    const END: Position = Position { segment: SegmentId(3), offset: 0x21000 };
+    const END: LogPosition = LogPosition { segment: SegmentId(3), offset: 0x21000 };
 
     #[test]
     fn only_a_whole_record_is_read() {

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-use urd_config::{MEMBER, log_dir, state_dir, tree_dir};
+use urd_config::{MEMBER, engine_dir, log_dir, state_dir};
 
 use super::error::{DataDirError, io_error};
 use super::files::{is_same, link, remove, rename};
@@ -24,7 +24,7 @@ pub(crate) fn directory(data_dir: &Path) -> PathBuf {
 /// Fails if a part of the member is a mount point. A rename would take it along, but the next boot would not.
 pub(crate) fn check_movable(data_dir: &Path) -> Result<(), DataDirError> {
     let state = directory(data_dir);
-    let parts = [tree_dir(&state), log_move::packed(&state), state];
+    let parts = [engine_dir(&state), log_move::packed(&state), state];
     match parts.into_iter().find(|path| is_mount_point(path)) {
         Some(path) => Err(DataDirError::MountPoint(path)),
         None => Ok(()),
@@ -47,7 +47,7 @@ fn is_mount_point(path: &Path) -> bool {
 pub(super) fn move_files(data_dir: &Path) -> Result<(), DataDirError> {
     let from = directory(data_dir);
     let to = state_dir(data_dir);
-    make_absolute(&tree_dir(&from))?;
+    make_absolute(&engine_dir(&from))?;
     make_absolute(&from)?;
     etcd_paths::fill(data_dir)?;
     remove(&to)?;

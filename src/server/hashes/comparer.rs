@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use urd_base::ids::{MemberId, Revision};
-use urd_member::peer_request::{HistoryHash, Kind};
+use urd_member::peer_request::{HistoryHash, PeerRequestKind};
 use urd_peer::Transport;
 use urd_runtime as runtime;
 use urd_store::View;
@@ -57,7 +57,11 @@ impl Comparer {
         let own = own.history;
         let Revision(revision) = own.revision;
         let body = Bytes::copy_from_slice(&revision.to_le_bytes());
-        let other = match self.transport.request(member, Kind::Hash as u8, body, timeout).await {
+        let other = match self
+            .transport
+            .request(member, PeerRequestKind::Hash as u8, body, timeout)
+            .await
+        {
             Ok(response) => HistoryHash::decode(&response)?,
             Err(error) => {
                 tracing::debug!(%member, revision, "no hash to compare with: {error}");

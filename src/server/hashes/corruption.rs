@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use urd_api::node::{Log, State, linearizable};
+use urd_api::node::{LogAccess, StateAccess, linearizable};
 use urd_base::ids::{MemberId, Revision};
 use urd_config::Config;
 use urd_member::peer_request;
@@ -19,7 +19,7 @@ use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use urd_runtime as runtime;
 use urd_store::View;
-use urd_store::command::Kind;
+use urd_store::command::CommandKind;
 use urd_system::stop::Stop;
 
 use super::comparer::Comparer;
@@ -98,7 +98,7 @@ async fn compare(
 
 /// Asks `member` to replace its data. Returns whether it has agreed.
 async fn request_replacement(comparer: &Comparer, member: MemberId) -> bool {
-    let kind = peer_request::Kind::Differs as u8;
+    let kind = peer_request::PeerRequestKind::Differs as u8;
     comparer.transport.request(member, kind, Bytes::new(), comparer.request_timeout).await.is_ok()
 }
 
@@ -109,5 +109,5 @@ fn raise(shard: &Rc<Shard>, member: MemberId) {
         alarm: AlarmType::Corrupt.into(),
     };
     let reply = log_response("raise the alarm CORRUPT");
-    shard.propose(Kind::Alarm, &request.encode_to_vec().into(), reply);
+    shard.propose(CommandKind::Alarm, &request.encode_to_vec().into(), reply);
 }

@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use std::rc::Rc;
 use std::time::Duration;
 
-use urd_api::node::{State, linearizable};
+use urd_api::node::{StateAccess, linearizable};
 use urd_base::ids::{Index, MemberId, Revision};
 use urd_peer::Transport;
 use urd_runtime::{self as runtime, sleep};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use urd_client::tls::{self, Identity, ServerDomain};
+use urd_client::tls::{self, ServerDomain, TlsIdentity};
 use urd_config::{Config, Discovery, ListenAddress, ListenUrl};
 use urd_system::certificate::own_certificate;
 
@@ -13,9 +13,9 @@ pub const DIRECTORY: &str = "fixtures";
 
 pub struct Certificates {
     /// The server certificate that this member presents to clients, and its key. `None` if no address for clients uses TLS.
-    pub client: Option<Arc<Identity>>,
+    pub client: Option<Arc<TlsIdentity>>,
     /// The TLS settings for connections with peers. Needed even if this member's peer URLs use no TLS, since a peer's may.
-    pub peer: Arc<Identity>,
+    pub peer: Arc<TlsIdentity>,
 }
 
 impl Certificates {
@@ -27,7 +27,7 @@ impl Certificates {
                 let hosts = hosts(urls);
                 own_certificate(&directory, purpose, settings, &hosts, flags.self_signed_years)?
             } else {
-                Identity::load(settings)?
+                TlsIdentity::load(settings)?
             };
             if let Some(certificate) = &identity.settings().cert_file {
                 let client_cert_auth = settings.needs_client_certificate();
@@ -58,9 +58,9 @@ impl Certificates {
     /// Checks that the files of the flags can be loaded. Creates no certificate, and watches none.
     pub fn check(config: &Config) -> Result<(), tls::Error> {
         if config.has_encrypted_clients() {
-            Identity::load(&config.tls.client)?;
+            TlsIdentity::load(&config.tls.client)?;
         }
-        Identity::load(&config.tls.peer).map(drop)
+        TlsIdentity::load(&config.tls.peer).map(drop)
     }
 }
 

@@ -5,10 +5,10 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::or;
-use urd_api::node::State;
+use urd_api::node::StateAccess;
 use urd_base::limits;
 use urd_member::ShardRequest;
-use urd_monitoring::metrics::Network;
+use urd_monitoring::metrics::ConnectionCounts;
 use urd_net::{self as net, ListenerOptions};
 use urd_runtime::{self as runtime, Task, TcpStream};
 
@@ -23,7 +23,7 @@ pub struct Frontend {
     shard: Rc<Shard>,
     connections: Rc<net::Connections>,
     /// The connections' counters as they were last added to the member's metrics.
-    counted: Cell<Network>,
+    counted: Cell<ConnectionCounts>,
     /// The tasks that accept connections for this shard alone.
     accepting: RefCell<Vec<Task<()>>>,
 }
@@ -112,7 +112,7 @@ impl Frontend {
     }
 
     /// Serves a connection after its TLS handshake, until it ends.
-    pub async fn serve_encrypted(&self, stream: net::Stream, listener: ListenerOptions) {
+    pub async fn serve_encrypted(&self, stream: net::ClientStream, listener: ListenerOptions) {
         let shard = Rc::clone(&self.shard);
         let connections = Rc::clone(&self.connections);
         net::serve_encrypted(stream, listener, shard, connections).await;
@@ -125,7 +125,7 @@ impl Frontend {
     fn count(&self) {
         self.shard.count();
         let statistics = self.connections.statistics();
-        let now = Network {
+        let now = ConnectionCounts {
             connections: statistics.open.get() as u64,
             bytes_received: statistics.message_received_bytes.get(),
             bytes_sent: statistics.message_sent_bytes.get(),

@@ -9,10 +9,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use urd_base::limits;
-use urd_client::tls::Identity;
+use urd_client::tls::TlsIdentity;
 use urd_net::accept;
 use urd_net::{self as net, ListenerOptions};
-use urd_peer::{self as peer, PROTOCOL, Stream, Transport};
+use urd_peer::{self as peer, PROTOCOL, PeerStream, Transport};
 use urd_runtime::{self as runtime, Task, TcpStream};
 
 use super::frontend::Frontend;
@@ -74,11 +74,11 @@ impl PeerPort {
         let Some(protocol) = in_time(recognize(&stream)).await.flatten() else { return };
         match (protocol, &self.options.identity) {
             (Protocol::Tls, Some(identity)) => self.serve_encrypted(stream, identity).await,
-            (Protocol::Frames, None) => self.transport.serve(Stream::Plain(stream), None),
+            (Protocol::Frames, None) => self.transport.serve(PeerStream::Plain(stream), None),
             (Protocol::Frames, Some(_)) => {
                 let objection = "this address needs TLS: the member's peer URL must begin with https:// \
                                  (`member update` changes it)";
-                self.transport.serve(Stream::Plain(stream), Some(objection.to_owned()));
+                self.transport.serve(PeerStream::Plain(stream), Some(objection.to_owned()));
             }
             // The HTTP server also gets TLS connections to a plaintext peer port, and rejects them as it does on a client port.
             (Protocol::Http, _) | (Protocol::Tls, None) => {
@@ -89,7 +89,7 @@ impl PeerPort {
         }
     }
 
-    async fn serve_encrypted(&self, stream: TcpStream, identity: &Identity) {
+    async fn serve_encrypted(&self, stream: TcpStream, identity: &TlsIdentity) {
         if self.handshakes.get() >= PEER_HANDSHAKES_MAX {
             tracing::debug!(
                 "too many TLS handshakes on the peer port: closing the newest connection"

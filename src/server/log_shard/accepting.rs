@@ -14,7 +14,7 @@ use urd_runtime::{self as runtime, Task};
 use crate::listeners::listen::{Listeners, Listening};
 use crate::mesh::ToShard;
 use crate::mesh::port::Port;
-use crate::shard::Shared;
+use crate::shard::MemberShared;
 
 /// Time for which a starting member lets clients wait, as etcd does, before it refuses them and serves its console.
 const CONSOLE_DELAY: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const CONSOLE_DELAY: Duration = Duration::from_secs(10);
 /// The tasks that accept connections. Dropping this stops them.
 pub struct Accepting {
     ports: Rc<[Port]>,
-    shared: Arc<Shared>,
+    shared: Arc<MemberShared>,
     /// The clients' listeners, until the member is ready.
     clients: RefCell<Vec<Listening>>,
     /// The task that serves their addresses meanwhile, if the member may never be ready.
@@ -32,7 +32,7 @@ pub struct Accepting {
 
 impl Accepting {
     /// Passes the listeners for metrics and probes to their shard. The connections of clients wait in the backlog.
-    pub fn start(listeners: Listeners, ports: &Rc<[Port]>, shared: &Arc<Shared>) -> Self {
+    pub fn start(listeners: Listeners, ports: &Rc<[Port]>, shared: &Arc<MemberShared>) -> Self {
         assert_eq!(ports.len(), shared.shards.count(), "invariant: every shard has a port");
         if let Some(id) = shared.shards.probe_shard() {
             // The replay of the log has kept this shard's timer from running.
@@ -61,7 +61,11 @@ impl Accepting {
     }
 }
 
-fn spawn(listeners: Vec<Listening>, ports: &Rc<[Port]>, shared: &Arc<Shared>) -> Vec<Task<()>> {
+fn spawn(
+    listeners: Vec<Listening>,
+    ports: &Rc<[Port]>,
+    shared: &Arc<MemberShared>,
+) -> Vec<Task<()>> {
     let accepting = listeners.into_iter().map(|(bound, options)| {
         let ports = Rc::clone(ports);
         let shared = Arc::clone(shared);
@@ -77,7 +81,11 @@ fn spawn(listeners: Vec<Listening>, ports: &Rc<[Port]>, shared: &Arc<Shared>) ->
 
 /// Serves the console and the probes at the clients' addresses, once this member refuses another one, or has waited for long
 /// with a console. Such a member may never be ready, and an operator must see why.
-fn spawn_apart(listeners: &[Listening], ports: &Rc<[Port]>, shared: &Arc<Shared>) -> Task<()> {
+fn spawn_apart(
+    listeners: &[Listening],
+    ports: &Rc<[Port]>,
+    shared: &Arc<MemberShared>,
+) -> Task<()> {
     let copy = |(bound, options): &Listening| {
         Some((bound.try_clone().ok()?, ListenerOptions { scope: Scope::Apart, ..options.clone() }))
     };

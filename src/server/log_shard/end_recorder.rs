@@ -8,22 +8,22 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::JoinHandle;
 
 use urd_runtime as runtime;
-use urd_wal::Position;
+use urd_wal::LogPosition;
 
 use crate::data_dir::log_end::LogEndFile;
 
 /// Records the log's durable end in the file `log-end`, so that the next start can detect a truncated log.
 pub struct EndRecorder {
     /// The log position that was last sent to the thread that writes the file `log-end`.
-    sent: Position,
+    sent: LogPosition,
     /// The thread that writes the file `log-end`, and its channel. `None` if the file cannot be written, as on a full disk: the
     /// member runs anyway.
-    thread: Option<(Sender<Position>, JoinHandle<()>)>,
+    thread: Option<(Sender<LogPosition>, JoinHandle<()>)>,
 }
 
 impl EndRecorder {
     /// Writes the `end` of the just opened raft log to the file `log-end`, and starts a thread on `cpus` for later updates.
-    pub fn start(data_dir: &Path, end: Position, cpus: &[usize]) -> Self {
+    pub fn start(data_dir: &Path, end: LogPosition, cpus: &[usize]) -> Self {
         let start = || -> io::Result<_> {
             let file = LogEndFile::create(data_dir, end)?;
             let directory = File::open(data_dir)?;
@@ -31,7 +31,7 @@ impl EndRecorder {
             let cpus = cpus.to_vec();
             let thread = urd_base::thread::spawn("urd-log-end", move || {
                 // Ignore a failure to set the CPU affinity: this thread then just shares the log shard's CPU.
-                runtime::place(&cpus).ok();
+                runtime::set_affinity(&cpus).ok();
                 file.sync()
                     .and_then(|()| directory.sync_all())
                     .unwrap_or_else(|error| warn(&error));
@@ -44,7 +44,7 @@ impl EndRecorder {
     }
 
     /// Queues a write of the raft log's durable `end` to the file `log-end`: once per raft tick, and at once in a new segment.
-    pub fn update(&mut self, end: Position, has_ticked: bool) {
+    pub fn update(&mut self, end: LogPosition, has_ticked: bool) {
         let is_due = if has_ticked { end != self.sent } else { end.segment != self.sent.segment };
         if is_due && let Some((sender, _)) = &self.thread {
             self.sent = end;
@@ -54,7 +54,7 @@ impl EndRecorder {
     }
 
     /// Writes the raft log's final `end` to the file `log-end`, and blocks until that file is durable.
-    pub fn finish(mut self, end: Position) {
+    pub fn finish(mut self, end: LogPosition) {
         self.update(end, true);
         if let Some((sender, thread)) = self.thread {
             drop(sender);
@@ -64,7 +64,7 @@ impl EndRecorder {
     }
 }
 
-fn run(file: LogEndFile, mut recorded: Position, ends: &Receiver<Position>) {
+fn run(file: LogEndFile, mut recorded: LogPosition, ends: &Receiver<LogPosition>) {
     let mut is_failing = false;
     while let Ok(end) = ends.recv() {
         let end = ends.try_iter().last().unwrap_or(end);

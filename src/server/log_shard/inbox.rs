@@ -9,7 +9,7 @@ use slab::Slab;
 use tokio::sync::oneshot;
 use urd_base::ids::Index;
 use urd_member::peer_request::PeerResponse;
-use urd_member::{Event, PeerEvent, Ticket};
+use urd_member::{MemberEvent, PeerEvent, Ticket};
 use urd_runtime as runtime;
 use urd_system::memory_pressure::Prefetcher;
 
@@ -18,7 +18,7 @@ use crate::signal::Signal;
 
 /// The events that tasks of the log shard's executor have queued for the member.
 pub struct Inbox {
-    events: RefCell<VecDeque<Event<runtime::Disk>>>,
+    events: RefCell<VecDeque<MemberEvent<runtime::Disk>>>,
     signal: Signal,
     /// Requests of peers that wait for the member's response.
     tickets: RefCell<Slab<oneshot::Sender<PeerResponse>>>,
@@ -27,7 +27,7 @@ pub struct Inbox {
     /// The log's last index and the window's bytes after the last pass. The sender of a snapshot computes its pauses from them.
     pub log: Cell<(Index, usize)>,
     /// The durable end of each segment of the log, as of the last raft tick.
-    pub log_parts: RefCell<Vec<urd_wal::Position>>,
+    pub log_parts: RefCell<Vec<urd_wal::LogPosition>>,
     pub prefetcher: Prefetcher,
 }
 
@@ -45,21 +45,21 @@ impl Inbox {
     }
 
     /// Queues an event for the member, and wakes the log shard's loop.
-    pub fn push(&self, event: Event<runtime::Disk>) {
+    pub fn push(&self, event: MemberEvent<runtime::Disk>) {
         self.events.borrow_mut().push_back(event);
         self.signal.set();
     }
 
     pub fn push_peer(&self, event: PeerEvent) {
-        self.push(Event::Peer(event));
+        self.push(MemberEvent::Peer(event));
     }
 
     pub fn push_request(&self, ToLog { shard, request }: ToLog) {
-        self.push(Event::Request { shard, request });
+        self.push(MemberEvent::Request { shard, request });
     }
 
     /// Takes the queued events by swapping them with `empty`, whose allocation is reused.
-    pub fn swap(&self, empty: &mut VecDeque<Event<runtime::Disk>>) {
+    pub fn swap(&self, empty: &mut VecDeque<MemberEvent<runtime::Disk>>) {
         debug_assert!(empty.is_empty(), "invariant: the member has received all earlier events");
         std::mem::swap(&mut *self.events.borrow_mut(), empty);
     }

@@ -10,11 +10,11 @@ use urd_api::quota;
 use urd_base::ids::Index;
 use urd_base::version::UNDERSTOOD;
 use urd_base::{limits, url};
-use urd_client::tls::Identity;
+use urd_client::tls::TlsIdentity;
 use urd_config::Config;
-use urd_formats::archive::Queue;
+use urd_formats::archive::ArchiveQueue;
 use urd_member::admission::DiskRecord;
-use urd_member::{Bounds, End, Failover, Member, Quota, Settings, raft};
+use urd_member::{FailoverSettings, Member, MemberEnd, MemberSettings, Quota, WorkBounds, raft};
 use urd_peer::Transport;
 use urd_proto::etcdserverpb::Member as ProtoMember;
 use urd_runtime::{self as runtime, Task};
@@ -26,7 +26,7 @@ use super::accepting::Accepting;
 use super::end_recorder::EndRecorder;
 use super::inbox::Inbox;
 use super::peer_service::PeerService;
-use super::snapshots::Receiver;
+use super::snapshots::SnapshotReceiver;
 use super::world::{self, ServerWorld};
 use crate::admission::disk_file;
 use crate::admission::rejoins::Rejoins;
@@ -41,13 +41,13 @@ use crate::listeners::peer_port;
 use crate::log_shard;
 use crate::mesh::port::{Port, post_to_all};
 use crate::mesh::uplink::Uplink;
-use crate::mesh::{LogEnd, Outbox, ToShard};
+use crate::mesh::{LogShardEnd, Outbox, ToShard};
 use crate::repair::scrubber::Scrubber;
-use crate::shard::{Shard, Shared};
-use crate::start::claim::Claim;
+use crate::shard::{MemberShared, Shard};
+use crate::start::claim::IdentityClaim;
 use crate::start::early_probes::EarlyProbes;
-use crate::start::open_data::{Data, MemberDriver};
-use crate::start::supervisor::Report;
+use crate::start::open_data::{MemberDriver, OpenedData};
+use crate::start::supervisor::LogShardReport;
 use crate::start::{member_list, options};
 use crate::tasks::{auto_compaction, member_reports, migration, publish, root_password, sampling};
 
@@ -57,14 +57,14 @@ const FIRST_STATE: Index = Index(1);
 /// The inputs of the log shard's thread, such as configuration and listeners, prepared before any executor starts.
 pub struct LogExecutor {
     pub config: Config,
-    pub raft: raft::Options,
-    pub claim: Claim,
-    pub shared: Arc<Shared>,
+    pub raft: raft::DriverOptions,
+    pub claim: IdentityClaim,
+    pub shared: Arc<MemberShared>,
     pub listeners: Listeners,
     /// Answers health probes until the checkpoint and the log are open.
     pub early_probes: Option<EarlyProbes>,
     /// The certificate for connections with other members.
-    pub peer_identity: Arc<Identity>,
+    pub peer_identity: Arc<TlsIdentity>,
     pub stop: Stop,
     /// Whether this start has converted the data of an etcd.
     pub has_taken_over: bool,
@@ -74,10 +74,10 @@ impl LogExecutor {
     /// Runs the log shard until the member has ended. `archive` takes the applied entries, if the member has an archive.
     pub async fn run(
         mut self,
-        log_ends: Vec<LogEnd>,
-        archive: Option<Queue>,
-        reports: &mpsc::Sender<Report>,
-    ) -> Result<End, RunError> {
+        log_ends: Vec<LogShardEnd>,
+        archive: Option<ArchiveQueue>,
+        reports: &mpsc::Sender<LogShardReport>,
+    ) -> Result<MemberEnd, RunError> {
         // Sending fails only if the main thread has given up the start, so the error is ignored.
         let report = |report| drop(reports.send(report));
         let shared = Arc::clone(&self.shared);
@@ -89,12 +89,12 @@ impl LogExecutor {
             Frontend::start(Rc::clone(&local), options::net(&self.config, &shared.memory));
         let ports = connect_shards(&frontend, &inbox, log_ends);
 
-        let Data { mut driver, disk } = self.open_data(archive).await?;
+        let OpenedData { mut driver, disk } = self.open_data(archive).await?;
         migration::begin(&local, &driver.publish(), &self.config.state_dir())?;
         let roster = self.open_roster(&driver)?;
         root_password::begin(&local, driver.published(), &self.config)?;
         self.warn_of_flags(&driver);
-        report(Report::Opened);
+        report(LogShardReport::Opened);
 
         let end = driver.writer().log().durable_end();
         let recorder = EndRecorder::start(&self.config.state_dir(), end, &shared.shards.cpus);
@@ -122,11 +122,11 @@ impl LogExecutor {
         let on_ready = || {
             shared.startup.complete();
             accepting.admit_clients();
-            report(Report::Ready);
+            report(LogShardReport::Ready);
         };
         let on_stop = || {
             tracing::info!("stopping: no new connections, answering calls in flight");
-            report(Report::Stopping);
+            report(LogShardReport::Stopping);
             accepting.end();
             post_to_all(&ports, || ToShard::Drain);
         };
@@ -160,7 +160,7 @@ impl LogExecutor {
         }
     }
 
-    async fn open_data(&self, archive: Option<Queue>) -> Result<Data, RunError> {
+    async fn open_data(&self, archive: Option<ArchiveQueue>) -> Result<OpenedData, RunError> {
         let config = &self.config;
         let alone = if config.force_new_cluster {
             let peer_ur_ls = url::texts(&config.initial_advertise_peer_urls);
@@ -169,7 +169,8 @@ impl LogExecutor {
             None
         };
         let cpus = &self.shared.shards.cpus;
-        let mut data = Data::open(config, &self.raft, &self.claim, archive, alone, cpus).await?;
+        let mut data =
+            OpenedData::open(config, &self.raft, &self.claim, archive, alone, cpus).await?;
         data.driver.log().let_writes_wait_for_space();
         Ok(data)
     }
@@ -229,7 +230,7 @@ impl LogExecutor {
             stop: self.stop.clone(),
             inbox: Rc::clone(inbox),
             shared: Arc::clone(&self.shared),
-            snapshots: Receiver::new(disk.clone(), Arc::clone(&self.shared.metrics)),
+            snapshots: SnapshotReceiver::new(disk.clone(), Arc::clone(&self.shared.metrics)),
             hasher: Rc::clone(hasher),
         }
     }
@@ -285,7 +286,7 @@ impl LogExecutor {
         runtime::spawn_local(scrubber.run()).detach();
     }
 
-    fn member_settings(&self) -> Settings {
+    fn member_settings(&self) -> MemberSettings {
         let config = &self.config;
         // In a new cluster no member can go back to an older release, so the cluster version is raised at once.
         let upgrade_after = match self.claim.begins_cluster() {
@@ -293,7 +294,7 @@ impl LogExecutor {
             false => limits::HEALTH_INTERVAL,
         };
         let heap_bytes = limits::checkpoint_heap_bytes(self.shared.memory.limit());
-        Settings {
+        MemberSettings {
             member: self.shared.identity.member,
             shards: self.shared.shards.cpus.len(),
             understands: UNDERSTOOD.highest,
@@ -301,7 +302,7 @@ impl LogExecutor {
             election_timeout: config.election_timeout,
             strict_reconfig_check: config.strict_reconfig_check,
             promotes_learners: config.promotes_learners,
-            failover: Failover {
+            failover: FailoverSettings {
                 priority: config.leader_priority,
                 heartbeat_interval: config.heartbeat_interval,
                 silence_max: config.silence_max(),
@@ -319,7 +320,7 @@ impl LogExecutor {
             upgrade_after,
             random: self.raft.start_id,
             slow_request: config.monitoring.slow_request,
-            bounds: Bounds { heap_bytes, ..Bounds::default() },
+            bounds: WorkBounds { heap_bytes, ..WorkBounds::default() },
         }
     }
 }
@@ -331,7 +332,7 @@ async fn check_data(
     comparer: &Comparer,
     opened: Option<View>,
     is_checked: &Cell<bool>,
-) -> Result<End, RunError> {
+) -> Result<MemberEnd, RunError> {
     if let Some(opened) = opened {
         initial_check::run(shard, comparer, opened).await?;
         is_checked.set(true);
@@ -340,7 +341,7 @@ async fn check_data(
 }
 
 /// Connects the log shard's channels with the other shards. Returns a sending handle for each shard, indexed by its number.
-fn connect_shards(own: &Rc<Frontend>, inbox: &Rc<Inbox>, ends: Vec<LogEnd>) -> Rc<[Port]> {
+fn connect_shards(own: &Rc<Frontend>, inbox: &Rc<Inbox>, ends: Vec<LogShardEnd>) -> Rc<[Port]> {
     let mut ports = vec![Port::Local(Rc::clone(own))];
     for (to_shard, mut receiver) in ends {
         ports.push(Port::Mesh(Outbox::start(to_shard)));

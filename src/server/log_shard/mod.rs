@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use urd_base::ids::MemberId;
 use urd_base::limits;
-use urd_member::{End, Failure, Member};
+use urd_member::{Member, MemberEnd, MemberFailure};
 use urd_runtime as runtime;
 use urd_system::stop::Stop;
 
@@ -103,7 +103,7 @@ pub async fn run(
     is_checked: &Cell<bool>,
     on_ready: impl FnOnce(),
     on_stop: impl FnOnce(),
-) -> Result<End, Failure> {
+) -> Result<MemberEnd, MemberFailure> {
     let inbox = Rc::clone(&member.world().inbox);
     let ticks = start_clock(&inbox, tick);
     let mut deadline = None;
@@ -153,7 +153,7 @@ pub async fn run(
             if let Some(end) = member.stop(is_signalled) {
                 member.world().transport.stop().await;
                 recorder.finish(member.driver().writer().log().durable_end());
-                member.into_driver().close().await.map_err(Failure::Close)?;
+                member.into_driver().close().await.map_err(MemberFailure::Close)?;
                 return Ok(end);
             }
             if member.needs_pass() {

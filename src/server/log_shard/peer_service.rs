@@ -10,28 +10,28 @@ use raft::eraftpb::Message;
 use tokio::sync::oneshot;
 use urd_base::ids::{MemberId, Revision};
 use urd_member::PeerEvent;
-use urd_member::admission::{Response, Running};
-use urd_member::peer_request::{Kind, PeerRequest};
-use urd_peer::{Handler, Refusal, RefusalReason, ResponseFuture, SnapshotReader};
+use urd_member::admission::{AdmissionResponse, RunningMember};
+use urd_member::peer_request::{PeerRequest, PeerRequestKind};
+use urd_peer::{Handler, PeerRefusal, RefusalReason, ResponseFuture, SnapshotReader};
 use urd_runtime as runtime;
 use urd_system::stop::Stop;
 
 use super::inbox::Inbox;
-use super::snapshots::Receiver;
+use super::snapshots::SnapshotReceiver;
 use crate::admission::rejoins::Rejoins;
 use crate::admission::roster::Roster;
 use crate::admission::wire;
 use crate::hashes::hasher::Hasher;
 use crate::repair::divergence;
-use crate::shard::Shared;
+use crate::shard::MemberShared;
 use crate::start::member_list;
 use crate::tasks::member_reports;
 
 /// Handles the messages and requests that the transport receives from other members.
 pub struct PeerService {
     pub inbox: Rc<Inbox>,
-    pub shared: Arc<Shared>,
-    pub snapshots: Rc<Receiver>,
+    pub shared: Arc<MemberShared>,
+    pub snapshots: Rc<SnapshotReceiver>,
     pub hasher: Rc<Hasher>,
     pub rejoins: Rc<Rejoins>,
     pub roster: Rc<Roster>,
@@ -48,10 +48,10 @@ impl Handler for PeerService {
     }
 
     fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
-        match (Kind::from_byte(kind), from) {
-            (Some(Kind::Members), _) => self.list_members(&body),
-            (Some(Kind::Admission), _) => self.describe(),
-            (Some(Kind::Rejoin), _) => {
+        match (PeerRequestKind::from_byte(kind), from) {
+            (Some(PeerRequestKind::Members), _) => self.list_members(&body),
+            (Some(PeerRequestKind::Admission), _) => self.describe(),
+            (Some(PeerRequestKind::Rejoin), _) => {
                 // Detach the `--auto-rejoin` task, so that its membership changes complete even if the requester gives up.
                 let rejoins = Rc::clone(&self.rejoins);
                 let (sender, response) = oneshot::channel();
@@ -59,12 +59,12 @@ impl Handler for PeerService {
                     .detach();
                 Box::pin(async { response.await.map_err(|_| "this member is stopping")? })
             }
-            (Some(Kind::Differs), Some(_)) => {
+            (Some(PeerRequestKind::Differs), Some(_)) => {
                 divergence::replace_own(&self.stop);
                 Box::pin(async { Ok(Bytes::new()) })
             }
-            (Some(Kind::Hash), Some(_)) => self.hash(&body),
-            (Some(Kind::Report), Some(_)) => self.report(),
+            (Some(PeerRequestKind::Hash), Some(_)) => self.hash(&body),
+            (Some(PeerRequestKind::Report), Some(_)) => self.report(),
             (Some(kind), Some(_)) => self.hand_over(kind, body),
             (Some(_), None) => refuse("only members may send this request"),
             (None, _) => refuse("unknown kind of request"),
@@ -76,7 +76,7 @@ impl Handler for PeerService {
         Rc::clone(&self.snapshots).receive(Rc::clone(&self.inbox), from, own, &header, reader);
     }
 
-    fn refused(&self, refusal: &Refusal) {
+    fn refused(&self, refusal: &PeerRefusal) {
         if refusal.reason == RefusalReason::Removed {
             self.inbox.push_peer(PeerEvent::Removed);
         }
@@ -108,8 +108,8 @@ impl PeerService {
     /// Tells a newcomer what this member knows of its cluster.
     fn describe(&self) -> ResponseFuture {
         let published = self.shared.publication.load();
-        let running = Running::new(self.shared.identity, &self.roster.record(), &published);
-        let response = wire::encode_response(&Response::Running(running));
+        let running = RunningMember::new(self.shared.identity, &self.roster.record(), &published);
+        let response = wire::encode_response(&AdmissionResponse::Running(running));
         Box::pin(async move { Ok(response) })
     }
 
@@ -118,7 +118,7 @@ impl PeerService {
         Box::pin(async move { Ok(report.into()) })
     }
 
-    fn hand_over(&self, kind: Kind, body: Bytes) -> ResponseFuture {
+    fn hand_over(&self, kind: PeerRequestKind, body: Bytes) -> ResponseFuture {
         let Some(request) = PeerRequest::decode(kind, body) else {
             return refuse("malformed request");
         };

@@ -22,12 +22,12 @@ use urd_base::ids::{Index, MemberId};
 use urd_base::limits;
 use urd_base::random;
 use urd_member::raft::message::snapshot_message;
-use urd_member::{Event, PeerEvent, snapshots};
+use urd_member::{MemberEvent, PeerEvent, snapshots};
 use urd_monitoring::metrics::Metrics;
 use urd_peer::{SnapshotReader, Transport};
 use urd_runtime as runtime;
 use urd_store::View;
-use urd_store::storage::Stream;
+use urd_store::storage::SnapshotExport;
 use urd_wal::disk::ReadDisk;
 
 use super::inbox::Inbox;
@@ -46,7 +46,7 @@ const BYTES_PER_SECOND_MIN: f64 = 36e6;
 const SPARE_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX) / 2;
 
 /// Receives snapshots, one at a time.
-pub struct Receiver {
+pub struct SnapshotReceiver {
     disk: runtime::Disk,
     /// Held while a snapshot is received, so that the next snapshot waits until this one's files are installed or removed.
     turn: Mutex<()>,
@@ -72,7 +72,7 @@ impl Pace {
     }
 }
 
-impl Receiver {
+impl SnapshotReceiver {
     /// A receiver that writes snapshots to `disk`, the directory of the checkpoint.
     pub fn new(disk: runtime::Disk, metrics: Arc<Metrics>) -> Rc<Self> {
         Rc::new(Self { disk, turn: Mutex::new(()), metrics })
@@ -131,7 +131,7 @@ impl Receiver {
         let (sender, outcome) = oneshot::channel();
         let former = inbox.snapshot_outcome.replace(Some(sender));
         assert!(former.is_none(), "invariant: the member gets one snapshot at a time");
-        inbox.push(Event::SnapshotArrived(Box::new(arrived)));
+        inbox.push(MemberEvent::SnapshotArrived(Box::new(arrived)));
         outcome.await.unwrap_or_else(|_| Err("this member is stopping".to_owned()))
     }
 }
@@ -174,11 +174,11 @@ async fn stream(
     view: View,
 ) -> Result<(), String> {
     let version = transport.highest_version(to).unwrap_or(view.members().version());
-    if Stream::needs_conversion(version) {
+    if SnapshotExport::needs_conversion(version) {
         tracing::info!(%to, "converting the snapshot for a member that runs an earlier release");
     }
     let number = random::unpredictable().map_err(|error| error.to_string())?;
-    let export = Stream::for_version(disk, &view, version, number).await;
+    let export = SnapshotExport::for_version(disk, &view, version, number).await;
     let mut export = Some(export.map_err(|error| error.to_string())?);
     drop(view);
     let mut begun: Option<Instant> = None;

@@ -16,15 +16,16 @@ use urd_member::condition::Condition;
 use urd_member::peer_request::{PeerRequest, PeerResponse};
 use urd_member::prefetch::Prefetched;
 use urd_member::published::Published;
-use urd_member::raft::Write;
+use urd_member::raft::PendingLogWrite;
 use urd_member::{
-    Applied, Connection, Event, Measurement, PeerEvent, RequestId, Response, Ticket, World, Written,
+    CompletedLogWrite, Measurement, MemberEvent, PassResults, PeerConnection, PeerEvent, RequestId,
+    ShardResponse, Ticket, World,
 };
 use urd_peer::Transport;
-use urd_rpc::slow::Details;
+use urd_rpc::slow::SlowCallDetails;
 use urd_runtime as runtime;
 use urd_store::View;
-use urd_store::auth::Change;
+use urd_store::auth::TokenChange;
 use urd_store::command::Batch;
 use urd_store::history::Mark;
 use urd_store::members::Members;
@@ -36,14 +37,14 @@ use crate::clock::unix_nanoseconds;
 use crate::data_dir::refuse_first_release;
 use crate::mesh::ToShard;
 use crate::mesh::port::{Port, post_to_all};
-use crate::shard::Shared;
+use crate::shard::MemberShared;
 use crate::shard::tokens;
 use crate::start::member_list;
 
 /// The server's implementation of all I/O of a member: tasks, disk, and the channels to shards and peers.
 pub struct ServerWorld {
     pub inbox: Rc<Inbox>,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<MemberShared>,
     /// The channel to each shard, in the order of the shards' numbers.
     pub ports: Rc<[Port]>,
     pub transport: Rc<Transport>,
@@ -51,14 +52,14 @@ pub struct ServerWorld {
     pub data_dir: PathBuf,
     /// The directory of the store.
     pub disk: runtime::Disk,
-    pub last: Cell<Last>,
+    pub last: Cell<LastPublished>,
     /// The learners as of the last membership change, to count promotions.
     pub learners: RefCell<Vec<MemberId>>,
 }
 
 /// A summary of the last published state, to detect what the next one changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Last {
+pub struct LastPublished {
     leader: Option<MemberId>,
     revision: Revision,
     v2_index: u64,
@@ -84,16 +85,21 @@ impl World for ServerWorld {
         unix_nanoseconds()
     }
 
-    fn spawn(&self, job: impl Future<Output = Event<runtime::Disk>> + 'static) {
+    fn spawn(&self, job: impl Future<Output = MemberEvent<runtime::Disk>> + 'static) {
         let inbox = Rc::clone(&self.inbox);
         runtime::spawn_local(async move { inbox.push(job.await) }).detach();
     }
 
-    fn write(&self, write: Write) {
+    fn write(&self, write: PendingLogWrite) {
         self.spawn(async move {
             let begun = Instant::now();
             let result = write.done.await;
-            Event::Written(Written { result, bytes: write.bytes, begun, ended: Instant::now() })
+            MemberEvent::Written(CompletedLogWrite {
+                result,
+                bytes: write.bytes,
+                begun,
+                ended: Instant::now(),
+            })
         });
     }
 
@@ -123,10 +129,10 @@ impl World for ServerWorld {
 
     fn prefetch(&self, work: impl FnOnce() -> Prefetched + Send + 'static) {
         let done = self.inbox.prefetcher.run(work);
-        self.spawn(async move { Event::Prefetched(done.await) });
+        self.spawn(async move { MemberEvent::Prefetched(done.await) });
     }
 
-    fn respond(&self, shard: usize, response: Response) {
+    fn respond(&self, shard: usize, response: ShardResponse) {
         let port = self.ports.get(shard).expect("invariant: every shard has a port");
         port.post(ToShard::Response(response));
     }
@@ -135,7 +141,7 @@ impl World for ServerWorld {
         let shared = &self.shared;
         let view = &published.view;
         let recorded = view.members().recorded();
-        let now = Last {
+        let now = LastPublished {
             recorded: (
                 recorded.log.is_some(),
                 recorded.disks.len(),
@@ -186,7 +192,7 @@ impl World for ServerWorld {
         }
     }
 
-    fn update_tokens(&self, changes: Vec<Change>) {
+    fn update_tokens(&self, changes: Vec<TokenChange>) {
         let published = self.shared.publication.load();
         let (tokens, has_ended) = tokens::after(changes, published.view.auth(), Instant::now());
         if tokens.is_empty() && !has_ended {
@@ -226,7 +232,7 @@ impl World for ServerWorld {
                     None
                 }
             };
-            Event::Peer(PeerEvent::Response { id, response })
+            MemberEvent::Peer(PeerEvent::Response { id, response })
         });
     }
 
@@ -234,7 +240,7 @@ impl World for ServerWorld {
         self.inbox.respond(ticket, response);
     }
 
-    fn connection(&self, member: MemberId) -> Option<Connection> {
+    fn connection(&self, member: MemberId) -> Option<PeerConnection> {
         self.transport.connection(member)
     }
 
@@ -289,7 +295,7 @@ impl ServerWorld {
     }
 
     #[cold]
-    fn warn_of_slow_apply(&self, applied: &Applied, took: Duration) {
+    fn warn_of_slow_apply(&self, applied: &PassResults, took: Duration) {
         let requests = applied.outcomes().map(Vec::len).sum();
         if requests == 0 {
             return;
@@ -297,7 +303,9 @@ impl ServerWorld {
         let details = || {
             let batch = applied.first_entry().and_then(|entry| Batch::decode(entry.clone()).ok());
             let first = batch.as_ref().and_then(|batch| batch.commands().first());
-            first.map_or_else(Details::default, |it| Details::of_command(it, None)).among(requests)
+            first
+                .map_or_else(SlowCallDetails::default, |it| SlowCallDetails::of_command(it, None))
+                .among(requests)
         };
         self.shared.monitors.slow.warn_of_apply(took, "", details);
     }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use urd_api::auth::SimpleToken;
-use urd_member::{Response, ShardRequest};
+use urd_member::{ShardRequest, ShardResponse};
 use urd_net::{Bound, ListenerOptions};
 use urd_runtime::{self as runtime, AcceptedTcpStream};
 
@@ -35,7 +35,7 @@ pub struct ToLog {
 /// A message of the log shard's executor to a shard.
 pub enum ToShard {
     /// The response to a request that the receiving shard has sent to the log shard.
-    Response(Response),
+    Response(ShardResponse),
     /// New auth tokens. They are sent before the responses to their logins and to later linearizable reads, so a shard that has
     /// made such a read knows all earlier tokens.
     Tokens {
@@ -61,10 +61,10 @@ pub enum ToShard {
 pub type ShardEnd = (Sender<ToLog>, Receiver<ToShard>);
 
 /// The log shard's end of the channels with another shard.
-pub type LogEnd = (Sender<ToShard>, Receiver<ToLog>);
+pub type LogShardEnd = (Sender<ToShard>, Receiver<ToLog>);
 
 /// Creates the channels between the log shard and one other shard, before their executors run.
-pub fn link() -> (LogEnd, ShardEnd) {
+pub fn link() -> (LogShardEnd, ShardEnd) {
     let (to_shard, at_shard) = channel(CHANNEL_MESSAGES);
     let (to_log, at_log) = channel(CHANNEL_MESSAGES);
     ((to_shard, at_log), (to_log, at_shard))

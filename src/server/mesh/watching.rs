@@ -7,7 +7,7 @@ use urd_base::ids::Revision;
 
 /// The state of one shard's watchers, which the log shard reads without a lock.
 #[derive(Default)]
-pub struct Watching {
+pub struct WatcherProgress {
     pub has_watchers: AtomicBool,
     pub has_v2_watchers: AtomicBool,
     /// Whether a notification of new changes is on its way to the shard, so that the log shard need not send another.
@@ -16,7 +16,7 @@ pub struct Watching {
     pub next: AtomicI64,
 }
 
-impl Watching {
+impl WatcherProgress {
     /// Whether no watcher of the shard needs events before `revision`.
     pub fn is_past(&self, revision: Revision) -> bool {
         !self.has_watchers.load(SeqCst) || self.next.load(SeqCst) >= revision.0

@@ -14,12 +14,12 @@ use crate::data_dir::{self, DataDirError, IDENTITY, MEMBERS, StoredIdentity};
 use crate::start::bootstrap::record;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Known {
+pub struct KnownMembers {
     identity: StoredIdentity,
     members: Vec<InitialMember>,
 }
 
-impl Known {
+impl KnownMembers {
     pub fn new<'a>(identity: &StoredIdentity, members: impl Iterator<Item = &'a Member>) -> Self {
         let short = |it: &Member| InitialMember {
             id: it.id,

@@ -17,7 +17,7 @@ use std::sync::{LazyLock, Mutex, OnceLock, PoisonError};
 
 use urd_member::raft::Fatal;
 use urd_member::repair::marker::Marker;
-use urd_member::{Failure, raft};
+use urd_member::{MemberFailure, raft};
 use urd_store::storage;
 use urd_system::process::{again, wait_for_last_lines};
 use urd_system::stop::Stop;
@@ -140,15 +140,19 @@ fn cause(error: &RunError) -> Option<Cause> {
     use urd_wal::{OpenError, ReadError};
     let has_peers = HAS_PEERS.load(SeqCst);
     let is_damage = match error {
-        RunError::Failed(Failure::Driver(Fatal::Lost { .. })) => return Some(Cause::Outdated),
-        RunError::OpenCheckpoint { source, .. } => matches!(source, storage::Failure::Damaged(_)),
-        RunError::Failed(Failure::Checkpoint(storage::Failure::Damaged(_)))
+        RunError::Failed(MemberFailure::Driver(Fatal::Lost { .. })) => {
+            return Some(Cause::Outdated);
+        }
+        RunError::OpenCheckpoint { source, .. } => {
+            matches!(source, storage::EngineError::Damaged(_))
+        }
+        RunError::Failed(MemberFailure::Checkpoint(storage::EngineError::Damaged(_)))
         | RunError::OpenLog { source: OpenError::Damaged(_), .. }
         | RunError::Replay(raft::Fatal::Read(ReadError::Damaged(_))) => true,
         // A missing file counts as damage only if there are peers to fetch its data from.
-        RunError::Failed(Failure::Checkpoint(storage::Failure::Io { source, .. })) => {
-            has_peers && source.kind() == io::ErrorKind::NotFound
-        }
+        RunError::Failed(MemberFailure::Checkpoint(storage::EngineError::Io {
+            source, ..
+        })) => has_peers && source.kind() == io::ErrorKind::NotFound,
         RunError::DataDir(DataDirError::LostLogEnd { .. })
         | RunError::Replay(Fatal::Gap { .. }) => has_peers,
         _ => false,

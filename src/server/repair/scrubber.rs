@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_lite::future::zip;
-use urd_api::node::State;
+use urd_api::node::StateAccess;
 use urd_base::ids::MemberId;
 use urd_config::Config;
 use urd_engine::{CHECKPOINT_FILE, StoredFile};
@@ -21,7 +21,7 @@ use urd_system::stop::Stop;
 use urd_wal::salvage;
 
 use super::divergence;
-use super::known::Known;
+use super::known::KnownMembers;
 use super::restart::{self, Cause, HAS_PEERS};
 use super::session::REPAIRED;
 use super::slow_reader::SlowReader;
@@ -91,13 +91,13 @@ impl Scrubber {
         }
     }
 
-    fn known(&self) -> Option<Known> {
+    fn known(&self) -> Option<KnownMembers> {
         let published = self.shard.published();
         let members = published.view.members();
         if members.is_empty() {
             return None;
         }
-        Some(Known::new(&self.identity, members.iter()))
+        Some(KnownMembers::new(&self.identity, members.iter()))
     }
 
     async fn scrub_when_due(&self, mut last: SystemTime) {
@@ -145,7 +145,7 @@ impl Scrubber {
         }
         all.extend(files());
         for file in all {
-            let path = self.config.tree_dir().join(&file.name);
+            let path = self.config.engine_dir().join(&file.name);
             let is_manifest = file.name == CHECKPOINT_FILE;
             let expected = file.fingerprint;
             let verified = self.pool.run(move || {

@@ -15,13 +15,13 @@ use urd_base::ids::{ClusterId, Index, MemberId};
 use urd_base::limits;
 use urd_config::Config;
 use urd_formats::archive;
-use urd_member::End;
-use urd_member::peer_request::{Kind, PeerRequest};
+use urd_member::MemberEnd;
+use urd_member::peer_request::{PeerRequest, PeerRequestKind};
 use urd_member::repair::marker::Marker;
-use urd_member::repair::{Files, Pieces, Repair, Setback, Surroundings, Wanted};
-use urd_member::snapshots::{self, Arrived};
+use urd_member::repair::{Pieces, Repair, RepairFiles, RepairServices, Setback, WantedPiece};
+use urd_member::snapshots::{self, ArrivedSnapshot};
 use urd_peer::{
-    self as peer, Anonymous, Handler, Records, Refusal, RefusalReason, ResponseFuture,
+    self as peer, Anonymous, DiskRecords, Handler, PeerRefusal, RefusalReason, ResponseFuture,
     SnapshotReader, Transport,
 };
 use urd_proto::etcdserverpb::Member;
@@ -30,11 +30,11 @@ use urd_runtime as runtime;
 use urd_system::executor;
 use urd_system::stop::POLL_INTERVAL;
 
-use super::known::Known;
+use super::known::KnownMembers;
 use super::restart::{DIFFERS, HAS_PEERS};
 use crate::admission::disk_file;
 use crate::admission::roster::Roster;
-use crate::admission::session::Start;
+use crate::admission::session::StartContext;
 use crate::data_dir::{self, IDENTITY, StoredIdentity, io_error, log_end};
 use crate::error::RunError;
 use crate::listeners::listen::{self, Listening};
@@ -62,13 +62,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Whether an earlier process has left a marker file that asks for a repair.
 pub fn is_due(config: &Config) -> bool {
     let names = [Marker::Check.file_name(), Marker::Replace.file_name(), DIFFERS];
-    names.iter().any(|name| config.tree_dir().join(name).exists())
+    names.iter().any(|name| config.engine_dir().join(name).exists())
 }
 
 /// The cluster's members without opening the store: from the file `members`, or else the initial ones.
 fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
     let first = || identity.initial_members.iter().map(record).collect();
-    Known::read(&config.state_dir()).map_or_else(first, |it| it.members())
+    KnownMembers::read(&config.state_dir()).map_or_else(first, |it| it.members())
 }
 
 /// Records in `HAS_PEERS` whether other members exist to repair files from. An empty list of known members counts as having
@@ -78,21 +78,22 @@ pub fn count_peers(config: &Config, identity: &StoredIdentity) {
         .store(known_members(config, identity).len() != 1 && !config.force_new_cluster, SeqCst);
 }
 
-/// Repairs the member's files. Returns `None` when the member can start, or [`End::Removed`] if it was removed from the cluster.
+/// Repairs the member's files. Returns `None` when the member can start, or [`MemberEnd::Removed`] if it was removed from the
+/// cluster.
 ///
 /// # Errors
 /// The member has no peers and cannot repair its files alone, or a signal has arrived.
 pub fn run(
     config: &Config,
     identity: &StoredIdentity,
-    start: Start<'_>,
-) -> Result<Option<End>, RunError> {
-    let Start { certificates, cpus, stop, manager, .. } = start;
-    data_dir::make_private(&config.tree_dir())?;
+    start: StartContext<'_>,
+) -> Result<Option<MemberEnd>, RunError> {
+    let StartContext { certificates, cpus, stop, manager, .. } = start;
+    data_dir::make_private(&config.engine_dir())?;
     data_dir::make_private(&config.log_dir())?;
     keep_differing_files(config)?;
     let mut members = known_members(config, identity);
-    if Known::read(&config.state_dir()).is_none()
+    if KnownMembers::read(&config.state_dir()).is_none()
         && let Ok(list) = discovery::members(config, &certificates.peer, stop)
         && list.cluster.0 == identity.cluster_id
     {
@@ -107,7 +108,7 @@ pub fn run(
     let options = options::peer(config, cluster, own, seed, &certificates.peer);
     let session = Session {
         config: config.clone(),
-        options: peer::Options { is_absent: true, ..options },
+        options: peer::TransportOptions { is_absent: true, ..options },
         first: if identity.initial_members.is_empty() { Index(0) } else { Index(1) },
         cpus: cpus.to_vec(),
         members,
@@ -132,7 +133,7 @@ pub fn run(
 /// If this member's data differ from the majority's, hard-links or copies its files to a directory that `urdutl` reads.
 fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     let state = config.state_dir();
-    let marker = config.tree_dir().join(DIFFERS);
+    let marker = config.engine_dir().join(DIFFERS);
     if !marker.exists() {
         return Ok(());
     }
@@ -151,7 +152,7 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
         Ok(())
     };
     fs::remove_dir_all(state.join(KEPT)).ok();
-    let linked = link(&config.tree_dir(), urd_config::tree_dir(&kept))
+    let linked = link(&config.engine_dir(), urd_config::engine_dir(&kept))
         .and_then(|()| link(&config.log_dir(), urd_config::log_dir(&state.join(KEPT), None)))
         .and_then(|()| fs::copy(state.join(IDENTITY), kept.join(IDENTITY)));
     let path = state.join(KEPT);
@@ -159,21 +160,21 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
         Ok(_) => tracing::warn!("the data that differ stay in {}: remove it later", path.display()),
         Err(error) => tracing::warn!(%error, "cannot keep the data in {}", path.display()),
     }
-    let renamed = fs::rename(&marker, config.tree_dir().join(Marker::Replace.file_name()));
+    let renamed = fs::rename(&marker, config.engine_dir().join(Marker::Replace.file_name()));
     renamed.map_err(|source| io_error("rename", &marker, source))?;
-    Ok(data_dir::sync(&config.tree_dir())?)
+    Ok(data_dir::sync(&config.engine_dir())?)
 }
 
 struct Session {
     config: Config,
-    options: peer::Options,
+    options: peer::TransportOptions,
     first: Index,
     cpus: Vec<usize>,
     members: Vec<Member>,
 }
 
 impl Session {
-    async fn run(self, listeners: Vec<Listening>) -> Result<Option<End>, RunError> {
+    async fn run(self, listeners: Vec<Listening>) -> Result<Option<MemberEnd>, RunError> {
         let files = self.files().await?;
         let begun = Instant::now();
         let disk = files.store.clone();
@@ -200,7 +201,7 @@ impl Session {
         let ended = loop {
             let setback = match repair.attempt(&around).await {
                 Ok(()) => break Ok(None),
-                Err(_) if around.service.is_removed.get() => break Ok(Some(End::Removed)),
+                Err(_) if around.service.is_removed.get() => break Ok(Some(MemberEnd::Removed)),
                 Err(setback) if around.peers().is_empty() => {
                     break Err(self.failure(setback, repair.damage()));
                 }
@@ -221,7 +222,7 @@ impl Session {
         ended
     }
 
-    fn records(&self) -> Result<Rc<dyn Records>, RunError> {
+    fn records(&self) -> Result<Rc<dyn DiskRecords>, RunError> {
         let state_dir = self.config.state_dir();
         Ok(match disk_file::read(&state_dir)? {
             Some(record) => Roster::new(self.options.member, state_dir, record, None),
@@ -229,17 +230,17 @@ impl Session {
         })
     }
 
-    async fn files(&self) -> Result<Files<runtime::Disk>, RunError> {
+    async fn files(&self) -> Result<RepairFiles<runtime::Disk>, RunError> {
         let open = async |path: PathBuf| {
             let opened = runtime::open_disk(&path, &self.cpus).await;
             opened.map_err(|source| RunError::from(io_error("open", &path, source)))
         };
-        let store = open(self.config.tree_dir()).await?;
+        let store = open(self.config.engine_dir()).await?;
         let log = open(self.config.log_dir()).await?;
         let salt = self.options.seed;
-        let log_options = urd_wal::Options { segment_bytes: limits::SEGMENT_BYTES, salt };
+        let log_options = urd_wal::LogOptions { segment_bytes: limits::SEGMENT_BYTES, salt };
         let known_end = log_end::read(&self.config.state_dir()).unwrap_or_default().position;
-        Ok(Files { store, log, log_options, known_end, first: self.first })
+        Ok(RepairFiles { store, log, log_options, known_end, first: self.first })
     }
 
     /// The error for a failed repair of a member without peers. If data are lost, it names the backup to restore.
@@ -248,7 +249,8 @@ impl Session {
             return RunError::Repair(setback.to_string());
         };
         let archive = self.config.archive.as_ref().map(|archive| archive.place.to_string());
-        let spans = |place| archive::Source::open(Path::new(place), None).ok()?.newest_span();
+        let spans =
+            |place| archive::ArchiveSource::open(Path::new(place), None).ok()?.newest_span();
         let backup = match archive.as_ref().map(|place| (place, spans(place))) {
             Some((place, Some(span))) => format!(
                 "restore revision {} of {} with `urdutl restore --archive '{place}'`",
@@ -258,7 +260,7 @@ impl Session {
             Some((place, None)) => format!("restore it with `urdutl restore --archive '{place}'`"),
             None => "restore the newest backup with `urdutl snapshot restore`".to_owned(),
         };
-        let marker = self.config.tree_dir().join("repair.*");
+        let marker = self.config.engine_dir().join("repair.*");
         RunError::Repair(format!(
             "{damage}. No other member has these data: {backup}. To start and read what is left, remove {}",
             marker.display()
@@ -281,7 +283,8 @@ impl Handler for Service {
     fn unreachable(&self, _: MemberId) {}
 
     fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
-        let request = Kind::from_byte(kind).and_then(|kind| PeerRequest::decode(kind, body));
+        let request =
+            PeerRequestKind::from_byte(kind).and_then(|kind| PeerRequest::decode(kind, body));
         let response = match (from, request) {
             (Some(_), Some(PeerRequest::Repair(_, wanted))) => {
                 Ok(self.pieces.get(wanted).unwrap_or_default())
@@ -295,7 +298,7 @@ impl Handler for Service {
         self.snapshot.replace(Some((from, header, reader)));
     }
 
-    fn refused(&self, refusal: &Refusal) {
+    fn refused(&self, refusal: &PeerRefusal) {
         if refusal.reason == RefusalReason::Removed {
             self.is_removed.set(true);
         }
@@ -331,8 +334,10 @@ impl Around {
     async fn update_members(&self) {
         for peer in self.peers() {
             let body = Bytes::from_static(member_list::REQUEST);
-            let list =
-                self.transport.request(peer, Kind::Members as u8, body, REQUEST_TIMEOUT).await;
+            let list = self
+                .transport
+                .request(peer, PeerRequestKind::Members as u8, body, REQUEST_TIMEOUT)
+                .await;
             if let Some(list) = list.ok().and_then(|list| MemberList::decode(&list).ok()) {
                 return self.set_members(&list.members);
             }
@@ -340,7 +345,7 @@ impl Around {
     }
 }
 
-impl Surroundings for Around {
+impl RepairServices for Around {
     type Disk = runtime::Disk;
 
     fn peers(&self) -> Vec<MemberId> {
@@ -352,14 +357,14 @@ impl Surroundings for Around {
         self.peers.borrow().len() > 1 && Instant::now() < self.leader_due
     }
 
-    async fn request(&self, peer: MemberId, wanted: Wanted) -> Option<Bytes> {
+    async fn request(&self, peer: MemberId, wanted: WantedPiece) -> Option<Bytes> {
         self.service.snapshot.take();
         let (kind, body) = PeerRequest::Repair(self.own, wanted).encode();
         let response = self.transport.request(peer, kind as u8, body, REQUEST_TIMEOUT).await;
         response.ok().filter(|body| !body.is_empty())
     }
 
-    async fn receive(&self, peer: MemberId) -> Result<Arrived<runtime::Disk>, String> {
+    async fn receive(&self, peer: MemberId) -> Result<ArrivedSnapshot<runtime::Disk>, String> {
         let give_up = Instant::now() + limits::PEER_STALL_MAX;
         let (header, mut reader) = loop {
             match self.service.snapshot.take() {

@@ -6,7 +6,7 @@ use std::time::Instant;
 use slab::Slab;
 use tokio::sync::oneshot;
 use urd_base::random::SplitMix64;
-use urd_member::Key;
+use urd_member::RequestKey;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 
 /// When a lease request was made, and the sender for its response. The sender is `None` after a timeout.
@@ -14,7 +14,7 @@ type Waiter = (Instant, Option<oneshot::Sender<LeaseResponse>>);
 
 /// The lease requests of one shard that wait for a response.
 pub(super) struct LeaseRequests {
-    open: RefCell<Vec<(Key, LeaseRequest)>>,
+    open: RefCell<Vec<(RequestKey, LeaseRequest)>>,
     /// The callers that wait for a response, whether or not their request has been sent to the log shard yet.
     waiters: RefCell<Slab<Waiter>>,
     /// Chooses ids for new leases.
@@ -37,11 +37,11 @@ impl LeaseRequests {
     }
 
     /// Takes the requests that were not sent to the log shard yet.
-    pub(super) fn next_batch(&self) -> Vec<(Key, LeaseRequest)> {
+    pub(super) fn next_batch(&self) -> Vec<(RequestKey, LeaseRequest)> {
         self.open.take()
     }
 
-    pub(super) fn settle(&self, responses: Vec<(Key, LeaseResponse)>) {
+    pub(super) fn settle(&self, responses: Vec<(RequestKey, LeaseResponse)>) {
         let mut waiters = self.waiters.borrow_mut();
         for (key, response) in responses {
             let (_, waiter) =

@@ -25,10 +25,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use slab::Slab;
 use tokio::sync::{oneshot, watch};
-use urd_api::node::{State, Tasks};
-use urd_api::read::Read;
+use urd_api::node::{StateAccess, Tasks};
+use urd_api::read::WaitingRead;
 use urd_api::state::ShardState;
-use urd_api::v3::watch::hub::Hub;
+use urd_api::v3::watch::hub::WatchHub;
 use urd_api::{http, v2, v3};
 use urd_base::error::{Error, Unavailable};
 use urd_base::limits;
@@ -36,7 +36,7 @@ use urd_base::random::SplitMix64;
 use urd_member::batches::Batches;
 use urd_member::leases::timeout_error;
 use urd_member::slow::SlowEntry;
-use urd_member::{self as member, Key, Response, ShardRequest};
+use urd_member::{self as member, RequestKey, ShardRequest, ShardResponse};
 use urd_monitoring::audit;
 use urd_rpc::body::Body;
 use urd_rpc::call::Call;
@@ -44,19 +44,19 @@ use urd_rpc::fair::Turns;
 use urd_rpc::gateway;
 use urd_rpc::scope::Scope;
 use urd_rpc::service::Service;
-use urd_rpc::slow::{Details, SlowCalls, Stages};
+use urd_rpc::slow::{SlowCallDetails, SlowCalls, WriteStages};
 use urd_runtime as runtime;
 use urd_store::command::BatchBuilder;
 
 use self::answers::Answers;
 use self::leader::LeaderWatch;
 use self::lease_requests::LeaseRequests;
-pub use self::shared::Shared;
+pub use self::shared::MemberShared;
 use self::threads::Threads;
-use self::waiter::Waiter;
+use self::waiter::WriteWaiter;
 use super::mesh::ToLog;
 use super::mesh::uplink::Uplink;
-use super::mesh::watching::Watching;
+use super::mesh::watching::WatcherProgress;
 use super::signal::Signal;
 
 /// While a shard is at half of its limit of waiting writes, a connection with more requests in progress than this gets "too many
@@ -68,13 +68,13 @@ const TIMEOUT_INTERVAL: Duration = Duration::from_millis(500);
 /// The state of one executor that serves clients, with the requests that it has sent to the log shard.
 pub struct Shard {
     pub id: usize,
-    shared: Arc<Shared>,
+    shared: Arc<MemberShared>,
     /// The state that the API's handlers keep on this shard, such as watchers and authentication tokens.
     state: ShardState,
     uplink: Uplink,
-    batches: RefCell<Batches<Waiter, Read>>,
+    batches: RefCell<Batches<WriteWaiter, WaitingRead>>,
     /// Reads that must wait until this member has caught up with the etcd that the cluster follows.
-    reads_of_etcd: RefCell<Vec<Read>>,
+    reads_of_etcd: RefCell<Vec<WaitingRead>>,
     leases: LeaseRequests,
     /// Callers that wait for a transfer of leadership.
     transfers: RefCell<Slab<oneshot::Sender<Result<(), Error>>>>,
@@ -92,7 +92,7 @@ pub struct Shard {
 
 impl Shard {
     /// Creates a shard. Call [`Shard::start`] to start its tasks.
-    pub fn new(id: usize, shared: Arc<Shared>, uplink: Uplink) -> Rc<Self> {
+    pub fn new(id: usize, shared: Arc<MemberShared>, uplink: Uplink) -> Rc<Self> {
         assert_eq!(
             id == 0,
             matches!(uplink, Uplink::Local(_)),
@@ -189,7 +189,7 @@ impl Shard {
         self.state.v2_watchers.borrow_mut().wake_all();
     }
 
-    pub fn shared(&self) -> &Arc<Shared> {
+    pub fn shared(&self) -> &Arc<MemberShared> {
         &self.shared
     }
 
@@ -221,9 +221,9 @@ impl Shard {
         });
     }
 
-    pub fn receive(self: &Rc<Self>, response: Response) {
+    pub fn receive(self: &Rc<Self>, response: ShardResponse) {
         match response {
-            Response::Applied { key, outcomes, view, stages, slow } => {
+            ShardResponse::Applied { key, outcomes, view, stages, slow } => {
                 let requests = outcomes.len();
                 let is_traced = self.shared.monitors.has_tracer();
                 let published = self.shared.publication.load();
@@ -248,19 +248,19 @@ impl Shard {
                     self.answers.push(stages.published, requests);
                 }
             }
-            Response::Failed { key, unavailable } => {
+            ShardResponse::Failed { key, unavailable } => {
                 for waiter in self.settle(key).into_iter().flatten() {
                     waiter.fail(unavailable);
                 }
             }
-            Response::Readable { key, outcome } => {
+            ShardResponse::Readable { key, outcome } => {
                 let reads = self.batches.borrow_mut().settle_reads(key);
                 for read in reads {
                     v3::resume(self, read, outcome);
                 }
             }
-            Response::Leases(responses) => self.leases.settle(responses),
-            Response::LeaderMoved { key, outcome } => {
+            ShardResponse::Leases(responses) => self.leases.settle(responses),
+            ShardResponse::LeaderMoved { key, outcome } => {
                 let caller = self.transfers.borrow_mut().try_remove(key);
                 let caller = caller.expect("invariant: a transfer of leadership has one response");
                 // Ignore a failed send: the client that requested the leadership transfer has disconnected.
@@ -275,7 +275,7 @@ impl Shard {
     }
 
     /// Adds a write of about `bytes` bytes to the next batch for the log shard, or fails it if too many are waiting.
-    fn append(&self, bytes: usize, waiter: Waiter, append: impl FnOnce(&mut BatchBuilder)) {
+    fn append(&self, bytes: usize, waiter: WriteWaiter, append: impl FnOnce(&mut BatchBuilder)) {
         let mut batches = self.batches.borrow_mut();
         // A busy shard accepts requests only from connections that have few in progress.
         let has_many = || waiter.under_way() > REQUESTS_OF_A_BUSY_CONNECTION_MAX;
@@ -288,7 +288,7 @@ impl Shard {
         self.flush.set();
     }
 
-    fn settle(&self, key: Key) -> Vec<Option<Waiter>> {
+    fn settle(&self, key: RequestKey) -> Vec<Option<WriteWaiter>> {
         let waiters = self.batches.borrow_mut().settle_writes(key);
         if self.batches.borrow().has_open() {
             self.flush.set();
@@ -296,7 +296,7 @@ impl Shard {
         waiters
     }
 
-    fn watching(&self) -> &Watching {
+    fn watching(&self) -> &WatcherProgress {
         self.shared.shards.watching.get(self.id).expect("invariant: every shard has a place there")
     }
 
@@ -321,8 +321,8 @@ impl Shard {
     }
 }
 
-fn state(shard: usize, shared: &Shared) -> ShardState {
-    let mut hub = Hub::new(shared.limits.request_bytes + limits::REQUEST_OVERHEAD_BYTES);
+fn state(shard: usize, shared: &MemberShared) -> ShardState {
+    let mut hub = WatchHub::new(shared.limits.request_bytes + limits::REQUEST_OVERHEAD_BYTES);
     hub.count_in(Arc::clone(&shared.memory));
     ShardState {
         scrubs: Arc::clone(&shared.metrics.scrubs),
@@ -344,14 +344,14 @@ fn state(shard: usize, shared: &Shared) -> ShardState {
 }
 
 /// Describes the request with index `place` in a slow raft entry, for the warning about slow requests.
-fn details_of(entry: &SlowEntry, place: usize) -> Details {
-    let Some((command, stages)) = entry.request(place) else { return Details::default() };
-    Details::of_command(&command, Some(api_stages(&stages)))
+fn details_of(entry: &SlowEntry, place: usize) -> SlowCallDetails {
+    let Some((command, stages)) = entry.request(place) else { return SlowCallDetails::default() };
+    SlowCallDetails::of_command(&command, Some(api_stages(&stages)))
 }
 
-fn api_stages(stages: &member::stages::Stages) -> Stages {
-    let member::stages::Stages { queue, log_write, replication, apply, .. } = *stages;
-    Stages { queue, log_write, replication, apply }
+fn api_stages(stages: &member::stages::EntryStages) -> WriteStages {
+    let member::stages::EntryStages { queue, log_write, replication, apply, .. } = *stages;
+    WriteStages { queue, log_write, replication, apply }
 }
 
 impl Service for Shard {
@@ -367,7 +367,7 @@ impl Service for Shard {
     async fn http(
         self: &Rc<Self>,
         scope: Scope,
-        client: &Rc<urd_rpc::Client>,
+        client: &Rc<urd_rpc::ClientInfo>,
         mut request: ::http::Request<Bytes>,
     ) -> ::http::Response<Body> {
         let audit = self.shared.monitors.audit_log();
@@ -383,11 +383,11 @@ impl Service for Shard {
         &self.shared.access.allowed_hosts
     }
 
-    fn gateway(&self) -> Option<gateway::Settings<'_>> {
+    fn gateway(&self) -> Option<gateway::GatewaySettings<'_>> {
         if !self.shared.limits.gateway {
             return None;
         }
-        Some(gateway::Settings {
+        Some(gateway::GatewaySettings {
             origins: &self.shared.access.origins,
             is_auth_enabled: self.is_auth_enabled(),
         })

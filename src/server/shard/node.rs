@@ -9,9 +9,11 @@ use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::oneshot;
 use urd_api::member_report::Reported;
-use urd_api::node::{Leader, Log, Measured, State, Tasks, Upkeep, V2Response, Watching};
-use urd_api::read::Read;
-use urd_api::samples::Sample;
+use urd_api::node::{
+    LeaderAccess, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, V2Response, WatchAccess,
+};
+use urd_api::read::WaitingRead;
+use urd_api::samples::LoadSample;
 use urd_api::state::ShardState;
 use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision};
@@ -24,15 +26,15 @@ use urd_member::published::Published;
 use urd_rpc::reply::{Reply, Respond};
 use urd_runtime as runtime;
 use urd_store::auth::Caller;
-use urd_store::command::Kind;
+use urd_store::command::CommandKind;
 use urd_store::{HashKv, v2};
 use urd_system::logging;
 
-use super::waiter::Waiter;
-use super::{Shard, Shared};
+use super::waiter::WriteWaiter;
+use super::{MemberShared, Shard};
 use crate::clock::unix_nanoseconds;
 
-impl State for Shard {
+impl StateAccess for Shard {
     fn is_starting(&self) -> bool {
         !self.shared.startup.is_complete()
     }
@@ -121,7 +123,13 @@ impl Tasks for Shard {
 }
 
 impl Shard {
-    fn append_call(&self, kind: Kind, message: &Bytes, caller: Option<Caller>, waiter: Waiter) {
+    fn append_call(
+        &self,
+        kind: CommandKind,
+        message: &Bytes,
+        caller: Option<Caller>,
+        waiter: WriteWaiter,
+    ) {
         self.append(message.len(), waiter, |batch| {
             if let Some(caller) = caller {
                 batch.append_caller(&caller);
@@ -131,15 +139,15 @@ impl Shard {
     }
 }
 
-impl Log for Shard {
-    fn propose(&self, kind: Kind, message: &Bytes, reply: Box<dyn Respond>) {
+impl LogAccess for Shard {
+    fn propose(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Respond>) {
         let caller = if self.is_auth_enabled() { reply.caller().cloned() } else { None };
-        self.append_call(kind, message, caller, Waiter::Call(reply));
+        self.append_call(kind, message, caller, WriteWaiter::Call(reply));
     }
 
-    fn propose_write(&self, kind: Kind, message: &Bytes, reply: Box<dyn Reply>) {
+    fn propose_write(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Reply>) {
         let caller = if self.is_auth_enabled() { reply.caller().cloned() } else { None };
-        self.append_call(kind, message, caller, Waiter::Write(reply));
+        self.append_call(kind, message, caller, WriteWaiter::Write(reply));
     }
 
     fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response> {
@@ -151,7 +159,7 @@ impl Log for Shard {
         }
         let request = v2::V2Request { history: self.shared.limits.v2_history, ..request };
         let bytes = request.encoded_len();
-        self.append(bytes, Waiter::V2(sender), |batch| batch.append_v2(&request));
+        self.append(bytes, WriteWaiter::V2(sender), |batch| batch.append_v2(&request));
         receiver
     }
 
@@ -159,13 +167,16 @@ impl Log for Shard {
         if self.batches.borrow().is_full() {
             return reply.fail(Unavailable::TooManyRequests.into());
         }
-        let waiter = Waiter::Call(reply);
+        let waiter = WriteWaiter::Call(reply);
         let request = self.batches.borrow_mut().change_members(Instant::now(), change, waiter);
         self.request(request);
     }
 
-    fn read(&self, read: Read) {
-        let is_of_keys = matches!(read, Read::Range(..) | Read::RangeStream(..) | Read::Txn(..));
+    fn read(&self, read: WaitingRead) {
+        let is_of_keys = matches!(
+            read,
+            WaitingRead::Range(..) | WaitingRead::RangeStream(..) | WaitingRead::Txn(..)
+        );
         let is_of_etcd = is_of_keys && self.shared.migration.is_on();
         match is_of_etcd {
             true => self.reads_of_etcd.borrow_mut().push(read),
@@ -175,7 +186,7 @@ impl Log for Shard {
     }
 }
 
-impl Leader for Shard {
+impl LeaderAccess for Shard {
     fn request_lease(&self, request: LeaseRequest) -> oneshot::Receiver<LeaseResponse> {
         let (sender, receiver) = oneshot::channel();
         if self.leases.len() >= limits::LEASE_REQUESTS_PER_SHARD_MAX {
@@ -208,7 +219,7 @@ impl Leader for Shard {
     }
 }
 
-impl Watching for Shard {
+impl WatchAccess for Shard {
     fn set_watching(&self, watching: bool) {
         let own = self.watching();
         if watching && !own.has_watchers.load(SeqCst) {
@@ -257,7 +268,7 @@ impl Upkeep for Shard {
         self.ranges.set(self.ranges.get() + 1);
     }
 
-    fn measure(&self, read: Measured, took: Duration) {
+    fn measure(&self, read: MeasuredRead, took: Duration) {
         self.shared.metrics.read(self.id, read, took);
     }
 
@@ -277,13 +288,14 @@ impl Upkeep for Shard {
         self.shared.console.member_reports.get()
     }
 
-    fn samples(&self, after: i64) -> Vec<Sample> {
+    fn samples(&self, after: i64) -> Vec<LoadSample> {
         self.shared.console.samples.after(after)
     }
 
     fn metrics(&self) -> String {
         self.count();
-        let Shared { metrics, identity, limits, publication, memory, monitors, .. } = &*self.shared;
+        let MemberShared { metrics, identity, limits, publication, memory, monitors, .. } =
+            &*self.shared;
         metrics.text(identity, limits, &publication.load(), memory, &monitors.v2_tally)
     }
 

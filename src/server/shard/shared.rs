@@ -4,12 +4,12 @@
 
 use std::sync::Arc;
 
-use urd_api::limits::Limits;
+use urd_api::limits::ServiceLimits;
 use urd_api::migrate::Migration;
-use urd_base::identity::Identity;
-use urd_member::defragmentation::Requests;
+use urd_base::identity::MemberIdentity;
+use urd_member::defragmentation::DefragmentationRequests;
 use urd_monitoring::metrics::Metrics;
-use urd_rpc::fair::Memory;
+use urd_rpc::fair::MemoryBudget;
 
 use super::access::ClientAccess;
 use super::table::ShardTable;
@@ -20,22 +20,22 @@ use crate::tasks::console::ConsoleData;
 use crate::tasks::observers::CallMonitors;
 
 /// The data that all shards of a member share.
-pub struct Shared {
-    pub identity: Identity,
-    pub limits: Limits,
+pub struct MemberShared {
+    pub identity: MemberIdentity,
+    pub limits: ServiceLimits,
     pub startup: Startup,
     pub shards: ShardTable,
     pub publication: Arc<Publication>,
     pub access: ClientAccess,
     /// The memory budget for requests and responses.
-    pub memory: Arc<Memory>,
+    pub memory: Arc<MemoryBudget>,
     pub metrics: Arc<Metrics>,
     pub monitors: CallMonitors,
     pub console: ConsoleData,
     /// The migration from an etcd, if one is under way.
     pub migration: Arc<Migration>,
     /// Counts the defragmentations of the store that shards have requested, and those that are done.
-    pub defragmentations: Arc<Requests>,
+    pub defragmentations: Arc<DefragmentationRequests>,
     /// The `HashKV` results at the revisions of the latest compactions.
     pub compaction_hashes: CompactionHashes,
 }

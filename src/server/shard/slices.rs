@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use urd_api::node::State;
+use urd_api::node::StateAccess;
 use urd_base::ids::Index;
 use urd_runtime as runtime;
 
@@ -32,7 +32,7 @@ pub(super) async fn pause() {
 }
 
 /// Lets a waiting large read run its next slice whenever no other task of the shard can run.
-pub(super) async fn grant_turns<N: State>(shard: Rc<N>) {
+pub(super) async fn grant_turns<N: StateAccess>(shard: Rc<N>) {
     let turns = &shard.state().turns;
     let waits = Waits::open();
     let mut pace = Pace::new(Instant::now());

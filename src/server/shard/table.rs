@@ -1,9 +1,9 @@
 //! What all threads of a member know about each shard.
 
-use urd_system::progress::Progress;
+use urd_system::progress::ShardProgress;
 
 use crate::listeners::placement::Placement;
-use crate::mesh::watching::Watching;
+use crate::mesh::watching::WatcherProgress;
 
 /// The CPU, the connections, the watchers and the progress of each shard, by its number. The log shard has number 0.
 pub struct ShardTable {
@@ -11,9 +11,9 @@ pub struct ShardTable {
     pub cpus: Vec<usize>,
     pub placement: Placement,
     /// For each shard, whether it has watchers, and up to which revision they have read.
-    pub watching: Vec<Watching>,
+    pub watching: Vec<WatcherProgress>,
     /// The progress of shards and log writes, for the service manager's watchdog.
-    pub progress: Progress,
+    pub progress: ShardProgress,
 }
 
 impl ShardTable {
@@ -23,8 +23,8 @@ impl ShardTable {
         Self {
             cpus: cpus.to_vec(),
             placement: Placement::new(cpus.len()),
-            watching: (0..count).map(|_| Watching::default()).collect(),
-            progress: Progress::new(count),
+            watching: (0..count).map(|_| WatcherProgress::default()).collect(),
+            progress: ShardProgress::new(count),
         }
     }
 

@@ -5,15 +5,19 @@ use std::time::Instant;
 
 use urd_api::auth::SimpleToken;
 use urd_rpc::Secret;
-use urd_store::auth::{Auth, Change};
+use urd_store::auth::{Auth, TokenChange};
 
 /// The tokens that `changes` create, and whether they invalidate all earlier tokens. `auth` has the users after the changes.
-pub fn after(changes: Vec<Change>, auth: &Auth, now: Instant) -> (Arc<[Arc<SimpleToken>]>, bool) {
+pub fn after(
+    changes: Vec<TokenChange>,
+    auth: &Auth,
+    now: Instant,
+) -> (Arc<[Arc<SimpleToken>]>, bool) {
     let mut tokens: Vec<Arc<SimpleToken>> = Vec::new();
     let mut has_ended = false;
     for change in changes {
         match change {
-            Change::Login { user, token } => {
+            TokenChange::Login { user, token } => {
                 // Create no token for a user that was deleted after the login.
                 if let Some(hash) = auth.user(&user).map(|user| user.password_hash().clone()) {
                     tokens.push(Arc::new(SimpleToken::new(Secret(token), user, hash, now)));
@@ -21,12 +25,12 @@ pub fn after(changes: Vec<Change>, auth: &Auth, now: Instant) -> (Arc<[Arc<Simpl
             }
             // The user was deleted or has a new password. Older tokens become invalid because they store an outdated password
             // hash. Tokens from logins in the same list of changes store the newest hash, so drop those explicitly.
-            Change::Logout { user } => tokens.retain(|token| token.user() != &*user),
-            Change::Disabled => {
+            TokenChange::Logout { user } => tokens.retain(|token| token.user() != &*user),
+            TokenChange::Disabled => {
                 tokens.clear();
                 has_ended = true;
             }
-            Change::Enabled => {}
+            TokenChange::Enabled => {}
         }
     }
     (tokens.into(), has_ended)
@@ -42,8 +46,8 @@ mod tests {
 
     use super::*;
 
-    fn login(user: &str, token: &str) -> Change {
-        Change::Login { user: user.into(), token: token.to_owned() }
+    fn login(user: &str, token: &str) -> TokenChange {
+        TokenChange::Login { user: user.into(), token: token.to_owned() }
     }
 
     #[test]
@@ -55,16 +59,17 @@ mod tests {
             batch.append_command(&Command::Auth(AuthRequest::UserAdd(request)));
         }
         store.apply(Index(2), Term(1), &Batch::decode(batch.finish()).unwrap());
-        let left = |changes: Vec<Change>| {
+        let left = |changes: Vec<TokenChange>| {
             let (tokens, has_ended) = after(changes, store.auth(), Instant::now());
             (tokens.iter().map(|token| token.user().to_owned()).collect::<Vec<_>>(), has_ended)
         };
         let both = || vec![login("alice", "a"), login("bob", "b"), login("gone", "c")];
         assert_eq!(left(both()), (vec!["alice".to_owned(), "bob".to_owned()], false));
-        let logout = Change::Logout { user: "alice".into() };
+        let logout = TokenChange::Logout { user: "alice".into() };
         let changes = [both(), vec![logout, login("alice", "d")]].concat();
         assert_eq!(left(changes), (vec!["bob".to_owned(), "alice".to_owned()], false));
-        let changes = [both(), vec![Change::Disabled, Change::Enabled, login("bob", "e")]].concat();
+        let changes =
+            [both(), vec![TokenChange::Disabled, TokenChange::Enabled, login("bob", "e")]].concat();
         assert_eq!(left(changes), (vec!["bob".to_owned()], true));
     }
 }

@@ -8,13 +8,13 @@ use urd_api::node::{Tasks, V2Response};
 use urd_api::v3;
 use urd_base::error::Unavailable;
 use urd_member::published::Published;
-use urd_rpc::Event;
+use urd_rpc::CallEvent;
 use urd_rpc::reply::{Reply, Respond};
-use urd_rpc::slow::Stages;
-use urd_store::{Outcome, Response, View};
+use urd_rpc::slow::WriteStages;
+use urd_store::{CommandOutcome, CommandResponse, View};
 
 /// A caller that waits for the outcome of a proposed request.
-pub(super) enum Waiter {
+pub(super) enum WriteWaiter {
     Call(Box<dyn Respond>),
     /// The caller of a put, a deletion or a transaction of the v3 API.
     Write(Box<dyn Reply>),
@@ -22,14 +22,14 @@ pub(super) enum Waiter {
     V2(oneshot::Sender<V2Response>),
 }
 
-impl Waiter {
+impl WriteWaiter {
     /// Sends the outcome of a write to the client. `view` is the first published state that includes the write.
     pub(super) fn answer<N: Tasks>(
         self,
         shard: &Rc<N>,
         published: &Published,
         view: &View,
-        outcome: Outcome,
+        outcome: CommandOutcome,
     ) {
         match (self, outcome) {
             (Self::Call(reply), outcome) => {
@@ -39,17 +39,19 @@ impl Waiter {
                 v3::txn::answer_write(shard, published, view, reply, outcome)
             }
             // The outcome is dropped if the client has disconnected.
-            (Self::V2(waiting), Ok(Response::V2(outcome))) => drop(waiting.send(Ok(*outcome))),
+            (Self::V2(waiting), Ok(CommandResponse::V2(outcome))) => {
+                drop(waiting.send(Ok(*outcome)))
+            }
             (Self::V2(waiting), Err(rejected)) => drop(waiting.send(Err(rejected.into()))),
             (Self::V2(_), Ok(_)) => unreachable!("invariant: its request is of v2"),
         }
     }
 
     /// Adds the durations of a write's stages to its call's trace. `published` is when readers first saw the write.
-    pub(super) fn written(&mut self, stages: &Stages, published: Instant) {
+    pub(super) fn written(&mut self, stages: &WriteStages, published: Instant) {
         match self {
-            Self::Call(reply) => reply.record(Event::Written(stages, published)),
-            Self::Write(reply) => reply.record(Event::Written(stages, published)),
+            Self::Call(reply) => reply.record(CallEvent::Written(stages, published)),
+            Self::Write(reply) => reply.record(CallEvent::Written(stages, published)),
             Self::V2(_) => {}
         }
     }

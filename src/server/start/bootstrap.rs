@@ -12,7 +12,7 @@ use urd_base::url;
 use urd_config::Config;
 use urd_proto::etcdserverpb::Member;
 use urd_store::Store;
-use urd_wal::Entries;
+use urd_wal::LogEntries;
 use urd_wal::disk::ReadDisk;
 
 use super::member_list::{MemberList, peer_urls};
@@ -22,7 +22,7 @@ use crate::error::RunError;
 
 /// Adds the initial members to a store that has none: a new cluster's, or one written by a release that did not store members.
 /// `entries`, the log that will be applied to the store, distinguishes the two cases.
-pub fn begin<D: ReadDisk>(store: &mut Store, stored: &StoredIdentity, entries: &Entries<'_, D>) {
+pub fn begin<D: ReadDisk>(store: &mut Store, stored: &StoredIdentity, entries: &LogEntries<'_, D>) {
     let first: Vec<Member> = stored.initial_members.iter().map(record).collect();
     if first.is_empty() || !store.members().is_empty() {
         return;

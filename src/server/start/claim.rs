@@ -4,11 +4,11 @@
 //! `identity.json` never changes. So a first start writes it only after it has opened its ports (`contents::create`): if a port
 //! is in use, the next start is a first one again.
 
-use urd_base::identity::Identity;
+use urd_base::identity::MemberIdentity;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::url;
 use urd_config::{ClusterState, Config, Discovery};
-use urd_member::admission::{Admitted, DiskRecord, Plan, Role};
+use urd_member::admission::{Admitted, DiskRecord, NewcomerPlan, NewcomerRole};
 use urd_rpc::Scope;
 
 use super::bootstrap;
@@ -16,7 +16,7 @@ use super::discovery;
 use super::first_flags::FirstFlags;
 use super::member_list::MemberList;
 use super::resolver::Resolver;
-use crate::admission::session::{self, Decision, Start};
+use crate::admission::session::{self, Decision, StartContext};
 use crate::admission::{disk_file, forcing};
 use crate::data_dir::{CHECKPOINT_FILE, DataDir, StoredIdentity};
 use crate::error::RunError;
@@ -24,7 +24,7 @@ use crate::listeners::listen;
 use crate::repair::restart;
 
 /// This member's identity as found at startup, with the members of the cluster that it joins, if any.
-pub struct Claim {
+pub struct IdentityClaim {
     /// The ids of the cluster and this member, and the initial members.
     pub identity: StoredIdentity,
     /// `None` in a directory of an earlier release or of etcd. At a first start it is not stored yet.
@@ -37,9 +37,13 @@ pub struct Claim {
     pub is_first: bool,
 }
 
-impl Claim {
+impl IdentityClaim {
     /// Reads the member's identity from the data directory. A first start derives it from the flags and the other members.
-    pub fn find(config: &Config, data_dir: &DataDir, start: Start<'_>) -> Result<Self, RunError> {
+    pub fn find(
+        config: &Config,
+        data_dir: &DataDir,
+        start: StartContext<'_>,
+    ) -> Result<Self, RunError> {
         start.manager.starting(session::STATUS);
         let record = disk_file::read(&config.state_dir())?;
         let claim = match data_dir.stored_identity()? {
@@ -64,7 +68,7 @@ impl Claim {
         config: &Config,
         mut identity: StoredIdentity,
         mut record: Option<DiskRecord>,
-        start: Start<'_>,
+        start: StartContext<'_>,
     ) -> Result<Self, RunError> {
         let first_flags = FirstFlags::new(config, &identity);
         if config.discovery.is_some() {
@@ -74,10 +78,10 @@ impl Claim {
         if let Some(restored) = record.take_if(|it| it.seed.is_some() && !config.force_new_cluster)
         {
             let cluster = ClusterId(identity.cluster_id);
-            let plan = Plan {
-                identity: Identity { cluster, member: MemberId(identity.member_id) },
+            let plan = NewcomerPlan {
+                identity: MemberIdentity { cluster, member: MemberId(identity.member_id) },
                 founders: identity.initial_members.clone(),
-                ..session::plan(config, Role::Founder)
+                ..session::plan(config, NewcomerRole::Founder)
             };
             record = Some(admit(config, plan, restored, start)?.1);
         }
@@ -86,7 +90,7 @@ impl Claim {
         {
             forcing::check(config, identity.member_id, log, start)?;
         }
-        let has_state = std::fs::metadata(config.tree_dir().join(CHECKPOINT_FILE))
+        let has_state = std::fs::metadata(config.engine_dir().join(CHECKPOINT_FILE))
             .is_ok_and(|file| file.len() > 0);
         // This member has joined the cluster, and has not received a snapshot yet.
         let is_joining = identity.initial_members.is_empty() && !has_state;
@@ -97,7 +101,7 @@ impl Claim {
     fn of_first_start(
         config: &Config,
         record: Option<DiskRecord>,
-        start: Start<'_>,
+        start: StartContext<'_>,
     ) -> Result<Self, RunError> {
         if config.force_new_cluster {
             tracing::warn!("ignoring --force-new-cluster: this member has no data to go on with");
@@ -120,13 +124,16 @@ impl Claim {
             return Err(RunError::Wiped);
         }
         let founds = config.initial_cluster_state == ClusterState::New && !was_wiped;
-        let plan = session::plan(config, if founds { Role::Founder } else { Role::Joiner });
+        let plan = session::plan(
+            config,
+            if founds { NewcomerRole::Founder } else { NewcomerRole::Joiner },
+        );
         let record = DiskRecord::of_first_start(record, disk_file::draw_id(&config.state_dir())?);
         let (admitted, record) = match admit(config, plan, record, start) {
             Err(RunError::NothingToJoin { .. }) if was_wiped => return Err(RunError::Wiped),
             admitted => admitted?,
         };
-        let Identity { cluster, member } = admitted.identity;
+        let MemberIdentity { cluster, member } = admitted.identity;
         let running = admitted.running.map(|members| MemberList { cluster, members });
         let identity = match running {
             Some(_) => {
@@ -142,9 +149,9 @@ impl Claim {
 
 fn admit(
     config: &Config,
-    plan: Plan,
+    plan: NewcomerPlan,
     record: DiskRecord,
-    start: Start<'_>,
+    start: StartContext<'_>,
 ) -> Result<(Admitted, DiskRecord), RunError> {
     match session::run(config, plan, record, start)? {
         Decision::Admitted(admitted, record) => Ok((admitted, *record)),
@@ -152,7 +159,7 @@ fn admit(
     }
 }
 
-fn await_members(config: &Config, start: Start<'_>) -> Result<MemberList, RunError> {
+fn await_members(config: &Config, start: StartContext<'_>) -> Result<MemberList, RunError> {
     let found = match config.discovery {
         Some(Discovery::Dns(_)) => {
             discovery::complete(config, &Resolver::new(start.stop), start.stop)?

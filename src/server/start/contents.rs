@@ -12,17 +12,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use urd_base::command_line;
-use urd_config::{ClusterState, Config, MEMBER, log_dir, snap_dir, state_dir, tree_dir};
+use urd_config::{ClusterState, Config, MEMBER, engine_dir, log_dir, snap_dir, state_dir};
 use urd_member::repair::marker::Marker;
 
 use crate::data_dir::{
-    CHECKPOINT_FILE, DataDir, DataDirError, IDENTITY, LOCK, Layout, MEMBERS, StoredIdentity,
+    CHECKPOINT_FILE, DataDir, DataDirError, DataDirLayout, IDENTITY, LOCK, MEMBERS, StoredIdentity,
     etcd_paths, flat, has_log, has_member, io_error, is_of_log, log_end, log_move, log_owner,
     make_private, names, nested,
 };
 use crate::error::RunError;
 use crate::listeners::certificates;
-use crate::repair::known::Known;
+use crate::repair::known::KnownMembers;
 
 /// Names in `member` that a first start accepts. `etcd` and `urd.reverted` are kept by a take-over and by a revert.
 const KNOWN_IN_MEMBER: [&str; 5] = ["snap", "wal", "urd", "etcd", "urd.reverted"];
@@ -54,11 +54,11 @@ pub fn with_data_dir(config: &Config) -> Config {
 pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirError> {
     let wal_dir = config.wal_dir.as_deref();
     let layout = data_dir.update_layout()?;
-    if layout != Layout::Current {
+    if layout != DataDirLayout::Current {
         check_move(config, data_dir, layout)?;
         data_dir.move_files(wal_dir)?;
     }
-    let known = Known::read(&config.state_dir());
+    let known = KnownMembers::read(&config.state_dir());
     if let Some(known) = &known {
         known.restore_identity(&config.state_dir())?;
     }
@@ -85,8 +85,8 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
         Err(DataDirError::NoLog { directory, .. })
             if has_peers && log_owner::is_paired(&config.state_dir(), &directory) =>
         {
-            make_private(&config.tree_dir())?;
-            let marker = config.tree_dir().join(Marker::Check.file_name());
+            make_private(&config.engine_dir())?;
+            let marker = config.engine_dir().join(Marker::Check.file_name());
             tracing::error!("{} has no log", directory.display());
             fs::write(&marker, "").map_err(|source| io_error("create", &marker, source))
         }
@@ -95,11 +95,15 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
 }
 
 /// Checks that the files of an earlier release are complete, and that their new places are free.
-fn check_move(config: &Config, data_dir: &DataDir, layout: Layout) -> Result<(), DataDirError> {
+fn check_move(
+    config: &Config,
+    data_dir: &DataDir,
+    layout: DataDirLayout,
+) -> Result<(), DataDirError> {
     let path = &config.data_dir;
     let mut other = foreign_data(path);
     other = other.or(Some(config.state_dir()).filter(|state| has_member(state)));
-    if layout == Layout::Nested {
+    if layout == DataDirLayout::Nested {
         let log = log_dir(path, None);
         // Only this release gives a log such a file.
         let is_newer = names(&log).any(|name| urd_wal::is_owner_file(&name));
@@ -117,12 +121,12 @@ fn check_move(config: &Config, data_dir: &DataDir, layout: Layout) -> Result<(),
             return Err(DataDirError::BesideFlat { data_dir: path.clone(), other });
         }
     }
-    if layout == Layout::Moving {
+    if layout == DataDirLayout::Moving {
         return Ok(());
     }
     let state = data_dir.state_dir();
     match data_dir.stored_identity() {
-        Err(DataDirError::Identity { .. }) if Known::read(&state).is_some() => {}
+        Err(DataDirError::Identity { .. }) if KnownMembers::read(&state).is_some() => {}
         stored => drop(stored?),
     }
     // A member that was restored without `--wal-dir` has its log with it, and has not written `log-end` yet.
@@ -162,7 +166,7 @@ fn create_directories(
 ) -> Result<(), DataDirError> {
     let log = config.log_dir();
     make_private(&log)?;
-    make_private(&config.tree_dir())?;
+    make_private(&config.engine_dir())?;
     data_dir.lock_member()?;
     data_dir.lock_directory(&log)?;
     if let Some(identity) = fresh {
@@ -180,7 +184,7 @@ fn remove_empty(data_dir: &Path) {
     let state = state_dir(data_dir);
     fs::remove_file(state.join(LOCK)).ok();
     let member = data_dir.join(MEMBER);
-    for path in [tree_dir(&state), state, snap_dir(data_dir), log_dir(data_dir, None), member] {
+    for path in [engine_dir(&state), state, snap_dir(data_dir), log_dir(data_dir, None), member] {
         fs::remove_dir(path).ok();
     }
 }
@@ -274,7 +278,7 @@ fn check_first_start(config: &Config, gets_data: bool) -> Result<(), DataDirErro
 fn find_log(config: &Config, data_dir: &DataDir) -> Result<(), DataDirError> {
     let wal_dir = config.wal_dir.as_deref();
     let state = data_dir.state_dir();
-    let tree = tree_dir(&state);
+    let tree = engine_dir(&state);
     // A missing log is no error if a repair was interrupted while it replaced all of this member's files.
     let is_replaced = tree.join(Marker::Replace.file_name()).exists();
     let has_served = tree.join(CHECKPOINT_FILE).exists() || state.join(MEMBERS).exists();

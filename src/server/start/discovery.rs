@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use urd_base::url::Url;
-use urd_client::tls::Identity;
+use urd_client::tls::TlsIdentity;
 use urd_config::{Config, Discovery};
-use urd_member::peer_request::Kind;
-use urd_peer::{Address, request_once};
+use urd_member::peer_request::PeerRequestKind;
+use urd_peer::{PeerAddress, request_once};
 use urd_runtime as runtime;
 use urd_system::stop::Stop;
 
@@ -55,7 +55,7 @@ pub fn complete(
 /// No member responds, the members are etcd, or a signal ended the start.
 pub fn members(
     config: &Config,
-    identity: &Arc<Identity>,
+    identity: &Arc<TlsIdentity>,
     stop: &Stop,
 ) -> Result<MemberList, RunError> {
     if others(config).next().is_some() {
@@ -71,7 +71,7 @@ pub fn members(
 /// `--initial-cluster` has no other member, or a signal ended the start.
 pub fn await_members(
     config: &Config,
-    identity: &Arc<Identity>,
+    identity: &Arc<TlsIdentity>,
     stop: &Stop,
 ) -> Result<MemberList, RunError> {
     let mut found = members(config, identity, stop);
@@ -100,7 +100,7 @@ fn others(config: &Config) -> impl Iterator<Item = &Url> {
 }
 
 /// Sends the request for the list of members to one address after another, until one responds.
-fn ask(config: &Config, identity: &Arc<Identity>, stop: &Stop) -> Result<MemberList, RunError> {
+fn ask(config: &Config, identity: &Arc<TlsIdentity>, stop: &Stop) -> Result<MemberList, RunError> {
     let mut reasons = Vec::new();
     for address in others(config).map(address) {
         let text = address.to_string();
@@ -117,7 +117,7 @@ fn ask(config: &Config, identity: &Arc<Identity>, stop: &Stop) -> Result<MemberL
 }
 
 /// The error for a start at which no other member has responded, for `reasons`. Finds out whether the others are etcd.
-pub fn silence(config: &Config, reasons: String, identity: &Identity, stop: &Stop) -> RunError {
+pub fn silence(config: &Config, reasons: String, identity: &TlsIdentity, stop: &Stop) -> RunError {
     match etcd::find(others(config).cloned().collect(), identity, stop) {
         Ok(Some((url, version))) => RunError::MemberIsEtcd { url, version },
         Ok(None) => RunError::NothingToJoin { reasons },
@@ -125,10 +125,11 @@ pub fn silence(config: &Config, reasons: String, identity: &Identity, stop: &Sto
     }
 }
 
-fn request(address: &Address, identity: &Identity) -> Result<MemberList, String> {
+fn request(address: &PeerAddress, identity: &TlsIdentity) -> Result<MemberList, String> {
     let body = Bytes::from_static(member_list::REQUEST);
     let executor = runtime::Executor::new().map_err(|error| error.to_string())?;
-    let responded = request_once(address, Some(identity), Kind::Members as u8, body, PATIENCE);
+    let responded =
+        request_once(address, Some(identity), PeerRequestKind::Members as u8, body, PATIENCE);
     let response = executor.run(responded).map_err(|error| error.to_string())?;
     MemberList::decode(&response).map_err(|error| error.to_string())
 }

@@ -125,7 +125,7 @@ fn as_flag(members: &[InitialMember]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use urd_config::Loaded;
+    use urd_config::LoadedCommand;
 
     use super::*;
     use crate::start::bootstrap;
@@ -135,7 +135,7 @@ mod tests {
     fn config(arguments: &str) -> Config {
         let arguments = arguments.split_whitespace().map(Into::into);
         match Config::load(arguments, []) {
-            Ok(Loaded::Run { config, .. }) => *config,
+            Ok(LoadedCommand::Run { config, .. }) => *config,
             other => panic!("{other:?}"),
         }
     }

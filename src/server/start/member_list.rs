@@ -14,7 +14,7 @@ use prost::Message;
 use thiserror::Error;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::url::{self, Scheme, Url};
-use urd_peer::{Address, Endpoint, Peer};
+use urd_peer::{Peer, PeerAddress, PeerEndpoint};
 use urd_proto::etcdserverpb::{Member, MemberListResponse, ResponseHeader};
 
 /// Largest encoded list of members that a joining member accepts.
@@ -106,14 +106,14 @@ pub fn peers<'a>(members: impl Iterator<Item = &'a Member>, own: MemberId) -> Ve
 }
 
 /// Converts a peer URL to the TCP address or unix socket that the transport connects to.
-pub fn address(url: &Url) -> Address {
+pub fn address(url: &Url) -> PeerAddress {
     let endpoint = match url.scheme() {
         Scheme::Http | Scheme::Https => {
-            Endpoint::Tcp { host: url.host().to_owned(), port: url.port() }
+            PeerEndpoint::Tcp { host: url.host().to_owned(), port: url.port() }
         }
-        Scheme::Unix | Scheme::Unixs => Endpoint::Unix(PathBuf::from(url.host())),
+        Scheme::Unix | Scheme::Unixs => PeerEndpoint::Unix(PathBuf::from(url.host())),
     };
-    Address { endpoint, is_encrypted: url.is_encrypted() }
+    PeerAddress { endpoint, is_encrypted: url.is_encrypted() }
 }
 
 /// The peer URLs of a member, without invalid ones.

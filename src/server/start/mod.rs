@@ -21,10 +21,10 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
 use urd_api::http::health::STARTING;
-use urd_base::identity::Identity;
+use urd_base::identity::MemberIdentity;
 use urd_base::limits;
 use urd_config::Config;
-use urd_member::End;
+use urd_member::MemberEnd;
 use urd_net as net;
 use urd_rpc::Scope;
 use urd_runtime as runtime;
@@ -33,11 +33,11 @@ use urd_system::service_manager::ServiceManager;
 use urd_system::stop::Stop;
 use urd_system::{SystemError, cpus, memory_limit, resources};
 
-use self::claim::Claim;
+use self::claim::IdentityClaim;
 use self::early_probes::EarlyProbes;
-use self::supervisor::Report;
+use self::supervisor::LogShardReport;
 use super::admission::disk_file;
-use super::admission::session::Start;
+use super::admission::session::StartContext;
 use super::data_dir::{self, DataDir, DataDirError};
 use super::error::RunError;
 use super::listeners::certificates::Certificates;
@@ -48,7 +48,7 @@ use super::mesh::publication::Publication;
 use super::mesh::uplink::Uplink;
 use super::mesh::{self, Outbox, ShardEnd, ToShard};
 use super::repair::{restart, session};
-use super::shard::{Shard, Shared};
+use super::shard::{MemberShared, Shard};
 use super::takeover::ahead::Ahead;
 use super::takeover::{self, TakeOver};
 use super::tasks::observers::Observers;
@@ -68,26 +68,26 @@ pub(super) fn run_with(
     config: &Config,
     stop: &Stop,
     ahead: Option<Ahead>,
-    on_start: &dyn Fn(Identity, &Arc<Publication>),
+    on_start: &dyn Fn(MemberIdentity, &Arc<Publication>),
 ) -> Result<(), RunError> {
     runtime::keep_free_memory();
     let manager = ServiceManager::of_environment();
     let mut config = contents::with_data_dir(config);
     config.force_new_cluster |= survivor::is_due(&config);
     config.force_new_cluster &= !restart::ORIGIN.has_opened;
-    restart::prepare(config.tree_dir(), stop).map_err(SystemError::Signals)?;
+    restart::prepare(config.engine_dir(), stop).map_err(SystemError::Signals)?;
     let ended = start(&config, stop, &manager, ahead, on_start);
     match &ended {
-        Ok(End::Removed) => {}
-        Ok(End::Stopped) | Err(RunError::Stopped) => restart::after(None),
+        Ok(MemberEnd::Removed) => {}
+        Ok(MemberEnd::Stopped) | Err(RunError::Stopped) => restart::after(None),
         Err(error) => restart::after(Some(error)),
     }
     match ended {
-        Ok(End::Stopped) if !stop.is_signalled() && survivor::is_due(&config) => {
+        Ok(MemberEnd::Stopped) if !stop.is_signalled() && survivor::is_due(&config) => {
             return Err(RunError::Survivor);
         }
-        Ok(End::Stopped) => tracing::info!("stopped"),
-        Ok(End::Removed) if config.unattended.resets_when_removed => {
+        Ok(MemberEnd::Stopped) => tracing::info!("stopped"),
+        Ok(MemberEnd::Removed) if config.unattended.resets_when_removed => {
             let aside = data_dir::set_member_aside(&config.data_dir)?;
             tracing::warn!(
                 ?aside,
@@ -95,7 +95,7 @@ pub(super) fn run_with(
             );
         }
         // A removed member exits with 0, so that a service manager does not start it again.
-        Ok(End::Removed) => tracing::warn!(
+        Ok(MemberEnd::Removed) => tracing::warn!(
             "the member has been permanently removed from the cluster: its data directory can be deleted; to come back, add \
              it as a new member"
         ),
@@ -118,8 +118,8 @@ fn start(
     stop: &Stop,
     manager: &ServiceManager,
     ahead: Option<Ahead>,
-    on_start: &dyn Fn(Identity, &Arc<Publication>),
-) -> Result<End, RunError> {
+    on_start: &dyn Fn(MemberIdentity, &Arc<Publication>),
+) -> Result<MemberEnd, RunError> {
     // Step 1: check the system's limits, and choose the CPUs, and io_uring or epoll.
     let cpus = prepare_system(config)?;
 
@@ -142,8 +142,13 @@ fn start(
     let reason = status(has_taken_over, is_damaged, restores);
     let early_probes = EarlyProbes::start(&metrics, reason, &cpus);
     let opened = OnceCell::new();
-    let start =
-        Start { certificates: &certificates, listeners: &opened, cpus: &cpus, stop, manager };
+    let start = StartContext {
+        certificates: &certificates,
+        listeners: &opened,
+        cpus: &cpus,
+        stop,
+        manager,
+    };
     if has_taken_over || restores {
         obtain_data(config, of_etcd, ahead, start)?;
         contents::prepare(config, &mut data_dir)?;
@@ -159,7 +164,7 @@ fn start(
     }
 
     // Step 4: read the member's identity, or derive it at a first start.
-    let claim = Claim::find(config, &data_dir, start)?;
+    let claim = IdentityClaim::find(config, &data_dir, start)?;
     let force_new_cluster = config.force_new_cluster && claim.has_data();
     let config = &Config { force_new_cluster, ..config.clone() };
 
@@ -202,7 +207,7 @@ fn obtain_data(
     config: &Config,
     of_etcd: Option<TakeOver<'_>>,
     ahead: Option<Ahead>,
-    start: Start<'_>,
+    start: StartContext<'_>,
 ) -> Result<(), RunError> {
     // Try the ports first, so that a start that cannot listen leaves the data directory unchanged.
     drop(Listeners::open(config, Vec::new(), start.certificates, start.stop)?);
@@ -230,7 +235,7 @@ fn open_listeners(
 fn create_member(
     config: &Config,
     data_dir: &mut DataDir,
-    claim: &Claim,
+    claim: &IdentityClaim,
 ) -> Result<(), DataDirError> {
     // The record comes before `identity.json`, with which the directory becomes a member.
     if let Some(record) = &claim.record {
@@ -312,7 +317,7 @@ impl Drop for Flushing<'_> {
 }
 
 /// Starts the executors, and waits until they have ended.
-fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunError> {
+fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<MemberEnd, RunError> {
     let shared = Arc::clone(&log.shared);
     let cpus = &shared.shards.cpus;
     let stop = log.stop.clone();
@@ -336,7 +341,7 @@ fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<End, RunE
     let body = move || async move {
         let ended = log.run(log_ends, archive, &reports).await;
         // Sending fails only if the main thread has given up the start, so the error is ignored.
-        reports.send(Report::Ended(ended)).ok();
+        reports.send(LogShardReport::Ended(ended)).ok();
     };
     threads.push(spawn_shard("urd-log", 0, cpus, body)?);
 
@@ -363,7 +368,7 @@ fn spawn_shard<T: Future<Output = ()> + 'static>(
 }
 
 /// Runs a shard that serves connections and nothing else.
-async fn run_shard(id: usize, shared: Arc<Shared>, options: net::Options, ends: ShardEnd) {
+async fn run_shard(id: usize, shared: Arc<MemberShared>, options: net::Options, ends: ShardEnd) {
     let (to_log, mut receiver) = ends;
     let outbox = Outbox::start(to_log);
     let frontend = Frontend::start(Shard::new(id, shared, Uplink::Mesh(outbox)), options);

@@ -19,7 +19,7 @@ use raft::eraftpb::{Entry, HardState};
 use urd_base::ids::Index;
 use urd_base::limits;
 use urd_base::random;
-use urd_config::{MEMBER, log_dir, snap_dir, state_dir, tree_dir};
+use urd_config::{MEMBER, engine_dir, log_dir, snap_dir, state_dir};
 use urd_engine::Engine;
 use urd_member::raft::entry;
 use urd_store::Store;
@@ -35,7 +35,7 @@ use crate::data_dir::{
 
 /// The directories and the identity of a new member.
 #[derive(Clone, Debug)]
-pub struct Target {
+pub struct NewMemberTarget {
     /// The future `--data-dir`: absent, or an empty directory.
     pub data_dir: PathBuf,
     /// The future `--wal-dir`. With `None`, the log is in the data directory.
@@ -62,7 +62,7 @@ pub fn check_place(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Error>
 /// A data directory that is being made. If it is dropped before [`NewMember::finish`], its files are removed.
 #[derive(Debug)]
 pub struct NewMember {
-    target: Target,
+    target: NewMemberTarget,
     building: PathBuf,
     /// The lock that keeps other processes out of the temporary directory in which the data directory is built.
     lock: DataDir,
@@ -73,7 +73,7 @@ impl NewMember {
     ///
     /// # Errors
     /// `--data-dir` or `--wal-dir` has files, or another process is building there.
-    pub fn begin(target: Target) -> Result<Self, Error> {
+    pub fn begin(target: NewMemberTarget) -> Result<Self, Error> {
         check_place(&target.data_dir, target.wal_dir.as_deref())?;
         let place = &target.data_dir;
         // Build in the innermost directory that exists: it may be a mount point, which a rename cannot replace.
@@ -95,7 +95,7 @@ impl NewMember {
             removed.map_err(|source| io_error("remove", &path, source))?;
         }
         let member = Self { target, building, lock };
-        data_dir::make_private(&member.tree_dir())?;
+        data_dir::make_private(&member.engine_dir())?;
         Ok(member)
     }
 
@@ -105,8 +105,8 @@ impl NewMember {
     }
 
     /// The directory of the future store.
-    pub fn tree_dir(&self) -> PathBuf {
-        tree_dir(&self.lock.state_dir())
+    pub fn engine_dir(&self) -> PathBuf {
+        engine_dir(&self.lock.state_dir())
     }
 
     /// Builds the store. `build` gets a function that writes the engine's data to disk if its memory is full.
@@ -122,8 +122,8 @@ impl NewMember {
             if !engine.is_full() {
                 return Ok(());
             }
-            block_on(engine.relieve(&disk)).map_err(|failure| match failure {
-                storage::Failure::Full { .. } => {
+            block_on(engine.checkpoint_if_full(&disk)).map_err(|failure| match failure {
+                storage::EngineError::Full { .. } => {
                     io::Error::new(io::ErrorKind::StorageFull, failure)
                 }
                 failure => io::Error::other(failure),
@@ -133,7 +133,7 @@ impl NewMember {
 
     /// The directory of the future store, for the engine's jobs.
     pub fn disk(&self) -> Result<PlainDisk, Error> {
-        let directory = self.tree_dir();
+        let directory = self.engine_dir();
         Ok(PlainDisk::open(&directory).map_err(|source| io_error("open", &directory, source))?)
     }
 
@@ -269,7 +269,7 @@ async fn write_log(
     let text = |error: &dyn std::error::Error| error.to_string();
     let disk = PlainDisk::open(directory).map_err(|error| text(&error))?;
     let salt = random::unpredictable().map_err(|error| text(&error))?;
-    let options = urd_wal::Options { segment_bytes: limits::SEGMENT_BYTES, salt };
+    let options = urd_wal::LogOptions { segment_bytes: limits::SEGMENT_BYTES, salt };
     let heads: Vec<Vec<u8>> = entries.iter().map(entry::encode_head).collect();
     let payloads: Vec<_> =
         entries.iter().zip(&heads).map(|(it, head)| [&head[..], &it.data]).collect();
@@ -285,11 +285,11 @@ mod tests {
     use super::*;
     use crate::data_dir::DataDirError;
 
-    fn target(data_dir: &Path) -> Target {
+    fn target(data_dir: &Path) -> NewMemberTarget {
         let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];
         let first = InitialMember { id: 7, name: "new".to_owned(), peer_urls };
         let identity = StoredIdentity::new(1, 7, vec![first]);
-        Target { data_dir: data_dir.to_owned(), wal_dir: None, identity }
+        NewMemberTarget { data_dir: data_dir.to_owned(), wal_dir: None, identity }
     }
 
     fn store() -> Store {
@@ -311,7 +311,7 @@ mod tests {
     fn assert_made(data_dir: &Path, log: &Path) {
         let stored = DataDir::open_read_only(data_dir).unwrap().stored_identity().unwrap();
         assert_eq!(stored, Some(target(data_dir).identity));
-        let disk = ReadOnlyDisk::new(tree_dir(&state_dir(data_dir)));
+        let disk = ReadOnlyDisk::new(engine_dir(&state_dir(data_dir)));
         let store = Store::open(block_on(urd_engine::read(&disk)).unwrap()).unwrap();
         assert_eq!((store.applied(), store.members().conf().0), (Index(1), vec![MemberId(7)]));
         let log = block_on(urd_wal::Offline::open(ReadOnlyDisk::new(log))).unwrap();
@@ -355,7 +355,7 @@ mod tests {
         let b = directory.path().join("b");
         for (data_dir, wal_dir) in [(&a, directory.path().join("log")), (&b, b.join("member/wal"))]
         {
-            let target = Target { wal_dir: Some(wal_dir.clone()), ..target(data_dir) };
+            let target = NewMemberTarget { wal_dir: Some(wal_dir.clone()), ..target(data_dir) };
             NewMember::begin(target).unwrap().finish(store()).unwrap();
             assert_made(data_dir, &wal_dir);
         }
@@ -366,7 +366,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let data_dir = directory.path().join("data");
         let wal_dir = directory.path().join("log");
-        let target = Target { wal_dir: Some(wal_dir.clone()), ..target(&data_dir) };
+        let target = NewMemberTarget { wal_dir: Some(wal_dir.clone()), ..target(&data_dir) };
         NewMember::begin(target.clone()).unwrap().finish(store()).unwrap();
         fs::remove_dir_all(data_dir.join(MEMBER)).unwrap();
         let other = check_place(&directory.path().join("other"), Some(&wal_dir));

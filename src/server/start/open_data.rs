@@ -6,10 +6,10 @@ use std::time::Duration;
 use urd_base::limits;
 use urd_base::random;
 use urd_config::Config;
-use urd_formats::archive::Queue;
+use urd_formats::archive::ArchiveQueue;
 use urd_member::raft::replay::ApplyObserver;
 use urd_member::raft::{self, Driver};
-use urd_member::{self as member, Failure};
+use urd_member::{self as member, MemberFailure};
 use urd_proto::etcdserverpb::Member;
 use urd_runtime as runtime;
 use urd_store::Store;
@@ -17,10 +17,10 @@ use urd_store::storage;
 use urd_wal::{KnownEnd, Log, OpenError, Recovered};
 
 use super::bootstrap;
-use super::claim::Claim;
+use super::claim::IdentityClaim;
 use crate::data_dir::{free_bytes, log_end, log_owner};
 use crate::error::RunError;
-use crate::tasks::archiving::Feed;
+use crate::tasks::archiving::ArchiveFeed;
 
 /// Most attempts to open the log while the disk is full: the kernel frees a killed process's files only after a delay.
 const LOG_OPEN_ATTEMPTS: usize = 20;
@@ -29,26 +29,26 @@ const LOG_OPEN_RETRY: Duration = Duration::from_millis(100);
 pub type MemberDriver = member::MemberDriver<runtime::Disk>;
 
 /// A member's opened log and store, after the log's replay: the raft driver that owns both, and the store's directory.
-pub struct Data {
+pub struct OpenedData {
     pub driver: MemberDriver,
     pub disk: runtime::Disk,
 }
 
-impl Data {
+impl OpenedData {
     /// Opens checkpoint and log. `alone` is `Some` with `--force-new-cluster`: this member, which becomes the cluster's only one.
     pub async fn open(
         config: &Config,
-        options: &raft::Options,
-        claim: &Claim,
-        archive: Option<Queue>,
+        options: &raft::DriverOptions,
+        claim: &IdentityClaim,
+        archive: Option<ArchiveQueue>,
         alone: Option<Member>,
         cpus: &[usize],
     ) -> Result<Self, RunError> {
-        let tree_dir = &config.tree_dir();
+        let tree_dir = &config.engine_dir();
         let directory = || tree_dir.display().to_string();
         let disk = runtime::open_disk(tree_dir, cpus)
             .await
-            .map_err(|source| RunError::TreeDir { directory: directory(), source })?;
+            .map_err(|source| RunError::EngineDir { directory: directory(), source })?;
         let engine = storage::open(&disk, free_bytes(tree_dir))
             .await
             .map_err(|source| RunError::OpenCheckpoint { directory: directory(), source })?;
@@ -72,7 +72,7 @@ impl Data {
         if let Some(record) = &claim.record {
             record.found(&mut store);
         }
-        let observer = archive.map(|queue| Box::new(Feed(queue)) as Box<dyn ApplyObserver>);
+        let observer = archive.map(|queue| Box::new(ArchiveFeed(queue)) as Box<dyn ApplyObserver>);
         let open = || Driver::open_with_observer(options, log, &recovered, store, observer);
         let driver = runtime::unpinned(cpus, open).map_err(RunError::Replay)?;
         let mut data = Self { driver, disk };
@@ -87,7 +87,7 @@ impl Data {
         let random = random::unpredictable().map_err(RunError::Random)?;
         self.driver.force_new_cluster(own, random).map_err(RunError::Replay)?;
         // `--force-new-cluster` changes the members without a log entry, so persist that in a checkpoint before the next entry.
-        Ok(self.driver.write_checkpoint(&self.disk).await.map_err(Failure::from)?)
+        Ok(self.driver.write_checkpoint(&self.disk).await.map_err(MemberFailure::from)?)
     }
 }
 
@@ -108,7 +108,7 @@ async fn open_log(
             .map_err(|source| RunError::LogDir { directory: directory(), source })?;
         tracing::debug!(uses_ring = disk.uses_ring(), "opened the log's directory");
         let salt = random::unpredictable().map_err(RunError::Random)?;
-        let options = urd_wal::Options { segment_bytes: limits::SEGMENT_BYTES, salt };
+        let options = urd_wal::LogOptions { segment_bytes: limits::SEGMENT_BYTES, salt };
         match Log::open_reaching(disk, options, known_end).await {
             Err(OpenError::LostEnd(lost)) => return Err(log_end::lost(state_dir, lost).into()),
             Err(OpenError::Full { .. }) if attempts < LOG_OPEN_ATTEMPTS => {

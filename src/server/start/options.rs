@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use urd_api::limits::{Limits, Roles};
+use urd_api::limits::{Roles, ServiceLimits};
 use urd_api::migrate::Migration;
-use urd_base::identity::Identity;
+use urd_base::identity::MemberIdentity;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::{limits, random};
 use urd_client::{Client, tls};
@@ -15,13 +15,13 @@ use urd_member::raft;
 use urd_monitoring::metrics::Metrics;
 use urd_net as net;
 use urd_peer as peer;
-use urd_rpc::fair::Memory;
+use urd_rpc::fair::MemoryBudget;
 
 use super::startup::Startup;
 use crate::data_dir::StoredIdentity;
 use crate::error::RunError;
 use crate::hashes::compaction_hashes::CompactionHashes;
-use crate::shard::Shared;
+use crate::shard::MemberShared;
 use crate::shard::access::ClientAccess;
 use crate::shard::table::ShardTable;
 use crate::tasks::console::ConsoleData;
@@ -33,15 +33,16 @@ pub fn shared(
     own: &StoredIdentity,
     cpus: &[usize],
     etcd: Option<Client>,
-) -> Result<Shared, RunError> {
-    let identity = Identity { cluster: ClusterId(own.cluster_id), member: MemberId(own.member_id) };
+) -> Result<MemberShared, RunError> {
+    let identity =
+        MemberIdentity { cluster: ClusterId(own.cluster_id), member: MemberId(own.member_id) };
     let has_probe_shard = !config.listen_metrics_urls.is_empty();
     let shards = ShardTable::new(cpus, has_probe_shard);
     let metrics = Arc::new(Metrics::new(shards.count(), config.features()));
     let monitors = CallMonitors::start(config, &metrics, cpus)?;
     let startup = Startup::begin(config, identity.member).map_err(RunError::Random)?;
     let console = ConsoleData::new(config.monitoring.console, shards.count());
-    Ok(Shared {
+    Ok(MemberShared {
         identity,
         limits: api_limits(config),
         startup,
@@ -58,8 +59,8 @@ pub fn shared(
     })
 }
 
-fn api_limits(config: &Config) -> Limits {
-    Limits {
+fn api_limits(config: &Config) -> ServiceLimits {
+    ServiceLimits {
         request_bytes: config.max_request_bytes,
         txn_ops: config.max_txn_ops,
         watch_progress_interval: config.watch_progress_notify_interval,
@@ -82,8 +83,8 @@ fn api_limits(config: &Config) -> Limits {
     }
 }
 
-pub fn raft(config: &Config, member: MemberId) -> Result<raft::Options, RunError> {
-    Ok(raft::Options {
+pub fn raft(config: &Config, member: MemberId) -> Result<raft::DriverOptions, RunError> {
+    Ok(raft::DriverOptions {
         member,
         election_ticks: usize::try_from(config.election_ticks()).unwrap_or(usize::MAX).max(2),
         pre_vote: config.pre_vote,
@@ -105,13 +106,13 @@ pub fn peer(
     cluster: ClusterId,
     member: MemberId,
     seed: u64,
-    certificate: &Arc<tls::Identity>,
-) -> peer::Options {
-    let usual = peer::Options::new(cluster, member, seed, config.election_timeout);
+    certificate: &Arc<tls::TlsIdentity>,
+) -> peer::TransportOptions {
+    let usual = peer::TransportOptions::new(cluster, member, seed, config.election_timeout);
     let PeerTimeouts { read, write } = config.network.peers;
     // Peer read and write timeouts must span at least two ping intervals, since an idle connection carries only pings.
     let bounded = |timeout: Duration| timeout.max(2 * usual.ping_interval);
-    peer::Options {
+    peer::TransportOptions {
         identity: Some(Arc::clone(certificate)),
         priority: config.leader_priority,
         silence_max: read.map_or(usual.silence_max, bounded),
@@ -120,7 +121,7 @@ pub fn peer(
     }
 }
 
-pub fn net(config: &Config, memory: &Arc<Memory>) -> net::Options {
+pub fn net(config: &Config, memory: &Arc<MemoryBudget>) -> net::Options {
     net::Options {
         memory: Arc::clone(memory),
         message_bytes_max: config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES,

@@ -9,16 +9,16 @@ use futures_lite::future::block_on;
 use urd_config::archive::{Destination, Restore};
 use urd_config::{ClusterState, Config};
 use urd_formats::archive::catalogue::{self, NotArchived};
-use urd_formats::archive::{Source, Time, restore};
+use urd_formats::archive::{ArchiveSource, UtcTime, restore};
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::{self, history, snapshot};
 use urd_store::Store;
 use urd_wal::disk::plain::PlainDisk;
 
 use super::bootstrap;
-use super::new_member::{self, NewMember, Target};
+use super::new_member::{self, NewMember, NewMemberTarget};
 use super::resolver::Resolver;
-use crate::admission::session::{self, Start};
+use crate::admission::session::{self, StartContext};
 use crate::data_dir::io_error;
 use crate::error::RunError;
 use crate::repair::restart;
@@ -29,12 +29,12 @@ const PATIENCE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The opened backup of `--restore-from`.
 enum Backup {
-    Archive(Box<Source>),
+    Archive(Box<ArchiveSource>),
     Snapshot(Box<Database>),
 }
 
 /// Restores the data directory from `--restore-from`, unless the cluster runs already. An error leaves no files.
-pub fn run(config: &Config, start: Start<'_>) -> Result<(), RunError> {
+pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     let stop = start.stop;
     let Some(restore) = config.restore.clone() else { return Ok(()) };
     // List the archive first, and then ask the peers whether the cluster already runs. If it does not, the listing cannot contain
@@ -48,7 +48,7 @@ pub fn run(config: &Config, start: Start<'_>) -> Result<(), RunError> {
     let backup = backup?;
     let resolver = Resolver::new(stop);
     config.validate_first_start(|urls, others| resolver.are_same(urls, others))?;
-    let target = Target {
+    let target = NewMemberTarget {
         data_dir: config.data_dir.clone(),
         wal_dir: config.wal_dir.clone(),
         identity: bootstrap::of_new_cluster(config),
@@ -70,7 +70,7 @@ pub fn run(config: &Config, start: Start<'_>) -> Result<(), RunError> {
 
 /// With `--require-empty-archive`, fails if this first start could begin an empty cluster, although the archive has a backup or
 /// cannot be listed.
-pub fn require_empty_archive(config: &Config, start: Start<'_>) -> Result<(), RunError> {
+pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     let Some(archive) = &config.archive else { return Ok(()) };
     if !config.unattended.requires_empty_archive || restart::ORIGIN.has_opened {
         return Ok(());
@@ -79,7 +79,7 @@ pub fn require_empty_archive(config: &Config, start: Start<'_>) -> Result<(), Ru
         return Ok(());
     }
     let place = archive.place.to_string();
-    let list = move || match Source::open(Path::new(&place), None) {
+    let list = move || match ArchiveSource::open(Path::new(&place), None) {
         Ok(source) if source.catalogue().series().is_empty() => None,
         Ok(_) => Some(format!(
             "{place} has a backup, and no member has data. Restore it with --restore-from (the chart's value `restore`), or \
@@ -94,7 +94,7 @@ pub fn require_empty_archive(config: &Config, start: Start<'_>) -> Result<(), Ru
 }
 
 /// Whether this member gets its data from a running cluster.
-fn joins(config: &Config, start: Start<'_>) -> Result<bool, RunError> {
+fn joins(config: &Config, start: StartContext<'_>) -> Result<bool, RunError> {
     Ok(config.initial_cluster_state == ClusterState::Existing
         || session::cluster_runs(config, start)?)
 }
@@ -112,10 +112,10 @@ impl From<new_member::Error> for RunError {
 fn open(restore: &Restore) -> Result<Backup, RunError> {
     let Restore { place, identity, timeline, target } = restore;
     if !Path::new(place).is_file() {
-        let source = Source::open(Path::new(place), identity.as_deref()).map_err(failed)?;
+        let source = ArchiveSource::open(Path::new(place), identity.as_deref()).map_err(failed)?;
         return Ok(Backup::Archive(Box::new(source.with_timeline(timeline.clone()))));
     }
-    if identity.is_some() || timeline.is_some() || *target != catalogue::Target::Newest {
+    if identity.is_some() || timeline.is_some() || *target != catalogue::RestoreTarget::Newest {
         return Err(RunError::Restore(format!(
             "{place} is a snapshot: --restore-identity, --restore-timeline and --restore-to need an archive"
         )));
@@ -125,10 +125,14 @@ fn open(restore: &Restore) -> Result<Backup, RunError> {
     Ok(Backup::Snapshot(Box::new(database)))
 }
 
-fn from_archive(member: &NewMember, source: &Source, wanted: &Restore) -> Result<Store, RunError> {
+fn from_archive(
+    member: &NewMember,
+    source: &ArchiveSource,
+    wanted: &Restore,
+) -> Result<Store, RunError> {
     let place = &wanted.place;
-    if let catalogue::Target::Time(time) = wanted.target
-        && time > Time::now()
+    if let catalogue::RestoreTarget::Time(time) = wanted.target
+        && time > UtcTime::now()
     {
         return Err(RunError::Restore(format!("--restore-to {time} lies in the future")));
     }
@@ -138,8 +142,8 @@ fn from_archive(member: &NewMember, source: &Source, wanted: &Restore) -> Result
             tracing::warn!("{skipped}");
         }
     }
-    let disk = PlainDisk::open(&member.tree_dir());
-    let disk = disk.map_err(|source| io_error("open", &member.tree_dir(), source))?;
+    let disk = PlainDisk::open(&member.engine_dir());
+    let disk = disk.map_err(|source| io_error("open", &member.engine_dir(), source))?;
     let restored = block_on(restore::restore(source, wanted.target, disk));
     let restored = restored.map_err(|error| match error {
         restore::RestoreError::NotArchived(error @ NotArchived::Incomplete { .. }) => {

@@ -6,10 +6,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use urd_base::ids::MemberId;
-use urd_member::End;
+use urd_member::MemberEnd;
 use urd_proto::etcdserverpb::Member;
 use urd_system::SystemError;
-use urd_system::progress::Progress;
+use urd_system::progress::ShardProgress;
 use urd_system::service_manager::ServiceManager;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
@@ -20,13 +20,13 @@ use crate::repair::restart;
 const REST: Duration = Duration::from_secs(3600);
 
 /// A change of the log shard's state, reported to the main thread. Reports arrive in the order of the variants.
-pub enum Report {
+pub enum LogShardReport {
     /// The checkpoint and the log are open. From now on the log shard, not the main thread, reacts to SIGTERM and SIGINT.
     Opened,
     Ready,
     /// The log shard is stopping, after a signal or because this member was removed from the cluster.
     Stopping,
-    Ended(Result<End, RunError>),
+    Ended(Result<MemberEnd, RunError>),
 }
 
 /// Handles the log shard's reports until it ends.
@@ -35,12 +35,12 @@ pub enum Report {
 /// The log shard's error, or [`RunError::Stopped`] if a signal came before the log was open. In that case the log
 /// shard's thread still runs.
 pub fn run(
-    reports: &Receiver<Report>,
+    reports: &Receiver<LogShardReport>,
     manager: &ServiceManager,
     advertised: &Member,
-    progress: &Progress,
+    progress: &ShardProgress,
     stop: &Stop,
-) -> Result<End, RunError> {
+) -> Result<MemberEnd, RunError> {
     let member = MemberId(advertised.id);
     let mut is_open = false;
     let mut is_ready = false;
@@ -52,11 +52,11 @@ pub fn run(
             None => POLL_INTERVAL,
         };
         match reports.recv_timeout(pause) {
-            Ok(Report::Opened) => {
+            Ok(LogShardReport::Opened) => {
                 is_open = true;
                 restart::HAS_OPENED.store(true, SeqCst);
             }
-            Ok(Report::Ready) => {
+            Ok(LogShardReport::Ready) => {
                 assert!(is_open, "invariant: the data are open before the member is ready");
                 is_ready = true;
                 restart::HAS_SERVED.store(true, SeqCst);
@@ -65,16 +65,16 @@ pub fn run(
                 manager.ready(&format!("serving clients at {}", clients.join(",")));
             }
             // A stop without a signal is a restart in this process, which the service manager must not see as a stop.
-            Ok(Report::Stopping)
+            Ok(LogShardReport::Stopping)
                 if (stop.is_set() || stop.is_draining()) && !stop.is_signalled() => {}
-            Ok(Report::Stopping) => {
+            Ok(LogShardReport::Stopping) => {
                 if !stop.is_set() {
                     // A removed member exits successfully. Report it ready first, or systemd may count a failed start.
                     manager.ready("removed from the cluster");
                 }
                 manager.stopping("answering calls in flight");
             }
-            Ok(Report::Ended(ended)) => return ended,
+            Ok(LogShardReport::Ended(ended)) => return ended,
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => {
                 let what = "the log shard's thread ended".into();

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use futures_lite::future::block_on;
 use urd_base::ids::Revision;
 use urd_config::Config;
-use urd_engine::Wanted;
+use urd_engine::AllowedJobs;
 use urd_formats::etcd::bolt::live;
 use urd_formats::etcd::bolt::read::Database;
-use urd_formats::etcd::conversion::{Conversion, Failure};
+use urd_formats::etcd::conversion::{Conversion, ConversionFailure};
 use urd_formats::etcd::wal::message::Owner;
 use urd_formats::etcd::{self, import, restore};
 use urd_store::Store;
@@ -19,7 +19,7 @@ use urd_store::load::Orphans;
 use urd_wal::disk::plain::PlainDisk;
 
 use super::error::Error;
-use super::files::Files;
+use super::files::TakeOverPaths;
 use crate::data_dir::free_bytes;
 use crate::start::new_member::{self, NewMember};
 
@@ -37,7 +37,7 @@ const SPARE_BYTES: u64 = 256 << 20;
 
 /// The converted keys of an etcd that runs.
 pub struct Ahead {
-    files: Files,
+    files: TakeOverPaths,
     owner: Owner,
     member: NewMember,
     disk: PlainDisk,
@@ -53,7 +53,7 @@ pub struct Ahead {
 
 /// The state of the conversion after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum ConversionProgress {
     /// The next step can follow at once.
     Busy,
     /// The next step should wait for etcd.
@@ -63,13 +63,13 @@ pub enum Progress {
 impl Ahead {
     pub fn begin(config: &Config, owner: Owner) -> Result<Self, Error> {
         Self::begin_with(
-            Files::new(&config.data_dir, config.wal_dir.as_deref()),
+            TakeOverPaths::new(&config.data_dir, config.wal_dir.as_deref()),
             owner,
             Orphans::default(),
         )
     }
 
-    fn begin_with(files: Files, owner: Owner, orphans: Orphans) -> Result<Self, Error> {
+    fn begin_with(files: TakeOverPaths, owner: Owner, orphans: Orphans) -> Result<Self, Error> {
         let member = files.begin_building(owner)?;
         Ok(Self {
             disk: member.disk()?,
@@ -94,20 +94,20 @@ impl Ahead {
     }
 
     /// Adds the next changes of etcd's database. The conversion begins again if a compaction has outdated it.
-    pub fn step(mut self) -> Result<(Self, Progress), Error> {
+    pub fn step(mut self) -> Result<(Self, ConversionProgress), Error> {
         match self.add_piece() {
             Ok(progress) => Ok((self, progress)),
-            Err(Failure::Invalid(error)) => Err(self.invalid(error)),
-            Err(Failure::Outdated(orphans)) => {
+            Err(ConversionFailure::Invalid(error)) => Err(self.invalid(error)),
+            Err(ConversionFailure::Outdated(orphans)) => {
                 tracing::debug!("beginning the conversion of etcd's data again");
                 let Self { files, owner, member, .. } = self;
                 drop(member);
-                Ok((Self::begin_with(files, owner, orphans)?, Progress::Idle))
+                Ok((Self::begin_with(files, owner, orphans)?, ConversionProgress::Idle))
             }
         }
     }
 
-    fn add_piece(&mut self) -> Result<Progress, Failure> {
+    fn add_piece(&mut self) -> Result<ConversionProgress, ConversionFailure> {
         let read = live::read(&self.database(), |database| {
             let piece = self.conversion.read(database, self.piece_bytes)?;
             let checks_leases =
@@ -118,10 +118,10 @@ impl Ahead {
         })?;
         let Some((piece, contents, database_bytes)) = read else {
             if self.piece_bytes == PIECE_BYTES_MIN {
-                return Ok(Progress::Idle);
+                return Ok(ConversionProgress::Idle);
             }
             self.piece_bytes /= 2;
-            return Ok(Progress::Busy);
+            return Ok(ConversionProgress::Busy);
         };
         self.piece_bytes = (2 * self.piece_bytes).min(PIECE_BYTES_MAX);
         self.database_bytes = database_bytes;
@@ -130,11 +130,11 @@ impl Ahead {
             self.conversion.check_leases(&contents)?;
         }
         self.has_caught_up |= piece.is_last;
-        Ok(if piece.is_last { Progress::Idle } else { Progress::Busy })
+        Ok(if piece.is_last { ConversionProgress::Idle } else { ConversionProgress::Busy })
     }
 
     /// Runs the engine's next checkpoint, merge or compaction, if one is due. Only checkpoints run unless `has_time`.
-    pub fn run_job(&mut self, has_time: bool) -> Result<Progress, Error> {
+    pub fn run_job(&mut self, has_time: bool) -> Result<ConversionProgress, Error> {
         let path = self.files.member.clone();
         let spare = SPARE_BYTES + self.database_bytes / 10;
         let free = free_bytes(&path);
@@ -151,11 +151,12 @@ impl Ahead {
         let compacted = if has_time { self.conversion.compactable() } else { None };
         let engine = self.conversion.engine();
         let checkpoint = engine.statistics().unwritten_bytes >= limit;
-        let Some(job) = engine.next_job(Wanted { checkpoint, compacted, merges: has_time }) else {
-            return Ok(Progress::Idle);
+        let Some(job) = engine.next_job(AllowedJobs { checkpoint, compacted, merges: has_time })
+        else {
+            return Ok(ConversionProgress::Idle);
         };
         engine.finish(block_on(job.run(&self.disk))).map_err(new_member::Error::from)?;
-        Ok(Progress::Busy)
+        Ok(ConversionProgress::Busy)
     }
 
     /// Removes the large files of earlier take-overs and reverts now, while etcd still serves.
@@ -164,7 +165,7 @@ impl Ahead {
     }
 
     /// Completes the store from the database of the stopped etcd. `None` if the conversion has to begin again.
-    pub(super) fn finish(self, source: &import::Source) -> Option<(NewMember, Store)> {
+    pub(super) fn finish(self, source: &import::EtcdFiles) -> Option<(NewMember, Store)> {
         // The lock does not keep an operator from replacing etcd's files.
         if self.owner != source.log.owner {
             tracing::warn!("etcd's log is now another member's: converting all of its data again");
@@ -173,7 +174,7 @@ impl Ahead {
         match self.conversion.finish(&source.database) {
             Ok(store) => Some((self.member, store)),
             Err(failure) => {
-                let is_outdated = matches!(failure, Failure::Outdated(_));
+                let is_outdated = matches!(failure, ConversionFailure::Outdated(_));
                 tracing::warn!(is_outdated, "converting all of etcd's data again");
                 None
             }

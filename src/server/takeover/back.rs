@@ -16,7 +16,7 @@ use raft::eraftpb::{Entry, HardState};
 use thiserror::Error;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_config::Config;
-use urd_formats::etcd::import::Source;
+use urd_formats::etcd::import::EtcdFiles;
 use urd_formats::etcd::new_member::{self, RaftState};
 use urd_formats::etcd::tail;
 use urd_formats::etcd::wal::message::{Owner, Position};
@@ -25,7 +25,7 @@ use urd_store::Store;
 use urd_wal::Offline;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
-use super::files::Files;
+use super::files::TakeOverPaths;
 use super::unused::RaftEnd;
 use crate::data_dir::{DataDir, DataDirError, StoredIdentity, etcd_paths, has_member, replace};
 use crate::start::bootstrap;
@@ -58,7 +58,7 @@ pub enum Error {
 }
 
 /// The data of a stopped member of Urd, to be converted to etcd's files.
-pub struct Member {
+pub struct RevertedMember {
     pub identity: StoredIdentity,
     pub hard_state: HardState,
     /// The store, with all entries applied that are known to be committed.
@@ -67,7 +67,7 @@ pub struct Member {
     pub tail: Vec<Entry>,
 }
 
-impl Member {
+impl RevertedMember {
     /// `store` has applied the committed entries of `log`.
     ///
     /// # Errors
@@ -94,7 +94,7 @@ impl Member {
         let unreadable = |error: &dyn std::error::Error| Error::Unreadable(error.to_string());
         let data_dir = DataDir::open_existing(&config.data_dir)?;
         let identity = data_dir.stored_identity()?.ok_or(Error::NoData)?;
-        let engine = block_on(urd_engine::read(&ReadOnlyDisk::new(config.tree_dir())));
+        let engine = block_on(urd_engine::read(&ReadOnlyDisk::new(config.engine_dir())));
         let mut store =
             Store::open(engine.map_err(|it| unreadable(&it))?).map_err(|it| unreadable(&it))?;
         let log = block_on(Offline::open(ReadOnlyDisk::new(config.log_dir())));
@@ -114,12 +114,12 @@ impl Member {
 
 /// The store's revision at the last revert of the member in `data_dir`, or 0. An order from before it must not undo that revert.
 pub(crate) fn reverted_revision(data_dir: &Path) -> Revision {
-    let text = fs::read_to_string(Files::new(data_dir, None).reverted().join(REVISION));
+    let text = fs::read_to_string(TakeOverPaths::new(data_dir, None).reverted().join(REVISION));
     Revision(text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0))
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Options {
+pub struct RevertOptions {
     /// Whether to export v2's keys. etcd 3.6 rejects data that has them.
     pub has_v2: bool,
     /// Whether to cut the log at the first uncommitted entry that cannot be translated to an entry of etcd, instead of failing.
@@ -128,13 +128,13 @@ pub struct Options {
 
 /// A data directory whose member goes back from Urd to etcd. The caller has locked it.
 pub struct Revert {
-    files: Files,
+    files: TakeOverPaths,
 }
 
 impl Revert {
     #[must_use]
     pub fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Self {
-        Self { files: Files::new(data_dir, wal_dir) }
+        Self { files: TakeOverPaths::new(data_dir, wal_dir) }
     }
 
     /// Completes an interrupted conversion between etcd's and Urd's files. Returns whether the data directory is etcd's now.
@@ -151,7 +151,7 @@ impl Revert {
     ///
     /// # Errors
     /// Fails with an [`enum@Error`] if the member's files cannot be replaced.
-    pub fn run(&self, member: Member, options: Options) -> Result<PathBuf, Error> {
+    pub fn run(&self, member: RevertedMember, options: RevertOptions) -> Result<PathBuf, Error> {
         if let Some(other) = etcd_paths::data(&self.files.data_dir) {
             let state = urd_config::state_dir(&self.files.data_dir);
             return Err(DataDirError::BesideMember { state, other }.into());
@@ -173,15 +173,15 @@ impl Revert {
     /// Whether the member's term, vote and last entry still match etcd's original files, which can then be restored as they are.
     fn is_unchanged(&self, end: &RaftEnd) -> bool {
         let Some(log) = self.files.kept_log() else { return false };
-        let Ok(kept) = Source::open_lazily(&self.files.kept(), Some(&log)) else { return false };
+        let Ok(kept) = EtcdFiles::open_lazily(&self.files.kept(), Some(&log)) else { return false };
         kept.log.owner == end.owner
             && kept.end().is_ok_and(|(state, last)| {
                 (state.term, state.vote, last) == (end.term, end.vote, end.last)
             })
     }
 
-    fn export(&self, member: Member, options: Options) -> Result<(), Error> {
-        let Member { identity, hard_state, mut store, tail } = member;
+    fn export(&self, member: RevertedMember, options: RevertOptions) -> Result<(), Error> {
+        let RevertedMember { identity, hard_state, mut store, tail } = member;
         let view = store.view();
         if view.members().is_empty() || view.mirror().is_some() {
             return Err(Error::NoData);
@@ -201,8 +201,8 @@ impl Revert {
     }
 }
 
-fn raft_end(member: &Member) -> RaftEnd {
-    let Member { identity, hard_state, store, tail } = member;
+fn raft_end(member: &RevertedMember) -> RaftEnd {
+    let RevertedMember { identity, hard_state, store, tail } = member;
     let applied = Position { index: store.applied().0, term: store.term().0 };
     let last = tail.last().map_or(applied, |it| Position { index: it.index, term: it.term });
     RaftEnd { owner: owner(identity), term: hard_state.term, vote: hard_state.vote, last }

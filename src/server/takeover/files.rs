@@ -17,14 +17,14 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use urd_config::{MEMBER, log_dir, snap_dir, state_dir, tree_dir};
+use urd_config::{MEMBER, engine_dir, log_dir, snap_dir, state_dir};
 use urd_formats::etcd::wal::message::Owner;
 
 use crate::data_dir::{
     DataDirError, StoredIdentity, etcd_paths, flat, has_log, io_error, is_same, log_move,
     make_private, names, remove, rename, sync,
 };
-use crate::start::new_member::{self, NewMember, Target};
+use crate::start::new_member::{self, NewMember, NewMemberTarget};
 
 const BUILDING: &str = ".takeover";
 const BUILT: &str = "urd.new";
@@ -35,13 +35,13 @@ const REVERTING: &str = "urd.reverting";
 const REVERTED: &str = "urd.reverted";
 
 /// The paths in a data directory between which etcd's and Urd's files are moved.
-pub(super) struct Files {
+pub(super) struct TakeOverPaths {
     pub(super) data_dir: PathBuf,
     pub(super) member: PathBuf,
     wal_dir: Option<PathBuf>,
 }
 
-impl Files {
+impl TakeOverPaths {
     pub(super) fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Self {
         let member = data_dir.join(MEMBER);
         let wal_dir = wal_dir.map(Path::to_owned);
@@ -113,14 +113,14 @@ impl Files {
     pub(super) fn begin_building(&self, owner: Owner) -> Result<NewMember, new_member::Error> {
         self.remove_building()?;
         let identity = StoredIdentity::new(owner.cluster, owner.member, Vec::new());
-        NewMember::begin(Target { data_dir: self.building(), wal_dir: None, identity })
+        NewMember::begin(NewMemberTarget { data_dir: self.building(), wal_dir: None, identity })
     }
 
     /// Removes the data that an earlier take-over and its revert have kept. The record of the member's disk stays.
     pub(super) fn remove_earlier_data(&self) -> Result<(), DataDirError> {
         let reverted = self.reverted();
         let directories =
-            [self.kept(), self.exported(), tree_dir(&reverted), log_move::packed(&reverted)];
+            [self.kept(), self.exported(), engine_dir(&reverted), log_move::packed(&reverted)];
         self.kept_logs().chain(directories).try_for_each(|path| remove(&path))
     }
 

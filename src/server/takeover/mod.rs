@@ -55,8 +55,8 @@ use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_config::Config;
 use urd_formats::etcd::bolt::read::Database;
-use urd_formats::etcd::import::{self, Continuation, Source};
-use urd_formats::etcd::wal::Log;
+use urd_formats::etcd::import::{self, Continuation, EtcdFiles};
+use urd_formats::etcd::wal::EtcdLog;
 use urd_formats::etcd::wal::message::Owner;
 use urd_formats::etcd::{self, restore};
 use urd_member::raft::entry;
@@ -65,7 +65,7 @@ use urd_system::stop::Stop;
 
 use self::ahead::Ahead;
 pub use self::error::Error;
-use self::files::Files;
+use self::files::TakeOverPaths;
 use self::unused::RaftEnd;
 use super::admission::disk_file;
 use super::clock::unix_nanoseconds;
@@ -81,19 +81,19 @@ const SPARE_BYTES: u64 = 16 << 20;
 
 /// Finishes moving files if a process was killed while it swapped etcd's for Urd's, or swapped them back (`urdutl revert`).
 pub(super) fn finish_interrupted(config: &Config) -> Result<(), DataDirError> {
-    Files::new(&config.data_dir, config.wal_dir.as_deref()).finish_interrupted()
+    TakeOverPaths::new(&config.data_dir, config.wal_dir.as_deref()).finish_interrupted()
 }
 
 /// Replays the log of a stopped etcd on an empty store, to find anything that a take-over would refuse. Changes no file.
 pub(super) fn try_log(config: &Config, stop: &Stop) -> Result<(), RunError> {
-    let files = Files::new(&config.data_dir, config.wal_dir.as_deref());
+    let files = TakeOverPaths::new(&config.data_dir, config.wal_dir.as_deref());
     if !files.snap().join("db").exists() || !etcd_paths::has_log(&files.etcd_log()) {
         return Ok(());
     }
     // This waits for an etcd that is still ending.
     let _locked = TakeOver::open(config, stop)?;
     let source =
-        Source::open_lazily(&config.data_dir, Some(&files.etcd_log())).map_err(Error::from)?;
+        EtcdFiles::open_lazily(&config.data_dir, Some(&files.etcd_log())).map_err(Error::from)?;
     source
         .resume(&mut Store::new(), unix_nanoseconds(), config.max_learners)
         .map_err(Error::from)?;
@@ -102,14 +102,14 @@ pub(super) fn try_log(config: &Config, stop: &Stop) -> Result<(), RunError> {
 
 /// The ids in the log of an etcd that may run. `None` if it has not written them yet.
 pub(super) fn owner(config: &Config) -> Option<Owner> {
-    let files = Files::new(&config.data_dir, config.wal_dir.as_deref());
-    Log::owner(&files.etcd_log()).filter(|owner| owner.member != 0)
+    let files = TakeOverPaths::new(&config.data_dir, config.wal_dir.as_deref());
+    EtcdLog::owner(&files.etcd_log()).filter(|owner| owner.member != 0)
 }
 
 /// The data of a stopped etcd, locked so that no etcd can start on them during their conversion.
 pub(super) struct TakeOver<'a> {
     config: &'a Config,
-    files: Files,
+    files: TakeOverPaths,
     /// etcd's open database. Its file lock keeps etcd from starting.
     database: Database,
 }
@@ -117,7 +117,7 @@ pub(super) struct TakeOver<'a> {
 impl<'a> TakeOver<'a> {
     /// Locks etcd's database. If an etcd still holds the lock, waits for a while, since that etcd may be shutting down.
     pub(super) fn open(config: &'a Config, stop: &Stop) -> Result<Self, RunError> {
-        let files = Files::new(&config.data_dir, config.wal_dir.as_deref());
+        let files = TakeOverPaths::new(&config.data_dir, config.wal_dir.as_deref());
         let path = files.snap().join("db");
         if !path.exists() {
             return Err(Error::NoDatabase { path, log: files.etcd_log() }.into());
@@ -163,7 +163,7 @@ impl<'a> TakeOver<'a> {
     }
 
     fn build(&self, ahead: Option<Ahead>, stop: &Stop) -> Result<(), Error> {
-        let open = if ahead.is_some() { Source::open_lazily } else { Source::open };
+        let open = if ahead.is_some() { EtcdFiles::open_lazily } else { EtcdFiles::open };
         let source = open(&self.config.data_dir, Some(&self.files.etcd_log()))?;
         if let Some(torn) = &source.log.torn {
             let file = &torn.file;
@@ -214,7 +214,7 @@ impl<'a> TakeOver<'a> {
     }
 
     /// Builds a store from the whole database.
-    fn convert(&self, source: &Source, stop: &Stop) -> Result<(NewMember, Store), Error> {
+    fn convert(&self, source: &EtcdFiles, stop: &Stop) -> Result<(NewMember, Store), Error> {
         let member = self.files.begin_building(source.log.owner)?;
         let usable = self.usable_bytes()?;
         let store = member.build(|relieve| {

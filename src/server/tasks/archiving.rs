@@ -5,20 +5,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use urd_base::identity::Identity;
+use urd_base::identity::MemberIdentity;
 use urd_base::ids::{Index, Revision, Term};
 use urd_base::limits::LOCK_TIMEOUT;
 use urd_config::Config;
 use urd_config::archive::{Archive, Destination};
-use urd_formats::archive::uploader::Role;
-use urd_formats::archive::{self, Archiver, Directory, OpenError, Options, Owner, Queue};
+use urd_formats::archive::uploader::UploaderRole;
+use urd_formats::archive::{
+    self, ArchiveDirectory, ArchiveOptions, ArchiveOwner, ArchiveQueue, Archiver, OpenArchiveError,
+};
 use urd_member::raft::replay::ApplyObserver;
 use urd_runtime as runtime;
 use urd_system::SystemError;
 use urd_system::stop::Stop;
 
 use crate::error::RunError;
-use crate::shard::Shared;
+use crate::shard::MemberShared;
 
 /// The file that records up to which entry this member's log is in the archive.
 const UPLOADED: &str = "uploaded";
@@ -29,9 +31,9 @@ const UPLOADED: &str = "uploaded";
 /// Another process uses the archive's directory. After other errors of the directory, the archiver retries.
 pub fn start(
     config: &Config,
-    shared: &Shared,
+    shared: &MemberShared,
     stop: &Stop,
-) -> Result<Option<(Archiver, Queue)>, RunError> {
+) -> Result<Option<(Archiver, ArchiveQueue)>, RunError> {
     let Some(archive) = config.archive.clone() else { return Ok(None) };
     let Archive { place, interval, retention } = archive;
     tracing::info!(%place, "archiving for point-in-time restores");
@@ -41,30 +43,30 @@ pub fn start(
             tracing::info!(%error, "the archive is written at the shards' own priority");
         }
     };
-    let Identity { cluster, member } = shared.identity;
+    let MemberIdentity { cluster, member } = shared.identity;
     let status = Arc::clone(&shared.metrics.archive);
     status.is_on.store(true, Relaxed);
-    let owner = Owner { cluster, member };
+    let owner = ArchiveOwner { cluster, member };
     let destination = match place {
         Destination::Directory(path) => {
             let opened = open(&path, owner, stop)?;
-            archive::Destination::Directory(path, opened)
+            archive::ArchiveDestination::Directory(path, opened)
         }
         Destination::Bucket(address, recipients) => {
-            archive::Destination::Bucket(address, recipients)
+            archive::ArchiveDestination::Bucket(address, recipients)
         }
     };
     let election_timeout = config.election_timeout;
     let progress = config.state_dir().join(UPLOADED);
-    let options = Options { owner, interval, retention, election_timeout, progress };
+    let options = ArchiveOptions { owner, interval, retention, election_timeout, progress };
     let publication = Arc::clone(&shared.publication);
     let started = Archiver::start(destination, options, status, begin, move || {
         let published = publication.load();
         let role = match published.leader {
-            _ if published.view.term() != published.term => Role::Unsettled,
-            Some(leader) if leader == member => Role::Leader,
-            Some(_) => Role::Follower,
-            None => Role::Unsettled,
+            _ if published.view.term() != published.term => UploaderRole::Unsettled,
+            Some(leader) if leader == member => UploaderRole::Leader,
+            Some(_) => UploaderRole::Follower,
+            None => UploaderRole::Unsettled,
         };
         (published.view.clone(), role)
     });
@@ -75,24 +77,26 @@ pub fn start(
 /// Opens the archive's directory. The outer error aborts the member's startup. The inner one may be temporary, and is retried.
 fn open(
     directory: &Path,
-    owner: Owner,
+    owner: ArchiveOwner,
     stop: &Stop,
-) -> Result<Result<Directory, OpenError>, RunError> {
+) -> Result<Result<ArchiveDirectory, OpenArchiveError>, RunError> {
     // Retry while the directory is locked: a killed process takes a while to end.
-    let opened = stop.retry(LOCK_TIMEOUT, || match Directory::open(directory, owner) {
-        Err(OpenError::InUse(_)) => None,
+    let opened = stop.retry(LOCK_TIMEOUT, || match ArchiveDirectory::open(directory, owner) {
+        Err(OpenArchiveError::InUse(_)) => None,
         opened => Some(opened),
     })?;
-    match opened.unwrap_or_else(|| Err(OpenError::InUse(directory.to_owned()))) {
-        Err(error @ (OpenError::InUse(_) | OpenError::OtherOwner { .. })) => Err(error.into()),
+    match opened.unwrap_or_else(|| Err(OpenArchiveError::InUse(directory.to_owned()))) {
+        Err(error @ (OpenArchiveError::InUse(_) | OpenArchiveError::OtherOwner { .. })) => {
+            Err(error.into())
+        }
         opened => Ok(opened),
     }
 }
 
 /// Passes the applied entries to the archive.
-pub struct Feed(pub Queue);
+pub struct ArchiveFeed(pub ArchiveQueue);
 
-impl ApplyObserver for Feed {
+impl ApplyObserver for ArchiveFeed {
     fn applied(
         &mut self,
         index: Index,

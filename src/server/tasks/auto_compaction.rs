@@ -9,12 +9,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use prost::Message;
-use urd_api::node::{Log, State};
+use urd_api::node::{LogAccess, StateAccess};
 use urd_base::ids::Revision;
 use urd_config::AutoCompaction;
 use urd_proto::etcdserverpb::CompactionRequest;
 use urd_runtime as runtime;
-use urd_store::command::Kind;
+use urd_store::command::CommandKind;
 
 use super::response_log::log_response;
 use crate::shard::Shard;
@@ -42,7 +42,7 @@ pub async fn run(shard: Rc<Shard>, mode: AutoCompaction) {
             tracing::info!(revision = revision.0, "automatic compaction");
             let request = CompactionRequest { revision: revision.0, physical: false };
             let reply = log_response("compact");
-            shard.propose(Kind::Compaction, &request.encode_to_vec().into(), reply);
+            shard.propose(CommandKind::Compaction, &request.encode_to_vec().into(), reply);
         }
     }
 }

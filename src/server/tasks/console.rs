@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use urd_api::busiest::Busiest;
 use urd_api::member_report::MemberReports;
-use urd_api::samples::Samples;
+use urd_api::samples::LoadSamples;
 
 /// What the console shows beyond the store and the metrics. It stays empty while the console is disabled.
 pub struct ConsoleData {
@@ -13,12 +13,12 @@ pub struct ConsoleData {
     /// The newest status report of each member.
     pub member_reports: MemberReports,
     /// Request rates and put latencies of the last hour.
-    pub samples: Samples,
+    pub samples: LoadSamples,
 }
 
 impl ConsoleData {
     pub fn new(is_enabled: bool, shards: usize) -> Self {
         let busiest = if is_enabled { Some(Arc::new(Busiest::new(shards))) } else { None };
-        Self { busiest, member_reports: MemberReports::default(), samples: Samples::default() }
+        Self { busiest, member_reports: MemberReports::default(), samples: LoadSamples::default() }
     }
 }

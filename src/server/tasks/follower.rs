@@ -12,16 +12,16 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
-use urd_api::migrate::follow::{self, Member};
-use urd_api::node::{Log, Tasks, after};
+use urd_api::migrate::follow::{self, MigratingMember};
+use urd_api::node::{LogAccess, Tasks, after};
 use urd_base::limits::REQUEST_BYTES_MAX;
 use urd_client::Client;
 use urd_rpc::reply::callback;
 use urd_store::View;
-use urd_store::command::Kind;
+use urd_store::command::CommandKind;
 use urd_store::mirror::{MirrorRequest, Step};
 
-use crate::shard::{Shard, Shared};
+use crate::shard::{MemberShared, Shard};
 
 type Outcome = Result<(), String>;
 
@@ -33,11 +33,11 @@ struct Proposal {
 
 /// Gives the thread that copies from etcd access to this member: its store, its metrics, and proposals.
 struct Link {
-    shared: Arc<Shared>,
+    shared: Arc<MemberShared>,
     proposals: mpsc::UnboundedSender<Proposal>,
 }
 
-impl Member for Link {
+impl MigratingMember for Link {
     fn view(&self) -> View {
         self.shared.publication.load().view.clone()
     }
@@ -93,7 +93,7 @@ pub async fn run(shard: Rc<Shard>, client: Client, directory: PathBuf) {
     let cpus = shard.shared().shards.cpus.clone();
     let thread = urd_base::thread::spawn("urd-follow", move || {
         // Ignore a failure to set the CPU affinity: the thread then shares the CPU of the executor that started it.
-        urd_runtime::place(&cpus).ok();
+        urd_runtime::set_affinity(&cpus).ok();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         match runtime {
             Ok(runtime) => runtime.block_on(follow::run(link, client, directory)),
@@ -112,6 +112,6 @@ pub async fn run(shard: Rc<Shard>, client: Client, directory: PathBuf) {
             // The outcome is dropped if the thread that copies from etcd no longer waits for it.
             outcome.send(response.map(drop).map_err(|status| status.message.into_owned())).ok();
         });
-        shard.propose(Kind::Mirror, &message, reply);
+        shard.propose(CommandKind::Mirror, &message, reply);
     }
 }

@@ -9,19 +9,19 @@ use bytes::Bytes;
 use prost::Message as _;
 use urd_api::member_report::{MemberReport, Reported, UpkeepReport};
 use urd_base::ids::MemberId;
-use urd_member::peer_request::Kind;
+use urd_member::peer_request::PeerRequestKind;
 use urd_peer::Transport;
 use urd_runtime as runtime;
 
 use crate::clock::unix_nanoseconds;
-use crate::shard::Shared;
+use crate::shard::MemberShared;
 
 /// Interval at which the log shard checks whether the web console has asked for the members' status reports.
 const INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Starts the task that requests the members' status reports while the web console is open.
-pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
+pub fn start(shared: &Arc<MemberShared>, transport: &Rc<Transport>) {
     let shared = Arc::clone(shared);
     let transport = Rc::clone(transport);
     runtime::spawn_local(async move {
@@ -36,7 +36,7 @@ pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
 }
 
 /// Requests the status reports of all members, and caches them for the web console.
-pub async fn refresh(shared: &Shared, transport: &Rc<Transport>) -> Arc<Vec<Reported>> {
+pub async fn refresh(shared: &MemberShared, transport: &Rc<Transport>) -> Arc<Vec<Reported>> {
     let own = Reported { member: shared.identity.member, report: Ok(own(shared)) };
     let published = shared.publication.load_full();
     let members = published.view.members().iter().map(|member| MemberId(member.id));
@@ -60,13 +60,14 @@ pub async fn refresh(shared: &Shared, transport: &Rc<Transport>) -> Arc<Vec<Repo
 
 /// Requests the report of `member`. Earlier releases do not know this request, and respond with an error.
 pub async fn request(transport: &Transport, member: MemberId) -> Result<MemberReport, String> {
-    let response = transport.request(member, Kind::Report as u8, Bytes::new(), TIMEOUT).await;
+    let response =
+        transport.request(member, PeerRequestKind::Report as u8, Bytes::new(), TIMEOUT).await;
     let body = response.map_err(|error| error.to_string())?;
     MemberReport::decode(body).map_err(|error| error.to_string())
 }
 
 /// This member's status report: its raft position, sizes, counters and health.
-pub fn own(shared: &Shared) -> MemberReport {
+pub fn own(shared: &MemberShared) -> MemberReport {
     let published = shared.publication.load();
     MemberReport {
         committed: published.committed.0,
@@ -88,7 +89,7 @@ pub fn own(shared: &Shared) -> MemberReport {
     }
 }
 
-fn upkeep(shared: &Shared) -> UpkeepReport {
+fn upkeep(shared: &MemberShared) -> UpkeepReport {
     let scrubs = shared.metrics.scrubs.get();
     let archive = &shared.metrics.archive;
     UpkeepReport {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use urd_api::v2::hub::Tally;
+use urd_api::v2::hub::V2Tally;
 use urd_config::Config;
 use urd_monitoring::audit::{self, AuditLog};
 use urd_monitoring::metrics::Metrics;
@@ -21,7 +21,7 @@ pub struct CallMonitors {
     /// Warnings about slow requests.
     pub slow: Arc<SlowLog>,
     /// Counters for the statistics pages of the v2 API.
-    pub v2_tally: Arc<Tally>,
+    pub v2_tally: Arc<V2Tally>,
 }
 
 impl CallMonitors {

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use prost::Message;
 use tokio::sync::oneshot;
-use urd_api::node::{Log, State};
+use urd_api::node::{LogAccess, StateAccess};
 use urd_base::ids::MemberId;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::Member;
 use urd_rpc::reply::callback;
 use urd_runtime as runtime;
-use urd_store::command::Kind;
+use urd_store::command::CommandKind;
 
 use crate::shard::Shard;
 
@@ -40,7 +40,7 @@ pub async fn run(shard: Rc<Shard>, own: Member) {
             let (sender, response) = oneshot::channel();
             let message = own.encode_to_vec().into();
             let reply = callback(move |response| drop(sender.send(response)));
-            shard.propose(Kind::MemberPublish, &message, reply);
+            shard.propose(CommandKind::MemberPublish, &message, reply);
             match response.await {
                 Ok(Ok(_)) => {
                     tracing::info!(name = own.name, clients = ?own.client_ur_ls, "published");

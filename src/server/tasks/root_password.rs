@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use urd_api::auth::read_root_password;
-use urd_api::node::{Log, State};
+use urd_api::node::{LogAccess, StateAccess};
 use urd_api::v3::auth::{encode, hash};
 use urd_config::Config;
 use urd_proto::etcdserverpb as pb;
@@ -22,10 +22,10 @@ use urd_rpc::status::Status;
 use urd_runtime as runtime;
 use urd_store::View;
 use urd_store::auth::{AuthRequest, ROOT};
-use urd_store::command::Kind;
+use urd_store::command::CommandKind;
 
 use crate::error::RunError;
-use crate::shard::{Shard, Shared};
+use crate::shard::{MemberShared, Shard};
 
 /// Interval at which a starting member checks whether it can enable authentication.
 const START_INTERVAL: Duration = Duration::from_millis(20);
@@ -49,7 +49,7 @@ pub fn begin(shard: &Rc<Shard>, view: &View, config: &Config) -> Result<(), RunE
 }
 
 /// Whether the member has to enable authentication. It accepts no clients before that.
-pub fn is_due(shared: &Shared) -> bool {
+pub fn is_due(shared: &MemberShared) -> bool {
     shared.limits.requires_auth
         && !shared.publication.is_auth_enabled()
         && !shared.migration.is_on()
@@ -78,9 +78,9 @@ async fn enable(shard: &Rc<Shard>, Secret(password): &Secret<String>) -> Result<
     let enable = encode(shard, &AuthRequest::Enable(pb::AuthEnableRequest {})).await?;
     // Nothing is awaited between these proposals, so they are in one entry. Some fail harmlessly, as if the role exists already.
     for message in &preparations {
-        shard.propose(Kind::Auth, message, callback(drop));
+        shard.propose(CommandKind::Auth, message, callback(drop));
     }
-    response_to(|reply| shard.propose(Kind::Auth, &enable, reply)).await?;
+    response_to(|reply| shard.propose(CommandKind::Auth, &enable, reply)).await?;
     tracing::info!("enabled authentication: root has the password of --initial-root-password-file");
     Ok(())
 }

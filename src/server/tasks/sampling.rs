@@ -6,17 +6,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use urd_api::member_report::{MemberReport, Reported};
-use urd_api::samples::{INTERVAL, Sample};
+use urd_api::samples::{INTERVAL, LoadSample};
 use urd_base::ids::MemberId;
 use urd_peer::Transport;
 use urd_runtime as runtime;
 
 use super::member_reports;
 use crate::clock::unix_nanoseconds;
-use crate::shard::Shared;
+use crate::shard::MemberShared;
 
 /// Starts the task that samples request rates and write latencies for the web console.
-pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
+pub fn start(shared: &Arc<MemberShared>, transport: &Rc<Transport>) {
     let shared = Arc::clone(shared);
     let transport = Rc::clone(transport);
     runtime::spawn_local(async move {
@@ -30,7 +30,7 @@ pub fn start(shared: &Arc<Shared>, transport: &Rc<Transport>) {
             let newer_stages = shared.metrics.stage_counts();
             let newer = member_reports::refresh(&shared, &transport).await;
             let calls = |member| rate(member, &reports, &newer, |report| report.calls);
-            shared.console.samples.push(Sample {
+            shared.console.samples.push(LoadSample {
                 time: time / 1_000_000,
                 own_calls: calls(own).unwrap_or_default(),
                 calls: newer.iter().filter_map(|reported| calls(reported.member)).sum(),

@@ -18,7 +18,7 @@ use urd_proto::etcdserverpb::{
 };
 
 use super::ranges::is_valid;
-use super::request::{AuthRequest, Authenticate, Change};
+use super::request::{AuthRequest, Authenticate, TokenChange};
 use super::state::{Auth, ROOT, Role, User};
 use crate::keys;
 use crate::mirror::Users;
@@ -28,7 +28,7 @@ use crate::mirror::Users;
 pub(crate) fn apply(
     engine: &mut Engine,
     auth: &mut Arc<Auth>,
-    changes: &mut Vec<Change>,
+    changes: &mut Vec<TokenChange>,
     request: &AuthRequest,
 ) -> Result<(), Rejected> {
     Editor { engine, auth, changes }.apply(request)
@@ -38,7 +38,7 @@ pub(crate) fn apply(
 pub(crate) fn replace(
     engine: &mut Engine,
     auth: &mut Arc<Auth>,
-    changes: &mut Vec<Change>,
+    changes: &mut Vec<TokenChange>,
     request: &Users,
 ) -> Result<(), Rejected> {
     let new = decode_copied(request)?;
@@ -49,12 +49,12 @@ pub(crate) fn replace(
     for old in before.users() {
         let new = auth.user(old.name());
         if new.is_none_or(|new| new.password_hash() != old.password_hash()) {
-            changes.push(Change::Logout { user: Arc::clone(old.name()) });
+            changes.push(TokenChange::Logout { user: Arc::clone(old.name()) });
         }
     }
     match (before.is_enabled, request.is_enabled) {
-        (false, true) => changes.push(Change::Enabled),
-        (true, false) => changes.push(Change::Disabled),
+        (false, true) => changes.push(TokenChange::Enabled),
+        (true, false) => changes.push(TokenChange::Disabled),
         _ => {}
     }
     write_all(engine, auth, &before);
@@ -103,7 +103,7 @@ fn write_all(engine: &mut Engine, auth: &Auth, before: &Auth) {
 struct Editor<'a> {
     engine: &'a mut Engine,
     auth: &'a mut Arc<Auth>,
-    changes: &'a mut Vec<Change>,
+    changes: &'a mut Vec<TokenChange>,
 }
 
 impl Editor<'_> {
@@ -142,7 +142,7 @@ impl Editor<'_> {
         }
         self.auth_mut().is_enabled = true;
         self.write_numbers();
-        self.changes.push(Change::Enabled);
+        self.changes.push(TokenChange::Enabled);
         Ok(())
     }
 
@@ -150,7 +150,7 @@ impl Editor<'_> {
         if self.auth.is_enabled {
             self.auth_mut().is_enabled = false;
             self.count_change();
-            self.changes.push(Change::Disabled);
+            self.changes.push(TokenChange::Disabled);
         }
     }
 
@@ -164,7 +164,7 @@ impl Editor<'_> {
             return Err(Rejected::AuthOldRevision);
         }
         if !request.token.is_empty() {
-            self.changes.push(Change::Login { user, token: request.token.clone() });
+            self.changes.push(TokenChange::Login { user, token: request.token.clone() });
         }
         Ok(())
     }
@@ -196,7 +196,7 @@ impl Editor<'_> {
         self.auth_mut().remove_user(name);
         self.engine.remove(&keys::user(name.as_bytes()));
         self.count_change();
-        self.changes.push(Change::Logout { user });
+        self.changes.push(TokenChange::Logout { user });
         Ok(())
     }
 
@@ -209,7 +209,7 @@ impl Editor<'_> {
         }
         self.write_user(&record);
         self.count_change();
-        self.changes.push(Change::Logout { user: name });
+        self.changes.push(TokenChange::Logout { user: name });
         Ok(())
     }
 

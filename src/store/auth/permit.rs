@@ -16,12 +16,12 @@
 
 use urd_base::error::Rejected;
 use urd_base::ids::LeaseId;
-use urd_engine::Reader;
+use urd_engine::EngineReader;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
-use super::ranges::Operation;
+use super::ranges::KeyAccess;
 use super::request::AuthRequest;
 use super::state::{Access, Auth, Caller};
 use crate::command::Command;
@@ -31,7 +31,7 @@ use crate::view::View;
 /// Checks that `caller` has the permissions for `command`. Call it only while authentication is enabled.
 pub(crate) fn permit(
     auth: &Auth,
-    reader: &Reader,
+    reader: &EngineReader,
     caller: Option<&Caller>,
     command: &Command,
 ) -> Result<(), Rejected> {
@@ -40,7 +40,7 @@ pub(crate) fn permit(
         Command::Put(request) | Command::CompressedPut(request) => permit.put(request),
         Command::DeleteRange(request) => permit.delete_range(request),
         Command::Txn(request) | Command::CompressedTxn(request) => permit.txn(request),
-        Command::LeaseRevoke(request) => permit.lease(LeaseId(request.id), Operation::Write),
+        Command::LeaseRevoke(request) => permit.lease(LeaseId(request.id), KeyAccess::Write),
         Command::Auth(AuthRequest::Authenticate(_)) => Ok(()),
         Command::Auth(_) => auth.check_root(caller),
         // Membership changes and downgrades need `root`, unless they have no caller: those come from a member, or from the v2
@@ -69,28 +69,28 @@ pub(crate) fn permit(
 
 struct Permit<'a> {
     auth: &'a Auth,
-    reader: &'a Reader,
+    reader: &'a EngineReader,
     caller: Option<&'a Caller>,
     access: Result<Access<'a>, Rejected>,
 }
 
 impl<'a> Permit<'a> {
-    fn new(auth: &'a Auth, reader: &'a Reader, caller: Option<&'a Caller>) -> Self {
+    fn new(auth: &'a Auth, reader: &'a EngineReader, caller: Option<&'a Caller>) -> Self {
         Self { auth, reader, caller, access: auth.access(caller) }
     }
 
     fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), Rejected> {
-        self.access?.check(Operation::Read, key, range_end)
+        self.access?.check(KeyAccess::Read, key, range_end)
     }
 
     fn write(&self, key: &[u8], range_end: &[u8]) -> Result<(), Rejected> {
-        self.access?.check(Operation::Write, key, range_end)
+        self.access?.check(KeyAccess::Write, key, range_end)
     }
 
     fn put(&self, request: &PutRequest) -> Result<(), Rejected> {
         self.write(&request.key, &[])?;
         // A put needs write access to all keys of its lease, so that a caller cannot use a lease that it may not revoke.
-        self.lease(LeaseId(request.lease), Operation::Write)?;
+        self.lease(LeaseId(request.lease), KeyAccess::Write)?;
         if request.prev_kv { self.read(&request.key, &[]) } else { Ok(()) }
     }
 
@@ -116,7 +116,7 @@ impl<'a> Permit<'a> {
     }
 
     /// Checks that the caller may do `operation` on every key that is attached to the lease.
-    fn lease(&self, id: LeaseId, operation: Operation) -> Result<(), Rejected> {
+    fn lease(&self, id: LeaseId, operation: KeyAccess) -> Result<(), Rejected> {
         // A caller with the role `root` may use any lease, even with an outdated auth revision.
         if id == Lease::NONE || self.auth.check_root(self.caller).is_ok() {
             return Ok(());
@@ -157,7 +157,7 @@ impl View {
     /// Checks that the caller may read all keys attached to a lease, before they are listed. `Ok` while authentication is
     /// disabled.
     pub fn permit_lease_keys(&self, caller: Option<&Caller>, id: LeaseId) -> Result<(), Rejected> {
-        self.permit_lease(caller, id, Operation::Read)
+        self.permit_lease(caller, id, KeyAccess::Read)
     }
 
     /// Checks that the caller may write all keys attached to a lease, as keeping it alive needs. `Ok` while authentication is
@@ -167,14 +167,14 @@ impl View {
         caller: Option<&Caller>,
         id: LeaseId,
     ) -> Result<(), Rejected> {
-        self.permit_lease(caller, id, Operation::Write)
+        self.permit_lease(caller, id, KeyAccess::Write)
     }
 
     fn permit_lease(
         &self,
         caller: Option<&Caller>,
         id: LeaseId,
-        operation: Operation,
+        operation: KeyAccess,
     ) -> Result<(), Rejected> {
         if !self.auth().is_enabled() {
             return Ok(());

@@ -54,9 +54,9 @@ impl PartialOrd for End {
 
 /// The keys that permissions cover, as sorted, non-empty ranges that neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Ranges(Vec<(Bytes, End)>);
+pub(super) struct PermittedRanges(Vec<(Bytes, End)>);
 
-impl Ranges {
+impl PermittedRanges {
     fn merge(mut ranges: Vec<(Bytes, End)>) -> Self {
         ranges.sort_unstable();
         let mut merged: Vec<(Bytes, End)> = Vec::with_capacity(ranges.len());
@@ -92,7 +92,7 @@ impl Ranges {
 
 /// The access that a request needs to a key: read or write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Operation {
+pub(super) enum KeyAccess {
     Read,
     Write,
 }
@@ -100,8 +100,8 @@ pub(super) enum Operation {
 /// The keys that a role or user may read, and those that it may write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Grants {
-    read: Ranges,
-    write: Ranges,
+    read: PermittedRanges,
+    write: PermittedRanges,
 }
 
 impl Grants {
@@ -123,13 +123,13 @@ impl Grants {
                 Err(_) => {}
             }
         }
-        Self { read: Ranges::merge(read), write: Ranges::merge(write) }
+        Self { read: PermittedRanges::merge(read), write: PermittedRanges::merge(write) }
     }
 
-    pub(super) fn ranges(&self, operation: Operation) -> &Ranges {
+    pub(super) fn ranges(&self, operation: KeyAccess) -> &PermittedRanges {
         match operation {
-            Operation::Read => &self.read,
-            Operation::Write => &self.write,
+            KeyAccess::Read => &self.read,
+            KeyAccess::Write => &self.write,
         }
     }
 }
@@ -190,11 +190,11 @@ mod tests {
                 }
                 let mut asked = all.iter().filter(|it| is_between(it, &key, &range_end));
                 let expected = has(&key) && asked.all(|key| has(key));
-                let found = grants.ranges(Operation::Read).contains(&key, &range_end);
+                let found = grants.ranges(KeyAccess::Read).contains(&key, &range_end);
                 assert_eq!(found, expected, "{key:?} to {range_end:?} of {permissions:?}");
                 contained += usize::from(found);
             }
-            assert_eq!(*grants.ranges(Operation::Write), Ranges::default());
+            assert_eq!(*grants.ranges(KeyAccess::Write), PermittedRanges::default());
         }
         assert!((2000..38000).contains(&contained), "{contained}");
     }

@@ -47,7 +47,8 @@ pub enum AuthRequest {
 pub struct Authenticate {
     #[prost(string, tag = "1")]
     pub user: String,
-    /// The new token, which every member learns through [`Change::Login`]. Empty for signed tokens, which members do not store.
+    /// The new token, which every member learns through [`TokenChange::Login`]. Empty for signed tokens, which members do not
+    /// store.
     #[prost(string, tag = "2")]
     pub token: String,
     /// The auth revision at which the password was verified. If it has changed, the login is rejected with
@@ -66,7 +67,7 @@ pub struct Response {
 
 /// A login, or a change that invalidates tokens. Each member that keeps tokens updates them accordingly.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Change {
+pub enum TokenChange {
     /// A token was made for a user.
     Login {
         user: Arc<str>,
@@ -82,7 +83,7 @@ pub enum Change {
 }
 
 /// Leaves the token of a login out of the debug output, because it is a secret.
-impl fmt::Debug for Change {
+impl fmt::Debug for TokenChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Login { user, .. } => write!(f, "Login({user})"),

@@ -10,11 +10,11 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
-use urd_engine::Reader;
+use urd_engine::EngineReader;
 use urd_proto::authpb::{self, Permission, UserAddOptions, permission};
 
-use super::ranges::{Grants, OPEN_END, Operation, Ranges};
-use crate::fault::Fault;
+use super::ranges::{Grants, KeyAccess, OPEN_END, PermittedRanges};
+use crate::fault::StoreFault;
 use crate::keys;
 
 /// The name of the user with all permissions, and of the role that gives them.
@@ -208,7 +208,7 @@ pub(super) enum Access<'a> {
 
 impl<'a> Access<'a> {
     /// The key ranges on which the caller may do `operation`. `None`: all keys.
-    pub(super) fn ranges(self, operation: Operation) -> Option<&'a Ranges> {
+    pub(super) fn ranges(self, operation: KeyAccess) -> Option<&'a PermittedRanges> {
         match self {
             Self::Root => None,
             Self::Granted(grants) => Some(grants.ranges(operation)),
@@ -217,7 +217,7 @@ impl<'a> Access<'a> {
 
     pub(super) fn check(
         self,
-        operation: Operation,
+        operation: KeyAccess,
         key: &[u8],
         range_end: &[u8],
     ) -> Result<(), Rejected> {
@@ -351,7 +351,7 @@ impl Auth {
         if !self.is_enabled {
             return Ok(());
         }
-        self.access(caller)?.check(Operation::Read, key, range_end)?;
+        self.access(caller)?.check(KeyAccess::Read, key, range_end)?;
         self.check_revision(caller)
     }
 
@@ -409,7 +409,7 @@ impl Auth {
     }
 
     /// Reads the auth state, with all users and roles, from the tables. `None` if a record is invalid.
-    pub(crate) fn read(reader: &Reader) -> Option<Self> {
+    pub(crate) fn read(reader: &EngineReader) -> Option<Self> {
         let mut auth = Self::default();
         if let Some(numbers) = reader.get(keys::AUTH_KEY) {
             let (&is_enabled, revision) = numbers.split_first()?;
@@ -463,6 +463,7 @@ pub(crate) fn is_sound(key: &[u8], value: &[u8]) -> bool {
 }
 
 /// Reads the users and roles of tables that may be damaged.
-pub(crate) fn open(reader: &Reader) -> Result<Auth, Fault> {
-    Auth::read(reader).ok_or_else(|| Fault::new("the record of a user or a role is not readable"))
+pub(crate) fn open(reader: &EngineReader) -> Result<Auth, StoreFault> {
+    Auth::read(reader)
+        .ok_or_else(|| StoreFault::new("the record of a user or a role is not readable"))
 }

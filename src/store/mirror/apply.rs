@@ -8,7 +8,7 @@ use std::task::{Poll, ready};
 
 use prost::Message;
 use urd_base::error::Rejected;
-use urd_base::history::{History, Timeline};
+use urd_base::history::{ClusterHistory, Timeline};
 use urd_base::ids::{Index, LeaseId, Revision};
 use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
 use urd_engine::Engine;
@@ -25,10 +25,10 @@ use crate::history::Identify;
 use crate::keys::{self, HOLD_KEY, MIRROR_KEY, SOURCE_KEY};
 use crate::lease::{self, Lease, LeaseChange};
 use crate::meta::Meta;
-use crate::mvcc::{Scratch, Writer};
-use crate::record::Record;
-use crate::state::State;
-use crate::value::Form;
+use crate::mvcc::{KeyWriter, Scratch};
+use crate::record::KeyRecord;
+use crate::state::StoreState;
+use crate::value::ValueForm;
 use crate::work::{self, spend};
 
 /// Placeholder TTL of a lease that a copied key refers to. The lease must not expire before etcd has reported its real TTL.
@@ -37,11 +37,11 @@ const TTL_UNKNOWN: i64 = LEASE_TTL_MAX;
 /// Applies the steps of a migration. A step may change keys, leases, users, the compacted revision and the history.
 pub(crate) struct Migrator<'a> {
     pub(crate) engine: &'a mut Engine,
-    pub(crate) state: &'a mut State,
+    pub(crate) state: &'a mut StoreState,
     pub(crate) compactions: &'a mut Compactions,
     pub(crate) scratch: &'a mut Scratch,
     pub(crate) lease_changes: &'a mut Vec<LeaseChange>,
-    pub(crate) auth_changes: &'a mut Vec<auth::Change>,
+    pub(crate) auth_changes: &'a mut Vec<auth::TokenChange>,
     /// Raft index of the entry that is being applied.
     pub(crate) index: Index,
 }
@@ -150,7 +150,7 @@ impl Migrator<'_> {
     }
 
     /// The history of `timeline`, which begins after the `copied` revision. `None` if neither cluster has a history yet.
-    fn history_after(&self, timeline: Timeline, copied: Revision) -> Option<History> {
+    fn history_after(&self, timeline: Timeline, copied: Revision) -> Option<ClusterHistory> {
         match Source::read(self.engine) {
             Some(source) => Some(source.history()?.branch(timeline, source.index(), copied)),
             None => Some(self.state.members.history()?.branch(
@@ -241,7 +241,7 @@ impl Migrator<'_> {
 
     fn write_changes(&mut self, changes: &mut Unwritten, work: &mut usize) -> Poll<()> {
         let mut has_compressed = false;
-        let mut writer = Writer::new(self.engine, self.scratch, self.state.meta.revision);
+        let mut writer = KeyWriter::new(self.engine, self.scratch, self.state.meta.revision);
         while *work > 0
             && let Some(change) = changes.next()
         {
@@ -258,8 +258,8 @@ impl Migrator<'_> {
             }
             let create_revision = Revision(change.create_revision);
             let value = change.stored_value().expect("invariant: an entry's values were checked");
-            has_compressed |= value.form() != Form::Plain;
-            let record = Record { create_revision, version: change.version, lease: id, value };
+            has_compressed |= value.form() != ValueForm::Plain;
+            let record = KeyRecord { create_revision, version: change.version, lease: id, value };
             writer.copy(at, &change.key, Some(&record));
         }
         if has_compressed {

@@ -7,9 +7,9 @@
 
 use prost::Message;
 use urd_base::ids::Index;
-use urd_engine::Reader;
+use urd_engine::EngineReader;
 
-use crate::fault::Fault;
+use crate::fault::StoreFault;
 use crate::keys::HOLD_KEY;
 
 /// The record that keeps the leases copied from etcd from expiring after a migration, while etcd may still renew them.
@@ -40,9 +40,9 @@ impl Hold {
     }
 
     /// Reads the record that keeps leases migrated from etcd from expiring, if the store has one. Fails if it is damaged.
-    pub(crate) fn open(reader: &Reader) -> Result<Option<Self>, Fault> {
+    pub(crate) fn open(reader: &EngineReader) -> Result<Option<Self>, StoreFault> {
         reader.get(HOLD_KEY).map(Self::decode).transpose().map_err(|error| {
-            Fault::new(&format!("the record of held leases is not readable: {error}"))
+            StoreFault::new(&format!("the record of held leases is not readable: {error}"))
         })
     }
 }

@@ -27,7 +27,7 @@ mod source;
 mod staging;
 
 use prost::Message;
-use urd_engine::Reader;
+use urd_engine::EngineReader;
 use urd_proto::authpb;
 
 pub(crate) use self::apply::Migrator;
@@ -36,9 +36,9 @@ pub use self::source::Source;
 use urd_base::ids::Revision;
 
 use super::compressed::for_record;
-use super::fault::Fault;
+use super::fault::StoreFault;
 use super::keys::MIRROR_KEY;
-use super::value::{Form, Value};
+use super::value::{StoredValue, ValueForm};
 
 /// Progress of a migration.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -142,7 +142,7 @@ pub enum Step {
 
 impl MirrorRequest {
     /// Whether the values of all key changes in this migration step have a known form and satisfy `is_valid`.
-    pub(super) fn all_values(&self, is_valid: impl Fn(Value<'_>) -> bool) -> bool {
+    pub(super) fn all_values(&self, is_valid: impl Fn(StoredValue<'_>) -> bool) -> bool {
         let Some(Step::Changes(request)) = &self.step else { return true };
         request.changes.iter().all(|change| change.stored_value().is_some_and(&is_valid))
     }
@@ -250,17 +250,17 @@ impl Change {
     /// Compresses the value if that saves enough.
     pub fn compress(&mut self) {
         let mut buffer = Vec::new();
-        let value = for_record(Value::plain(&self.value), &mut buffer);
-        if self.form == Form::Plain as u32 && value.form() != Form::Plain {
+        let value = for_record(StoredValue::plain(&self.value), &mut buffer);
+        if self.form == ValueForm::Plain as u32 && value.form() != ValueForm::Plain {
             self.form = value.form() as u32;
             self.value = buffer.into();
         }
     }
 
     /// The change's value in its stored form. `None` if this release cannot read it.
-    pub(super) fn stored_value(&self) -> Option<Value<'_>> {
-        let form = Form::from_number(u8::try_from(self.form).ok()?)?;
-        Some(Value::stored(form, &self.value)).filter(|value| value.is_sound())
+    pub(super) fn stored_value(&self) -> Option<StoredValue<'_>> {
+        let form = ValueForm::from_number(u8::try_from(self.form).ok()?)?;
+        Some(StoredValue::stored(form, &self.value)).filter(|value| value.is_sound())
     }
 }
 
@@ -397,13 +397,13 @@ impl From<End> for Step {
 }
 
 /// Reads the migration's record, if there is one. Fails if it is damaged.
-pub(super) fn open(reader: &Reader) -> Result<Option<Mirror>, Fault> {
+pub(super) fn open(reader: &EngineReader) -> Result<Option<Mirror>, StoreFault> {
     read(reader).map_err(|error| {
-        Fault::new(&format!("the record of the migration is not readable: {error}"))
+        StoreFault::new(&format!("the record of the migration is not readable: {error}"))
     })
 }
 
-pub(super) fn read(reader: &Reader) -> Result<Option<Mirror>, prost::DecodeError> {
+pub(super) fn read(reader: &EngineReader) -> Result<Option<Mirror>, prost::DecodeError> {
     reader.get(MIRROR_KEY).map(Mirror::decode).transpose()
 }
 

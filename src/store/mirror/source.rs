@@ -1,9 +1,9 @@
 //! The history of the cluster that a migration copies. A take-over branches from it.
 
 use prost::Message;
-use urd_base::history::History;
+use urd_base::history::ClusterHistory;
 use urd_base::ids::Index;
-use urd_engine::Reader;
+use urd_engine::EngineReader;
 
 use crate::keys::SOURCE_KEY;
 
@@ -18,20 +18,20 @@ pub struct Source {
 
 impl Source {
     #[must_use]
-    pub fn new(history: &History, index: Index) -> Self {
+    pub fn new(history: &ClusterHistory, index: Index) -> Self {
         Self { history: history.encode(), index: index.0 }
     }
 
     /// The record in a store. `None` if the source is etcd, or has no history yet.
     #[must_use]
-    pub fn read(reader: &Reader) -> Option<Self> {
+    pub fn read(reader: &EngineReader) -> Option<Self> {
         Self::decode(reader.get(SOURCE_KEY)?).ok()
     }
 
     /// `None` if the bytes are invalid.
     #[must_use]
-    pub fn history(&self) -> Option<History> {
-        History::decode(&self.history)
+    pub fn history(&self) -> Option<ClusterHistory> {
+        ClusterHistory::decode(&self.history)
     }
 
     /// An entry of the source's log up to which all key changes are copied, or 0. A watch reports no indexes, so later entries

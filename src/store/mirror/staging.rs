@@ -12,7 +12,7 @@ use super::{Change, Changes, Mirror, revision};
 use crate::change_id::ChangeId;
 use crate::keys;
 use crate::meta::Meta;
-use crate::value::Form;
+use crate::value::ValueForm;
 
 /// Validates key changes from a migration's source, records the progress, and returns the changes to write. Those of a
 /// revision that spans several requests are kept back until its last request.
@@ -64,7 +64,7 @@ fn join_staged(engine: &Engine, mirror: &Mirror, last: &Changes) -> Result<Vec<C
     changes.extend_from_slice(&last.changes);
     if !pieces.is_empty() {
         let large = Changes::decode(Bytes::from(pieces)).ok().map(|large| large.changes);
-        let is_plain = |change: &Change| change.form == Form::Plain as u32;
+        let is_plain = |change: &Change| change.form == ValueForm::Plain as u32;
         let large = large.filter(|large| large.iter().all(is_plain));
         changes.extend(large.ok_or(Rejected::MirrorMismatch)?);
         changes.sort_by_key(|change| (change.revision, change.sub));

@@ -1,6 +1,6 @@
 //! Opens the store's directory, of this release or an earlier one.
 
-use urd_engine::{Engine, Failure};
+use urd_engine::{Engine, EngineError};
 use urd_wal::disk::{Disk, ReadDisk};
 
 use crate::tree::{self, CheckpointFile};
@@ -10,7 +10,7 @@ use crate::view::View;
 pub(super) const STEP_BYTES: u64 = 128 << 20;
 
 /// Opens the store's directory for writing. An earlier release's data are converted first, if `free_bytes` are enough.
-pub async fn open<D: Disk>(disk: &D, free_bytes: u64) -> Result<Engine, Failure> {
+pub async fn open<D: Disk>(disk: &D, free_bytes: u64) -> Result<Engine, EngineError> {
     open_in_steps(disk, free_bytes, STEP_BYTES).await
 }
 
@@ -19,7 +19,7 @@ pub async fn open_in_steps<D: Disk>(
     disk: &D,
     free_bytes: u64,
     step_bytes: u64,
-) -> Result<Engine, Failure> {
+) -> Result<Engine, EngineError> {
     if tree::is_in(disk).await? {
         return tree::convert_directory(disk, free_bytes, step_bytes).await;
     }
@@ -27,7 +27,10 @@ pub async fn open_in_steps<D: Disk>(
 }
 
 /// Opens the store's directory read-only. An earlier release's data are converted in memory, and may add to `warnings`.
-pub async fn read<D: ReadDisk>(disk: &D, warnings: &mut Vec<String>) -> Result<Engine, Failure> {
+pub async fn read<D: ReadDisk>(
+    disk: &D,
+    warnings: &mut Vec<String>,
+) -> Result<Engine, EngineError> {
     if tree::is_in(disk).await? {
         return tree::read_directory(disk, warnings, STEP_BYTES).await;
     }
@@ -38,16 +41,16 @@ pub async fn read<D: ReadDisk>(disk: &D, warnings: &mut Vec<String>) -> Result<E
 pub async fn read_checkpoint_file<D: ReadDisk>(
     disk: &D,
     name: &str,
-) -> Result<CheckpointFile, Failure> {
+) -> Result<CheckpointFile, EngineError> {
     tree::read_file(disk, name, STEP_BYTES).await
 }
 
 /// Replaces the engine's files by the data of `view` in the format of release 0.1.0. A crash leaves one of the two intact.
-pub async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), Failure> {
+pub async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), EngineError> {
     tree::downgrade(disk, view).await
 }
 
 /// Whether the store's directory has the format of release 0.1.0, which [`downgrade`] writes and [`open`] converts.
-pub async fn is_downgraded<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
+pub async fn is_downgraded<D: ReadDisk>(disk: &D) -> Result<bool, EngineError> {
     tree::is_in(disk).await
 }

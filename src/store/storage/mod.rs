@@ -8,11 +8,11 @@ mod directory;
 mod receive;
 mod send;
 
-pub use urd_engine::{CHECKPOINT_FILE, Failure};
+pub use urd_engine::{CHECKPOINT_FILE, EngineError};
 
 pub use self::directory::{
     downgrade, is_downgraded, open, open_in_steps, read, read_checkpoint_file,
 };
-pub use self::receive::Import;
-pub use self::send::Stream;
+pub use self::receive::SnapshotImport;
+pub use self::send::SnapshotExport;
 pub use crate::tree::CheckpointFile;

@@ -1,6 +1,6 @@
 //! Receives the stream of a snapshot, of this release or an earlier one.
 
-use urd_engine::{Failure, Incoming};
+use urd_engine::{EngineError, StagedStore};
 use urd_wal::disk::Disk;
 
 use super::directory::STEP_BYTES;
@@ -8,7 +8,7 @@ use crate::tree;
 
 /// Writes a received snapshot to the store's directory. Only one import may use a directory at a time. After an error its files
 /// are removed, and the directory is as before.
-pub struct Import<D: Disk> {
+pub struct SnapshotImport<D: Disk> {
     disk: D,
     step_bytes: u64,
     /// The importer for the snapshot's format. `None` before the first chunk.
@@ -16,11 +16,11 @@ pub struct Import<D: Disk> {
 }
 
 enum Importer<D: Disk> {
-    Files(urd_engine::Import<D>),
+    Files(urd_engine::EngineImport<D>),
     Tree(tree::Receiver<D>),
 }
 
-impl<D: Disk> Import<D> {
+impl<D: Disk> SnapshotImport<D> {
     pub fn new(disk: D) -> Self {
         Self::in_steps(disk, STEP_BYTES)
     }
@@ -31,12 +31,12 @@ impl<D: Disk> Import<D> {
     }
 
     /// Writes the next chunk of the received snapshot to disk, and flushes it.
-    pub async fn write(mut self, chunk: &[u8]) -> Result<Self, Failure> {
+    pub async fn write(mut self, chunk: &[u8]) -> Result<Self, EngineError> {
         let disk = self.disk.clone();
         let importer = match self.importer.take() {
             Some(importer) => importer,
-            None if urd_engine::Import::<D>::accepts(chunk) => {
-                Importer::Files(urd_engine::Import::begin(disk).await?)
+            None if urd_engine::EngineImport::<D>::accepts(chunk) => {
+                Importer::Files(urd_engine::EngineImport::begin(disk).await?)
             }
             None => Importer::Tree(tree::Receiver::begin(disk).await?),
         };
@@ -48,11 +48,11 @@ impl<D: Disk> Import<D> {
     }
 
     /// Makes the received snapshot durable. Fails if it is incomplete, or if the engine cannot read its files.
-    pub async fn finish(self) -> Result<Incoming<D>, Failure> {
+    pub async fn finish(self) -> Result<StagedStore<D>, EngineError> {
         match self.importer {
             Some(Importer::Files(import)) => import.finish().await,
             Some(Importer::Tree(receiver)) => receiver.finish(self.step_bytes).await,
-            None => Err(Failure::Refused("there are none".to_owned())),
+            None => Err(EngineError::Refused("there are none".to_owned())),
         }
     }
 

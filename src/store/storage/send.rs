@@ -2,21 +2,21 @@
 
 use bytes::Bytes;
 use urd_base::version::{Feature, Version};
-use urd_engine::Failure;
+use urd_engine::EngineError;
 use urd_wal::disk::Disk;
 
 use crate::tree;
 use crate::view::View;
 
 /// Produces the chunks of a snapshot for another member.
-pub struct Stream(Exporter);
+pub struct SnapshotExport(Exporter);
 
 enum Exporter {
-    Files(Box<urd_engine::Export>),
+    Files(Box<urd_engine::EngineExport>),
     Tree(Box<tree::Export>),
 }
 
-impl Stream {
+impl SnapshotExport {
     /// A snapshot in the format of this release.
     pub fn of(view: &View) -> Self {
         Self(Exporter::Files(Box::new(view.export())))
@@ -34,7 +34,7 @@ impl Stream {
         view: &View,
         version: Version,
         number: u64,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, EngineError> {
         if !Self::needs_conversion(version) {
             return Ok(Self::of(view));
         }

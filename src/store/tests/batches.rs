@@ -13,8 +13,8 @@ use urd_proto::etcdserverpb::{
 use super::{Feed, compact, delete, put, txn_of};
 use crate::Store;
 use crate::command::{
-    Batch, BatchBuilder, ClusterVersion, Command, DecodeError, Downgrade, FORMAT_VERSION, Kind,
-    LeaseCheckpoints, LeaseExpiry, MemberAdd, raised_version,
+    Batch, BatchBuilder, ClusterVersion, Command, CommandKind, DecodeError, Downgrade,
+    FORMAT_VERSION, LeaseCheckpoints, LeaseExpiry, MemberAdd, raised_version,
 };
 use crate::{auth, mirror, v2};
 
@@ -89,9 +89,9 @@ fn entries_are_decoded_as_encoded() {
 fn batches_of_raw_bytes_are_joined() {
     let mut first = BatchBuilder::default();
     let mut second = BatchBuilder::with_capacity(100);
-    first.append(Kind::Put, &put("a", "1").encode_to_vec());
-    second.append(Kind::Put, &put("b", "2").encode_to_vec());
-    second.append(Kind::DeleteRange, &delete("c", "").encode_to_vec());
+    first.append(CommandKind::Put, &put("a", "1").encode_to_vec());
+    second.append(CommandKind::Put, &put("b", "2").encode_to_vec());
+    second.append(CommandKind::DeleteRange, &delete("c", "").encode_to_vec());
     first.join(&second);
     first.join(&BatchBuilder::default());
     assert_eq!(first.len(), 3);

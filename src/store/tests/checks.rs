@@ -7,10 +7,10 @@ use crate::change_id::ChangeId;
 use crate::compactions::Compactions;
 use crate::meta::Meta;
 use crate::mvcc::append;
-use crate::record::Record;
-use crate::state::State;
-use crate::view::{Parts, View};
-use crate::{Fault, Store, Value, check, keys};
+use crate::record::KeyRecord;
+use crate::state::StoreState;
+use crate::view::{View, ViewParts};
+use crate::{Store, StoreFault, StoredValue, check, keys};
 
 /// A store with one key: created in revision 2, changed in 3, deleted in 4 and created again in 5.
 struct Bench {
@@ -36,24 +36,27 @@ impl Bench {
 
     fn put(&mut self, main: i64, created: i64, version: i64, lease: i64) {
         let create_revision = Revision(created);
-        let value = Value::plain(b"");
-        self.append(main, Some(&Record { create_revision, version, lease: LeaseId(lease), value }));
+        let value = StoredValue::plain(b"");
+        self.append(
+            main,
+            Some(&KeyRecord { create_revision, version, lease: LeaseId(lease), value }),
+        );
     }
 
-    fn append(&mut self, main: i64, record: Option<&Record<'_>>) {
-        let (place, _) = self.engine.place(b"a");
+    fn append(&mut self, main: i64, record: Option<&KeyRecord<'_>>) {
+        let (place, _) = self.engine.look_up_for_write(b"a");
         append(&mut self.engine, place, at(main), b"a", record, &mut Vec::new());
     }
 
     fn view(&mut self) -> View {
-        View::new(Parts {
+        View::new(ViewParts {
             snapshot: self.engine.publish(),
-            state: State { meta: self.meta, ..State::default() },
+            state: StoreState { meta: self.meta, ..StoreState::default() },
             compactions: Compactions { started: self.meta.finished_compaction, last: None },
         })
     }
 
-    fn faults(mut self) -> Vec<Fault> {
+    fn faults(mut self) -> Vec<StoreFault> {
         check(&self.view())
     }
 }
@@ -136,7 +139,7 @@ fn unreadable_records_are_found() {
     // No numbers, an endless one, a creation before the first revision, no lease, and another length than the value's.
     for head in [&b""[..], b"\x00\xff", b"\x00\x09\x01\x00", b"\x02\x00\x01", b"\x00\x01\x02\x07"] {
         let put = |bench: &mut Bench| {
-            bench.engine.put(bench.engine.place(b"a").0, at(6).into(), b"a", head, b"");
+            bench.engine.put(bench.engine.look_up_for_write(b"a").0, at(6).into(), b"a", head, b"");
         };
         finds(put, "not readable");
     }

@@ -2,10 +2,10 @@
 
 use urd_base::ids::{LeaseId, Revision};
 
-use crate::Value;
+use crate::StoredValue;
 use crate::change_id::ChangeId;
 use crate::keys;
-use crate::record::Record;
+use crate::record::KeyRecord;
 
 fn change(main: i64, sub: u32) -> ChangeId {
     ChangeId { main: Revision(main), sub }
@@ -40,21 +40,21 @@ fn records_are_read_back() {
         numbers.into_iter().flat_map(|n| numbers.map(|m| (n, m, n - 1))).chain([(5, 1, -1)])
     {
         let at = change(i64::MAX, 0);
-        let value = Value::plain(b"\x80value");
+        let value = StoredValue::plain(b"\x80value");
         let record =
-            Record { create_revision: Revision(created), version, lease: LeaseId(lease), value };
+            KeyRecord { create_revision: Revision(created), version, lease: LeaseId(lease), value };
         let mut bytes = Vec::new();
         record.write_numbers(at, &mut bytes);
         bytes.extend(b"\x80value");
-        assert_eq!(Record::read(at, &bytes, Value::stored), Some(record));
+        assert_eq!(KeyRecord::read(at, &bytes, StoredValue::stored), Some(record));
     }
 }
 
 #[test]
 fn the_head_of_a_new_key_takes_four_bytes() {
     let mut bytes = Vec::new();
-    let value = Value::plain(b"value");
-    let record = Record { create_revision: Revision(9), version: 1, lease: LeaseId(0), value };
+    let value = StoredValue::plain(b"value");
+    let record = KeyRecord { create_revision: Revision(9), version: 1, lease: LeaseId(0), value };
     record.write_head(change(9, 0), &mut bytes);
     assert_eq!(bytes, [0, 0, 1, 5]);
 }

@@ -8,8 +8,8 @@ use urd_engine::Engine;
 use super::generator::Generator;
 use super::{Feed, put};
 use crate::command::Command;
-use crate::load::{Change, Contents, Loader, Orphans, Position, Refused};
-use crate::{Record, Store, Value, View, for_each_version, keys};
+use crate::load::{ImportedChange, ImportedTables, LoadError, LoadPosition, Loader, Orphans};
+use crate::{KeyRecord, Store, StoredValue, View, for_each_version, keys};
 
 #[derive(Debug, PartialEq)]
 pub(super) struct Changes(Vec<Owned>);
@@ -42,23 +42,23 @@ impl Changes {
         Self(changes)
     }
 
-    fn iter(&self) -> impl Iterator<Item = Result<Change<'_>, String>> {
+    fn iter(&self) -> impl Iterator<Item = Result<ImportedChange<'_>, String>> {
         self.0.iter().map(|Owned { revision, key, put }| {
-            let put = put.as_ref().map(|(create_revision, version, lease, value)| Record {
+            let put = put.as_ref().map(|(create_revision, version, lease, value)| KeyRecord {
                 create_revision: Revision(*create_revision),
                 version: *version,
                 lease: LeaseId(*lease),
-                value: Value::plain(value),
+                value: StoredValue::plain(value),
             });
-            Ok(Change { revision: Revision(revision.0), sub: revision.1, key, put })
+            Ok(ImportedChange { revision: Revision(revision.0), sub: revision.1, key, put })
         })
     }
 }
 
-fn position(view: &View) -> Position {
+fn position(view: &View) -> LoadPosition {
     let meta = view.meta();
     let compaction = |revision: Revision| Some(revision).filter(|revision| revision.0 >= 0);
-    Position {
+    LoadPosition {
         index: meta.applied,
         term: meta.term,
         revision: meta.revision,
@@ -67,15 +67,15 @@ fn position(view: &View) -> Position {
 }
 
 fn build(
-    contents: Contents,
-    position: &Position,
+    contents: ImportedTables,
+    position: &LoadPosition,
     changes: &Changes,
-) -> Result<Store, Refused<String>> {
+) -> Result<Store, LoadError<String>> {
     contents.build(position, || changes.iter(), Engine::new(), |_| Ok(()))
 }
 
-fn contents(view: &View) -> Contents {
-    let mut contents = Contents::default();
+fn contents(view: &View) -> ImportedTables {
+    let mut contents = ImportedTables::default();
     view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
         contents.lease(id, lease.ttl, lease.remaining);
     });
@@ -124,7 +124,8 @@ fn a_live_key_whose_lease_is_gone_has_none() {
     for change in &mut changes.0 {
         change.put.as_mut().expect("puts only").2 = 5;
     }
-    let built = build(Contents::default(), &position(&view), &changes).expect("sound changes");
+    let built =
+        build(ImportedTables::default(), &position(&view), &changes).expect("sound changes");
     assert_eq!(built.check(), []);
     let mut leases = Vec::new();
     let all = for_each_version(&built.view(), b"key", |version| {
@@ -155,8 +156,8 @@ fn invalid_changes_are_refused() {
     for (damage, expected) in damages {
         let mut changes = Changes(sound.clone());
         damage(&mut changes.0);
-        match build(Contents::default(), &position(&view), &changes) {
-            Err(Refused::Change { reason, .. }) => assert_eq!(reason, expected),
+        match build(ImportedTables::default(), &position(&view), &changes) {
+            Err(LoadError::Change { reason, .. }) => assert_eq!(reason, expected),
             other => panic!("{expected}: {:?}", other.map(drop)),
         }
     }
@@ -176,7 +177,7 @@ fn a_loader_finds_the_keys_whose_lease_is_gone() {
         }
         loader
     };
-    let contents = Contents::default();
+    let contents = ImportedTables::default();
     let orphans = load(Orphans::default()).find_orphans(&contents).expect("one key");
     let loader = load(orphans);
     assert!(loader.find_orphans(&contents).is_none());

@@ -15,7 +15,7 @@ use super::model::complete;
 use super::{Feed, bytes, delete, ok, put, range, txn_of};
 use crate::command::{Batch, BatchBuilder, Command, LeaseExpiry};
 use crate::work::{COMPARED_KEY, DELETED_KEY, OPERATION};
-use crate::{LargeRead, Response, TreeHash, mirror, v2};
+use crate::{CommandResponse, LargeRead, StoreHash, mirror, v2};
 
 const KEYS: usize = 1000;
 const VALUE: &str = "a value that no outcome may contain";
@@ -77,7 +77,7 @@ fn long_txn(rng: &mut Rng, depth: usize, puts: &mut usize) -> (TxnRequest, usize
 
 /// Applies `command` in slices of [`WORK`], each of which may change only so many records. Returns the response and the number
 /// of slices.
-fn apply_bounded(feed: &mut Feed, command: &Command) -> (Response, usize) {
+fn apply_bounded(feed: &mut Feed, command: &Command) -> (CommandResponse, usize) {
     let mut records = feed.store.statistics().records;
     let mut slices = 0;
     let mut outcomes = feed.apply_in_slices(&[command], WORK, |store| {
@@ -90,7 +90,7 @@ fn apply_bounded(feed: &mut Feed, command: &Command) -> (Response, usize) {
 }
 
 fn hash(feed: &mut Feed) -> Option<u32> {
-    TreeHash::new(feed.view()).step(usize::MAX)
+    StoreHash::new(feed.view()).step(usize::MAX)
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn nested_transactions_take_bounded_slices_and_hold_no_values() {
         assert!(slices >= compared * COMPARED_KEY / (WORK + COMPARED_KEY), "seed {seed}: {slices}");
         assert!(!format!("{response:?}").contains(VALUE), "seed {seed}");
         let response = match response {
-            Response::Draft(draft) => complete(&sliced.view(), *draft, 1000, rng),
+            CommandResponse::Draft(draft) => complete(&sliced.view(), *draft, 1000, rng),
             whole => whole,
         };
         assert_eq!(Ok(response), whole.apply(&command), "seed {seed}");
@@ -256,7 +256,9 @@ fn sorts_by_value_hold_the_values_of_one_range_at_a_time() {
     }
     let sorted = RangeRequest { keys_only: true, sort_target: 4, sort_order: 2, ..range("k", "l") };
     let txn = Command::Txn(txn_of(vec![Request::RequestRange(sorted); 8]));
-    let Response::Draft(draft) = apply_bounded(&mut feed, &txn).0 else { panic!("no draft") };
+    let CommandResponse::Draft(draft) = apply_bounded(&mut feed, &txn).0 else {
+        panic!("no draft")
+    };
     let mut read = LargeRead::draft(feed.view(), *draft);
     let mut held = vec![read.held_bytes()];
     while !read.measure(5 * VALUE_BYTES) {

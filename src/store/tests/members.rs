@@ -12,7 +12,7 @@ use super::{Feed, bytes, ok, put};
 use crate::command::{ClusterVersion, Command, Downgrade, MemberAdd};
 use crate::keys::VERSION_KEY;
 use crate::members::is_started;
-use crate::{Response, Store, TreeHash};
+use crate::{CommandResponse, Store, StoreHash};
 
 fn first(id: u64, name: &str) -> Member {
     Member { id, name: name.to_owned(), peer_ur_ls: vec![url(id)], ..Member::default() }
@@ -94,7 +94,7 @@ fn a_new_cluster_begins_after_index_1() {
 #[test]
 fn all_first_members_begin_with_the_same_bytes() {
     let hash = |store: &Store| {
-        let mut hash = TreeHash::new(store.view());
+        let mut hash = StoreHash::new(store.view());
         hash.step(usize::MAX).expect("an unbounded step ends it")
     };
     let mut other = Store::new();
@@ -137,7 +137,8 @@ fn a_downgrade_lasts_until_it_is_canceled() {
     let none = (None, ETCD_CLUSTER_VERSION.to_owned());
     assert_eq!(shown(&mut feed), none);
     let header = Some(ResponseHeader { revision: 1, ..ResponseHeader::default() });
-    let response = Response::Downgrade(DowngradeResponse { header, version: "a".to_owned() });
+    let response =
+        CommandResponse::Downgrade(DowngradeResponse { header, version: "a".to_owned() });
     assert_eq!(ok(feed.apply(&downgrade("3.6.0", "a"))), response);
     assert_eq!(shown(&mut feed), (Some("3.6.0".to_owned()), "3.6.0".to_owned()));
     assert_eq!(feed.apply(&downgrade("3.5.0", "b")), Err(Rejected::DowngradeInProgress));
@@ -178,7 +179,7 @@ fn the_hash_of_keys_does_not_cover_members() {
 #[test]
 fn a_member_is_added_promoted_and_removed_for_good() {
     let mut feed = feed();
-    let Response::MemberAdd(response) = ok(feed.apply(&add(4, true))) else { panic!() };
+    let CommandResponse::MemberAdd(response) = ok(feed.apply(&add(4, true))) else { panic!() };
     let learner = Member { id: 4, peer_ur_ls: vec![url(4)], is_learner: true, ..Member::default() };
     assert_eq!(response.member, Some(learner));
     assert_eq!(ids(&response.members), [1, 2, 3, 4]);
@@ -187,11 +188,11 @@ fn a_member_is_added_promoted_and_removed_for_good() {
     assert!(feed.store.view().members().get(MemberId(4)).is_none(), "not published yet");
     assert!(feed.view().members().is_learner(MemberId(4)));
 
-    let Response::MemberPromote(response) = ok(feed.apply(&promote(4))) else { panic!() };
+    let CommandResponse::MemberPromote(response) = ok(feed.apply(&promote(4))) else { panic!() };
     assert!(response.members.iter().all(|member| !member.is_learner));
     assert_eq!(conf(&feed.store), (vec![1, 2, 3, 4], vec![]));
 
-    let Response::MemberRemove(response) = ok(feed.apply(&remove(1))) else { panic!() };
+    let CommandResponse::MemberRemove(response) = ok(feed.apply(&remove(1))) else { panic!() };
     assert_eq!(ids(&response.members), [2, 3, 4]);
     let view = feed.view();
     assert!(view.is_removed(MemberId(1)) && !view.is_removed(MemberId(2)));
@@ -249,8 +250,10 @@ fn a_member_publishes_its_name_and_changes_its_url() {
     let mut feed = feed();
     ok(feed.apply(&add(4, true)));
     assert!(!is_started(feed.store.members().get(MemberId(4)).expect("it was added")));
-    assert_eq!(ok(feed.apply(&publish(4, "d", "http://c:1"))), Response::MemberPublish);
-    let Response::MemberUpdate(response) = ok(feed.apply(&update(4, url(9)))) else { panic!() };
+    assert_eq!(ok(feed.apply(&publish(4, "d", "http://c:1"))), CommandResponse::MemberPublish);
+    let CommandResponse::MemberUpdate(response) = ok(feed.apply(&update(4, url(9)))) else {
+        panic!()
+    };
     let expected = Member {
         id: 4,
         name: "d".to_owned(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use urd_base::error::Rejected;
-use urd_base::history::{History, Origin, Timeline};
+use urd_base::history::{ClusterHistory, Origin, Timeline};
 use urd_base::ids::{Index, LeaseId, Revision};
 use urd_proto::authpb::{self, Permission, UserAddOptions};
 use urd_proto::etcdserverpb::request_op::Request as Op;
@@ -19,7 +19,7 @@ use crate::mirror::{
 };
 use crate::record::Live;
 use crate::tree::Format;
-use crate::{Outcome, Response, View, auth, validate};
+use crate::{CommandOutcome, CommandResponse, View, auth, validate};
 
 const CLUSTER: u64 = 0xcdf8_181e_3277_30f3;
 
@@ -386,7 +386,7 @@ fn clients_write_only_before_and_after_a_migration() {
 }
 
 /// A copy at revision 2 that has the history `own`.
-fn standby(own: &History) -> Feed {
+fn standby(own: &ClusterHistory) -> Feed {
     let mut copy = follower();
     ok(copy.apply(&Command::Identify(Identify::history(None, own))));
     ok(copy.apply(&step(Step::Changes(changes(1, vec![version(2, 0, "a")])))));
@@ -399,8 +399,8 @@ fn take_over(end: End) -> Command {
 
 #[test]
 fn a_take_over_branches_from_the_source_or_changes_nothing() {
-    let own = History::new(Origin(1), Timeline(2));
-    let source = History::new(Origin(3), Timeline(4));
+    let own = ClusterHistory::new(Origin(1), Timeline(2));
+    let source = ClusterHistory::new(Origin(3), Timeline(4));
     let mut copy = standby(&own);
     let log = copy.view().members().log();
     assert_eq!(copy.apply(&step(Step::Source(Source::default()))), Err(Rejected::MirrorMismatch));
@@ -421,7 +421,7 @@ fn a_take_over_branches_from_the_source_or_changes_nothing() {
 
 #[test]
 fn a_take_over_from_etcd_branches_from_the_own_timeline() {
-    let own = History::new(Origin(1), Timeline(2));
+    let own = ClusterHistory::new(Origin(1), Timeline(2));
     let mut copy = standby(&own);
     ok(copy.apply(&set_phase(Phase::Switching)));
     ok(copy.apply(&step(Step::Settled(Settled {}))));
@@ -435,7 +435,7 @@ fn a_take_over_from_etcd_branches_from_the_own_timeline() {
 fn an_aborted_migration_leaves_the_data_as_they_are() {
     let mut copy = follower();
     ok(copy.apply(&set_phase(Phase::Aborted)));
-    let refused: Vec<Outcome> =
+    let refused: Vec<CommandOutcome> =
         [step(Step::Changes(changes(1, vec![version(2, 0, "a")]))), set_phase(Phase::Following)]
             .iter()
             .map(|command| copy.apply(command))
@@ -481,7 +481,7 @@ fn users_and_roles_are_replaced_as_a_whole() {
     let mut copy = follower();
     let root = user("root", "1", "root");
     ok(copy.apply(&users(vec![root.clone(), user("ann", "2", "reader")], 9, true)));
-    assert_eq!(copy.store.auth_changes(), [auth::Change::Enabled]);
+    assert_eq!(copy.store.auth_changes(), [auth::TokenChange::Enabled]);
     let view = copy.view();
     assert_eq!((view.auth().revision(), view.auth().is_enabled()), (9, true));
     assert_sound(&view);
@@ -489,7 +489,7 @@ fn users_and_roles_are_replaced_as_a_whole() {
     let refused = users(vec![user("ann", "2", "reader")], 10, true);
     assert_eq!(copy.apply(&refused), Err(Rejected::MirrorMismatch), "enabled without root");
     ok(copy.apply(&users(vec![root, user("bob", "3", "reader")], 11, true)));
-    assert_eq!(copy.store.auth_changes(), [auth::Change::Logout { user: "ann".into() }]);
+    assert_eq!(copy.store.auth_changes(), [auth::TokenChange::Logout { user: "ann".into() }]);
     assert!(copy.view().auth().user("ann").is_none());
     copy.finish();
 }
@@ -502,5 +502,5 @@ fn the_first_release_does_not_open_a_checkpoint_of_a_migration() {
     let mut copy = follower();
     copy.view();
     assert_eq!(Format::of(&copy.store.publish()), Format::V2);
-    assert_eq!(ok(copy.apply(&begin())), Response::Mirror);
+    assert_eq!(ok(copy.apply(&begin())), CommandResponse::Mirror);
 }

@@ -17,7 +17,8 @@ use super::{Feed, assert_sound};
 use crate::command::Command;
 use crate::lease::Lease;
 use crate::{
-    Draft, LargeRead, Outcome, RangeScan, Response, Step, TxnRead, View, has_writes, validate,
+    CommandOutcome, CommandResponse, LargeRead, RangeScan, RangeStep, ResponseDraft, TxnRead, View,
+    has_writes, validate,
 };
 
 const COMMANDS: usize = 400;
@@ -32,7 +33,7 @@ pub(super) fn range_in_slices(
     let mut scan = RangeScan::new(view.clone(), request)?;
     let mut encoded = BytesMut::new();
     let tail = loop {
-        if let Step::Done(tail) = scan.step(budget, &mut encoded) {
+        if let RangeStep::Done(tail) = scan.step(budget, &mut encoded) {
             break tail;
         }
     };
@@ -75,7 +76,7 @@ pub(super) fn range_in_parts(
     let mut scan = RangeScan::new(view.clone(), request)?;
     let mut begun = BytesMut::new();
     for _ in 0..rng.usize(..12) {
-        if let Step::Done(_) = scan.step(budget, &mut begun) {
+        if let RangeStep::Done(_) = scan.step(budget, &mut begun) {
             return view.range(request);
         }
     }
@@ -87,7 +88,12 @@ pub(super) fn range_in_parts(
 }
 
 /// Reads the key-values of a draft as the api does: at once if `budget` suffices, else in parts.
-pub(super) fn complete(view: &View, draft: Draft, budget: usize, rng: &mut Rng) -> Response {
+pub(super) fn complete(
+    view: &View,
+    draft: ResponseDraft,
+    budget: usize,
+    rng: &mut Rng,
+) -> CommandResponse {
     let draft = match draft.complete(view, budget) {
         Ok(response) => return response,
         Err(draft) => draft,
@@ -95,15 +101,20 @@ pub(super) fn complete(view: &View, draft: Draft, budget: usize, rng: &mut Rng) 
     let header = ResponseHeader { revision: draft.revision().0, ..ResponseHeader::default() };
     let read = LargeRead::draft(view.clone(), draft.clone());
     match draft.response() {
-        Operation::ResponsePut(_) => Response::Put(in_parts(read, header, budget, rng)),
+        Operation::ResponsePut(_) => CommandResponse::Put(in_parts(read, header, budget, rng)),
         Operation::ResponseDeleteRange(_) => {
-            Response::DeleteRange(in_parts(read, header, budget, rng))
+            CommandResponse::DeleteRange(in_parts(read, header, budget, rng))
         }
-        _ => Response::Txn(in_parts(read, header, budget, rng)),
+        _ => CommandResponse::Txn(in_parts(read, header, budget, rng)),
     }
 }
 
-fn txn_in_slices(view: &View, request: &TxnRequest, budget: usize, rng: &mut Rng) -> Outcome {
+fn txn_in_slices(
+    view: &View,
+    request: &TxnRequest,
+    budget: usize,
+    rng: &mut Rng,
+) -> CommandOutcome {
     let mut read = TxnRead::new(view.clone(), request.clone());
     loop {
         if let Poll::Ready(draft) = read.step(budget) {
@@ -113,12 +124,12 @@ fn txn_in_slices(view: &View, request: &TxnRequest, budget: usize, rng: &mut Rng
 }
 
 /// Applies a command in slices of random size, and reads its key-values afterwards.
-fn apply_sliced(feed: &mut Feed, command: &Command, rng: &mut Rng) -> Outcome {
+fn apply_sliced(feed: &mut Feed, command: &Command, rng: &mut Rng) -> CommandOutcome {
     let mut any_work = || [1, 700, 5000, usize::MAX][rng.usize(..4)];
     let work = any_work();
     let budget = any_work() - 1;
     Ok(match feed.apply_in_slices(&[command], work, |_| {}).remove(0)? {
-        Response::Draft(draft) => complete(&feed.view(), *draft, budget, rng),
+        CommandResponse::Draft(draft) => complete(&feed.view(), *draft, budget, rng),
         whole => whole,
     })
 }

@@ -20,7 +20,7 @@ use urd_proto::mvccpb::KeyValue;
 
 use crate::command::Command;
 use crate::lease::Lease;
-use crate::{HashKv, Outcome, Response};
+use crate::{CommandOutcome, CommandResponse, HashKv};
 
 type State = BTreeMap<Bytes, KeyValue>;
 
@@ -212,7 +212,7 @@ impl Oracle {
         }
     }
 
-    pub(super) fn apply(&mut self, command: &Command) -> Outcome {
+    pub(super) fn apply(&mut self, command: &Command) -> CommandOutcome {
         self.entries += 1;
         if let Some(refusal) = self.refusal(command) {
             return Err(refusal);
@@ -222,15 +222,17 @@ impl Oracle {
             Command::Put(request) => {
                 self.check_lease(request)?;
                 self.check_previous(request)?;
-                Response::Put(work.put(request))
+                CommandResponse::Put(work.put(request))
             }
-            Command::DeleteRange(request) => Response::DeleteRange(work.delete_range(request)),
+            Command::DeleteRange(request) => {
+                CommandResponse::DeleteRange(work.delete_range(request))
+            }
             Command::Txn(request) => {
                 let path = self.path(request);
                 self.check_txn(request, &mut path.iter(), &mut Vec::new())?;
                 let mut response = self.txn(&mut work, request, &mut path.iter());
                 response.header = header(work.revision());
-                Response::Txn(response)
+                CommandResponse::Txn(response)
             }
             Command::Compaction(request) => {
                 if request.revision <= self.compacted {
@@ -240,7 +242,7 @@ impl Oracle {
                     return Err(Rejected::FutureRevision);
                 }
                 self.compact(request.revision);
-                Response::Compaction(CompactionResponse { header: header(self.revision()) })
+                CommandResponse::Compaction(CompactionResponse { header: header(self.revision()) })
             }
             Command::LeaseGrant(request) => {
                 if self.leases.contains_key(&request.id) {
@@ -251,14 +253,21 @@ impl Oracle {
                 let lease = Lease { ttl, remaining: 0, granted: Index(self.entries) };
                 self.leases.insert(id, lease);
                 let header = header(self.revision());
-                Response::LeaseGrant(LeaseGrantResponse { header, id, ttl, error: String::new() })
+                CommandResponse::LeaseGrant(LeaseGrantResponse {
+                    header,
+                    id,
+                    ttl,
+                    error: String::new(),
+                })
             }
             Command::LeaseRevoke(request) => {
                 if !self.leases.contains_key(&request.id) {
                     return Err(Rejected::LeaseNotFound);
                 }
                 self.revoke(request.id);
-                Response::LeaseRevoke(LeaseRevokeResponse { header: header(self.revision()) })
+                CommandResponse::LeaseRevoke(LeaseRevokeResponse {
+                    header: header(self.revision()),
+                })
             }
             Command::LeaseCheckpoints(request) => {
                 for checkpoint in &request.checkpoints {
@@ -268,7 +277,7 @@ impl Oracle {
                         lease.remaining = checkpoint.remaining_ttl;
                     }
                 }
-                Response::LeaseCheckpoints
+                CommandResponse::LeaseCheckpoints
             }
             Command::LeaseExpiry(request) => {
                 for &id in &request.leases {
@@ -276,7 +285,7 @@ impl Oracle {
                         self.revoke(id);
                     }
                 }
-                Response::LeaseExpiry
+                CommandResponse::LeaseExpiry
             }
             Command::Alarm(request) => self.alarm(request),
             _ => unreachable!("the generator makes no members"),
@@ -285,7 +294,7 @@ impl Oracle {
         Ok(response)
     }
 
-    fn alarm(&mut self, request: &AlarmRequest) -> Response {
+    fn alarm(&mut self, request: &AlarmRequest) -> CommandResponse {
         let place = (request.alarm, request.member_id);
         let one = vec![AlarmMember { member_id: request.member_id, alarm: request.alarm }];
         let alarms = match request.action {
@@ -297,7 +306,7 @@ impl Oracle {
             2 if self.alarms.remove(&place) => one,
             _ => Vec::new(),
         };
-        Response::Alarm(AlarmResponse { header: header(self.revision()), alarms })
+        CommandResponse::Alarm(AlarmResponse { header: header(self.revision()), alarms })
     }
 
     fn compact(&mut self, revision: i64) {

@@ -33,7 +33,7 @@ use urd_proto::mvccpb::KeyValue;
 use super::{Feed, compact, delete, op, put, range};
 use crate::command::{Command, LeaseCheckpoints, LeaseExpiry};
 use crate::lease::Lease;
-use crate::{Outcome, Response, View, validate};
+use crate::{CommandOutcome, CommandResponse, View, validate};
 
 #[test]
 fn scripts_match() {
@@ -248,20 +248,22 @@ fn compare(line: &str) -> Compare {
     }
 }
 
-fn show(outcome: &Outcome) -> String {
+fn show(outcome: &CommandOutcome) -> String {
     match outcome {
         Err(error) => format!("error: {error}\n"),
-        Ok(Response::Put(response)) => show_put(response, 0),
-        Ok(Response::DeleteRange(response)) => show_delete(response, 0),
-        Ok(Response::Txn(response)) => show_txn(response, 0),
-        Ok(Response::Compaction(response)) => format!("compacted{}\n", at(&response.header)),
-        Ok(Response::LeaseGrant(response)) => {
+        Ok(CommandResponse::Put(response)) => show_put(response, 0),
+        Ok(CommandResponse::DeleteRange(response)) => show_delete(response, 0),
+        Ok(CommandResponse::Txn(response)) => show_txn(response, 0),
+        Ok(CommandResponse::Compaction(response)) => format!("compacted{}\n", at(&response.header)),
+        Ok(CommandResponse::LeaseGrant(response)) => {
             format!("granted {} for {}{}\n", response.id, response.ttl, at(&response.header))
         }
-        Ok(Response::LeaseRevoke(response)) => format!("revoked{}\n", at(&response.header)),
-        Ok(Response::LeaseCheckpoints | Response::LeaseExpiry | Response::Alarm(_)) => {
-            "done\n".to_owned()
-        }
+        Ok(CommandResponse::LeaseRevoke(response)) => format!("revoked{}\n", at(&response.header)),
+        Ok(
+            CommandResponse::LeaseCheckpoints
+            | CommandResponse::LeaseExpiry
+            | CommandResponse::Alarm(_),
+        ) => "done\n".to_owned(),
         Ok(_) => unreachable!("scripts make no members"),
     }
 }

@@ -8,7 +8,7 @@ use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use super::model::{range_in_parts, range_in_slices};
 use super::{Feed, delete, ok, put, range};
 use crate::command::Command;
-use crate::{HashScan, RangeScan, Step, TreeHash};
+use crate::{HashScan, RangeScan, RangeStep, StoreHash};
 
 const KEYS: usize = 200;
 const VERSIONS: usize = 40;
@@ -79,7 +79,7 @@ fn a_slice_keeps_to_its_budget() {
         let mut scan = RangeScan::new(view.clone(), &request).expect("readable");
         let mut out = BytesMut::new();
         let mut steps = 1;
-        while scan.step(BUDGET, &mut out) == Step::More {
+        while scan.step(BUDGET, &mut out) == RangeStep::More {
             assert!(out.len() <= BYTES_MAX, "{} bytes", out.len());
             out.clear();
             steps += 1;
@@ -104,8 +104,8 @@ fn counting_an_old_revision_is_sliced() {
     let mut steps = 1;
     let tail = loop {
         match scan.step(1, &mut out) {
-            Step::More => steps += 1,
-            Step::Done(tail) => break tail,
+            RangeStep::More => steps += 1,
+            RangeStep::Done(tail) => break tail,
         }
     };
     assert_eq!((tail.count, out.len()), (expected, 0));
@@ -121,14 +121,14 @@ fn a_scan_reads_its_own_view_despite_later_changes() {
     let expected = view.range(&request).expect("readable");
     let mut scan = RangeScan::new(view, &request).expect("readable");
     let mut out = BytesMut::new();
-    assert_eq!(scan.step(500, &mut out), Step::More);
+    assert_eq!(scan.step(500, &mut out), RangeStep::More);
     ok(feed.apply(&Command::DeleteRange(delete("key", "\0"))));
     let revision = feed.view().revision().0;
     ok(feed.apply(&super::compact(revision)));
     while !feed.store.run_compaction() {}
     feed.view();
     let tail = loop {
-        if let Step::Done(tail) = scan.step(500, &mut out) {
+        if let RangeStep::Done(tail) = scan.step(500, &mut out) {
             break tail;
         }
     };
@@ -158,8 +158,8 @@ fn slices_of_any_size_give_the_same_hash() {
         assert_eq!(hash, expected, "revision {revision}");
         assert!(steps > 5, "{steps} steps");
     }
-    let whole = TreeHash::new(view.clone()).step(usize::MAX);
-    let mut scan = TreeHash::new(view);
+    let whole = StoreHash::new(view.clone()).step(usize::MAX);
+    let mut scan = StoreHash::new(view);
     let sliced = loop {
         if let hash @ Some(_) = scan.step(300) {
             break hash;

@@ -11,7 +11,7 @@ use super::generator::Generator;
 use super::load::Changes;
 use super::{Feed, STEP_BYTES, open, receive};
 use crate::Store;
-use crate::storage::{self, CHECKPOINT_FILE, Failure, Stream};
+use crate::storage::{self, CHECKPOINT_FILE, EngineError, SnapshotExport};
 
 fn random_feed(seed: u64, entries: u64) -> Feed {
     let mut feed = Feed::upgraded();
@@ -64,10 +64,10 @@ fn files_and_streams_keep_all_data() {
         assert_eq!(disk.names(), [CHECKPOINT_FILE]);
         let read = Store::open(block_on(storage::read(&disk, &mut Vec::new())).unwrap()).unwrap();
         let of_tree =
-            block_on(Stream::for_version(&MemoryDisk::new(512), &view, FIRST, 1)).unwrap();
+            block_on(SnapshotExport::for_version(&MemoryDisk::new(512), &view, FIRST, 1)).unwrap();
         let expected = contents(&mut feed.store);
         for mut store in
-            [read, open(&disk), open(&disk), receive(of_tree), receive(Stream::of(&view))]
+            [read, open(&disk), open(&disk), receive(of_tree), receive(SnapshotExport::of(&view))]
         {
             assert_eq!(contents(&mut store), expected, "seed {seed}");
         }
@@ -108,7 +108,7 @@ fn a_conversion_says_how_much_space_it_needs() {
     let disk = tree_of(&random_feed(1, 60));
     let before = disk.bytes(CHECKPOINT_FILE);
     let failure = block_on(storage::open(&disk, 10)).unwrap_err();
-    assert!(matches!(failure, Failure::Full { .. }), "{failure}");
+    assert!(matches!(failure, EngineError::Full { .. }), "{failure}");
     assert!(failure.to_string().contains("needs up to 1 MB, and 0 MB are free"), "{failure}");
     assert_eq!(
         (disk.names(), disk.bytes(CHECKPOINT_FILE)),

@@ -16,7 +16,7 @@
 //! [`import`](super::import) writes the pages.
 
 use urd_base::limits::RECEIVED_NUMBER_MAX;
-use urd_engine::Failure;
+use urd_engine::EngineError;
 
 use super::cell::{CellKey, CellValue, RunRef};
 use super::damage::{Damage, Mismatch, ensure, show};
@@ -92,7 +92,7 @@ impl Intake {
 
 impl Assembly {
     /// Verifies the next chunk of a snapshot, and assembles the pages that it completes.
-    pub(super) fn take(&mut self, chunk: &[u8]) -> Result<(), Failure> {
+    pub(super) fn take(&mut self, chunk: &[u8]) -> Result<(), EngineError> {
         let begin = self.intake.offset();
         self.number(chunk).map_err(|wrong| self.error(begin, &wrong.into()))?;
         self.intake.add(&chunk[CHUNK_HEAD_BYTES..]);
@@ -114,7 +114,7 @@ impl Assembly {
     }
 
     /// Returns the bitmap of free pages, which ends the tree's file, and the meta page. Fails if the snapshot is incomplete.
-    pub(super) fn finish(&self) -> Result<(Vec<u8>, Meta), Failure> {
+    pub(super) fn finish(&self) -> Result<(Vec<u8>, Meta), EngineError> {
         let (builder, root) = match &self.builder {
             Some(builder @ Builder { root: Some(root), .. }) if self.is_ended => (builder, *root),
             _ => {
@@ -140,8 +140,8 @@ impl Assembly {
         Ok((pages, meta))
     }
 
-    fn error(&self, offset: u64, wrong: &Wrong) -> Failure {
-        Failure::Refused(format!("chunk {}, byte {offset} of the stream: {wrong}", self.chunk))
+    fn error(&self, offset: u64, wrong: &Wrong) -> EngineError {
+        EngineError::Refused(format!("chunk {}, byte {offset} of the stream: {wrong}", self.chunk))
     }
 
     /// Checks that a received snapshot chunk has the expected sequence number, and is not too long.

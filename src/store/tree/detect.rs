@@ -1,7 +1,7 @@
 //! Tells a directory with a tree from one with the engine's files. The tree and the engine's manifest have the same name, and
 //! begin with the same magic bytes and a format number.
 
-use urd_engine::{CHECKPOINT_FILE, Failure};
+use urd_engine::{CHECKPOINT_FILE, EngineError};
 use urd_wal::disk::ReadDisk;
 
 use super::file::{Format, MAGIC, META_PAGES};
@@ -11,8 +11,8 @@ use super::layout::PAGE_BYTES;
 const END_BYTES: u64 = 64;
 
 /// Whether the checkpoint file in `disk` is a tree, which the engine does not read.
-pub(crate) async fn is_in<D: ReadDisk>(disk: &D) -> Result<bool, Failure> {
-    let io = Failure::of(disk, "read", CHECKPOINT_FILE);
+pub(crate) async fn is_in<D: ReadDisk>(disk: &D) -> Result<bool, EngineError> {
+    let io = EngineError::of(disk, "read", CHECKPOINT_FILE);
     let listed = disk.list().await.map_err(&io)?;
     let Some(file) = listed.iter().find(|file| file.name == CHECKPOINT_FILE && file.bytes > 0)
     else {

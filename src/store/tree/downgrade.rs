@@ -2,7 +2,7 @@
 
 use std::io;
 
-use urd_engine::Failure;
+use urd_engine::EngineError;
 use urd_wal::disk::{Disk, File};
 
 use super::export::Export;
@@ -11,14 +11,14 @@ use super::upgrade::open_written;
 use crate::view::View;
 
 /// Replaces the engine's files by an earlier release's B+tree with the data of `view`. A crash leaves one of the two intact.
-pub(crate) async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), Failure> {
+pub(crate) async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), EngineError> {
     const DRAFT: &str = "checkpoint.tree";
     write_tree(disk, view, DRAFT).await?;
     urd_engine::replace(disk, DRAFT).await
 }
 
 /// Writes `view` to the file `name` as an earlier release's B+tree, and syncs it. After an error the file is removed.
-async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), Failure> {
+async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), EngineError> {
     urd_engine::remove(disk, name).await?;
     let write = async {
         let file = disk.open_cached(name).await?;
@@ -42,7 +42,7 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), Fa
         file.sync().await?;
         file.close().await
     };
-    let written = write.await.map_err(Failure::of(disk, "write", name));
+    let written = write.await.map_err(EngineError::of(disk, "write", name));
     if written.is_err() {
         urd_engine::remove(disk, name).await.ok();
     }
@@ -59,7 +59,11 @@ fn write_file(view: &View, path: &std::path::Path) -> io::Result<()> {
 }
 
 /// The stream of a tree with the data of `view`. Builds the tree in a temporary file, whose name has `number`, and unlinks it.
-pub(crate) async fn export<D: Disk>(disk: &D, view: &View, number: u64) -> Result<Export, Failure> {
+pub(crate) async fn export<D: Disk>(
+    disk: &D,
+    view: &View,
+    number: u64,
+) -> Result<Export, EngineError> {
     let name = format!("checkpoint.outgoing-{number:x}");
     write_tree(disk, view, &name).await?;
     let tree = open_written(disk, &name).await;

@@ -1,7 +1,7 @@
 //! Opens the newest checkpoint of a file, and checks its meta page.
 
 use urd_base::limits::NUMBER_MAX;
-use urd_engine::Failure;
+use urd_engine::EngineError;
 use urd_wal::disk::ReadDisk;
 
 use super::damage::Damage;
@@ -18,12 +18,12 @@ pub(super) struct Tree {
 
 impl Tree {
     /// Builds the error for a damaged page of this tree, with the file's name and the page's offset.
-    pub(super) fn failure(&self, damage: &Damage) -> Failure {
+    pub(super) fn failure(&self, damage: &Damage) -> EngineError {
         damaged(&self.map, damage.page.0, damage.to_string())
     }
 
     /// Reports an invalid record, described by `what`, as damage of the tree's file.
-    pub(super) fn invalid(&self, what: String) -> Failure {
+    pub(super) fn invalid(&self, what: String) -> EngineError {
         damaged(&self.map, 0, what)
     }
 
@@ -33,10 +33,10 @@ impl Tree {
     }
 }
 
-fn damaged(map: &Map, page: u64, what: String) -> Failure {
+fn damaged(map: &Map, page: u64, what: String) -> EngineError {
     let file = map.name().to_owned();
     let offset = page.saturating_mul(PAGE_BYTES as u64);
-    Failure::Damaged(Box::new(urd_engine::Damage { file, offset, what }))
+    EngineError::Damaged(Box::new(urd_engine::Damage { file, offset, what }))
 }
 
 /// Opens the newest checkpoint in the B+tree file `name`, if it has one. The file must not be written while the `Tree` exists.
@@ -44,8 +44,8 @@ pub(super) async fn open<D: ReadDisk>(
     disk: &D,
     name: &str,
     warnings: &mut Vec<String>,
-) -> Result<Option<Tree>, Failure> {
-    let io = Failure::of(disk, "map", name);
+) -> Result<Option<Tree>, EngineError> {
+    let io = EngineError::of(disk, "map", name);
     let map = if let Some(path) = disk.file_path(name) {
         Map::of_file(disk.path(name), &path).map_err(io)?
     } else {
@@ -59,7 +59,7 @@ pub(super) async fn open<D: ReadDisk>(
 }
 
 /// The newest valid meta page in the file. `None` if no checkpoint was completed.
-fn newest(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, Failure> {
+fn newest(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, EngineError> {
     let mut whole: Option<Meta> = None;
     let mut broken = Vec::new();
     for place in (0..META_PAGES).map(PageId) {
@@ -68,7 +68,7 @@ fn newest(map: &Map, warnings: &mut Vec<String>) -> Result<Option<Meta>, Failure
             continue;
         };
         if let Some(found) = later_format(place, page) {
-            return Err(Failure::Newer { file: map.name().to_owned(), found });
+            return Err(EngineError::Newer { file: map.name().to_owned(), found });
         }
         match Meta::decode(place, page) {
             Ok(meta) if whole.is_none_or(|other| other.number < meta.number) => whole = Some(meta),

@@ -1,6 +1,6 @@
 //! Receives the stream of a tree into a temporary file, and converts that file.
 
-use urd_engine::{Failure, Incoming};
+use urd_engine::{EngineError, StagedStore};
 use urd_wal::disk::Disk;
 
 use super::import::Import;
@@ -16,13 +16,13 @@ pub(crate) struct Receiver<D: Disk> {
 }
 
 impl<D: Disk> Receiver<D> {
-    pub(crate) async fn begin(disk: D) -> Result<Self, Failure> {
+    pub(crate) async fn begin(disk: D) -> Result<Self, EngineError> {
         urd_engine::remove(&disk, TREE_FILE).await?;
         let import = Box::new(Import::begin(disk.clone(), TREE_FILE).await?);
         Ok(Self { disk, import })
     }
 
-    pub(crate) async fn write(mut self, chunk: &[u8]) -> Result<Self, Failure> {
+    pub(crate) async fn write(mut self, chunk: &[u8]) -> Result<Self, EngineError> {
         if let Err(failure) = self.import.write(chunk).await {
             self.discard().await;
             return Err(failure);
@@ -31,7 +31,7 @@ impl<D: Disk> Receiver<D> {
     }
 
     /// Converts the tree into files of the engine. Fails if it is incomplete or damaged.
-    pub(crate) async fn finish(self, step_bytes: u64) -> Result<Incoming<D>, Failure> {
+    pub(crate) async fn finish(self, step_bytes: u64) -> Result<StagedStore<D>, EngineError> {
         let Self { disk, import } = self;
         let conversion = async {
             import.finish().await?;
@@ -40,7 +40,7 @@ impl<D: Disk> Receiver<D> {
         let converted = conversion.await;
         urd_engine::remove(&disk, TREE_FILE).await.ok();
         converted.map_err(|failure| match failure {
-            Failure::Damaged(damage) => Failure::Refused(damage.what),
+            EngineError::Damaged(damage) => EngineError::Refused(damage.what),
             failure => failure,
         })
     }

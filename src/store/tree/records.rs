@@ -13,7 +13,7 @@
 
 use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::Revision;
-use urd_engine::{Engine, Failure};
+use urd_engine::{Engine, EngineError};
 
 use super::assemble::BEGIN_BYTES;
 use super::build::Build;
@@ -24,8 +24,8 @@ use crate::check::{is_readable, unreadable};
 use crate::keys::{META_KEY, MIRROR_KEY};
 use crate::meta::Meta;
 use crate::mvcc::append;
-use crate::record::{Live, Record};
-use crate::value::{Form, Value};
+use crate::record::{KeyRecord, Live};
+use crate::value::{StoredValue, ValueForm};
 use crate::view::View;
 
 const REV: u8 = 0x02;
@@ -69,7 +69,7 @@ fn read_rev<'a>(key: &[u8], mut value: &'a [u8]) -> Option<(ChangeId, &'a [u8])>
 
 /// What a change has done to its key.
 enum KeyVersion<'a> {
-    Put(Record<'a>),
+    Put(KeyRecord<'a>),
     Deletion,
     /// An interrupted compaction would have removed the change, so the conversion skips it.
     Compacted,
@@ -90,7 +90,7 @@ pub(super) struct FromTree {
 }
 
 impl FromTree {
-    pub(super) fn new(tree: Tree) -> Result<Self, Failure> {
+    pub(super) fn new(tree: Tree) -> Result<Self, EngineError> {
         let meta = tree.records(META_KEY).next().filter(|(key, _)| *key == META_KEY);
         let meta = meta.and_then(|(_, numbers)| Meta::decode(numbers));
         let meta = meta
@@ -123,7 +123,11 @@ impl FromTree {
     }
 
     /// Copies about `step_bytes` of the tree's records into `engine`. True once all are copied.
-    pub(super) fn step(&mut self, engine: &mut Engine, step_bytes: u64) -> Result<bool, Failure> {
+    pub(super) fn step(
+        &mut self,
+        engine: &mut Engine,
+        step_bytes: u64,
+    ) -> Result<bool, EngineError> {
         let from = self.last.take().map_or(Vec::new(), |last| [&last[..], &[0]].concat());
         let mut last = None;
         let mut head = Vec::new();
@@ -137,8 +141,8 @@ impl FromTree {
             last = Some(key);
             if key.first() == Some(&REV) {
                 let (at, user_key) = read_rev(key, value).ok_or_else(invalid)?;
-                let mut copy = |record: Option<&Record<'_>>| {
-                    let (place, _) = engine.place(user_key);
+                let mut copy = |record: Option<&KeyRecord<'_>>| {
+                    let (place, _) = engine.look_up_for_write(user_key);
                     append(engine, place, at, user_key, record, &mut head);
                 };
                 match self.version(at, user_key).map_err(|Unreadable| invalid())? {
@@ -176,7 +180,7 @@ impl FromTree {
             let is_kept = at.main >= self.compacted;
             return Ok(if is_kept { KeyVersion::Deletion } else { KeyVersion::Compacted });
         }
-        match Record::read(at, value, Value::stored) {
+        match KeyRecord::read(at, value, StoredValue::stored) {
             Some(record) if record.value.is_readable() => Ok(KeyVersion::Put(record)),
             _ => Err(Unreadable),
         }
@@ -226,7 +230,7 @@ pub(super) fn build_tree<E>(
         record.clear();
         match Live::of_change(&change).map(|live| live.record.value) {
             None => record.push(b't'),
-            Some(value) if value.form() == Form::Plain => record.push(b'p'),
+            Some(value) if value.form() == ValueForm::Plain => record.push(b'p'),
             Some(value) => {
                 record.push(b'v');
                 encode_varint(value.len() as u64, &mut record);

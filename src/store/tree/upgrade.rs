@@ -2,7 +2,7 @@
 
 use std::io;
 
-use urd_engine::{CHECKPOINT_FILE, Damage, Engine, Failure, Incoming};
+use urd_engine::{CHECKPOINT_FILE, Damage, Engine, EngineError, StagedStore};
 use urd_wal::disk::{Disk, ReadDisk};
 
 use super::open::{Tree, open};
@@ -15,7 +15,7 @@ pub(crate) async fn convert_directory<D: Disk>(
     disk: &D,
     free_bytes: u64,
     step_bytes: u64,
-) -> Result<Engine, Failure> {
+) -> Result<Engine, EngineError> {
     // Remove the engine files that an interrupted conversion from or to a tree may have left.
     urd_engine::remove_files(disk).await?;
     let mut warnings = Vec::new();
@@ -35,7 +35,7 @@ pub(crate) async fn read_directory<D: ReadDisk>(
     disk: &D,
     warnings: &mut Vec<String>,
     step_bytes: u64,
-) -> Result<Engine, Failure> {
+) -> Result<Engine, EngineError> {
     match open(disk, CHECKPOINT_FILE, warnings).await? {
         Some(tree) => in_memory(tree, step_bytes),
         None => Ok(Engine::new()),
@@ -57,16 +57,16 @@ pub(crate) async fn read_file<D: ReadDisk>(
     disk: &D,
     name: &str,
     step_bytes: u64,
-) -> Result<CheckpointFile, Failure> {
+) -> Result<CheckpointFile, EngineError> {
     Ok(match open(disk, name, &mut Vec::new()).await {
         Ok(Some(tree)) => CheckpointFile::Whole(Box::new(in_memory(tree, step_bytes)?)),
-        Err(Failure::Newer { .. }) => CheckpointFile::List,
+        Err(EngineError::Newer { .. }) => CheckpointFile::List,
         Ok(None) | Err(_) => CheckpointFile::Unknown,
     })
 }
 
 /// Converts a tree into an engine, without writing a file.
-fn in_memory(tree: Tree, step_bytes: u64) -> Result<Engine, Failure> {
+fn in_memory(tree: Tree, step_bytes: u64) -> Result<Engine, EngineError> {
     let mut source = verified(tree)?;
     let mut engine = Engine::new();
     while !source.step(&mut engine, step_bytes)? {}
@@ -75,13 +75,13 @@ fn in_memory(tree: Tree, step_bytes: u64) -> Result<Engine, Failure> {
 }
 
 /// Opens a tree that this process has just written.
-pub(super) async fn open_written<D: Disk>(disk: &D, name: &str) -> Result<Tree, Failure> {
+pub(super) async fn open_written<D: Disk>(disk: &D, name: &str) -> Result<Tree, EngineError> {
     open(disk, name, &mut Vec::new()).await?.ok_or_else(|| {
         Damage::at(&disk.path(name), 0, "the meta page that was just written is not valid").into()
     })
 }
 
-fn verified(tree: Tree) -> Result<FromTree, Failure> {
+fn verified(tree: Tree) -> Result<FromTree, EngineError> {
     tree.verify().map_err(|damage| tree.failure(&damage))?;
     FromTree::new(tree)
 }
@@ -92,7 +92,7 @@ pub(super) async fn convert<D: Disk>(
     tree: Tree,
     free_bytes: u64,
     step_bytes: u64,
-) -> Result<Incoming<D>, Failure> {
+) -> Result<StagedStore<D>, EngineError> {
     tracing::info!(
         bytes = tree.bytes(),
         "verifying the data of an earlier release, to convert them"
@@ -106,10 +106,10 @@ pub(super) async fn convert<D: Disk>(
             "that needs up to {needed} MB, and {free} MB are free. Free some space, or enlarge the volume. Nothing was changed"
         );
         let source = io::Error::new(io::ErrorKind::StorageFull, text);
-        return Err(Failure::of(disk, "convert", CHECKPOINT_FILE)(source));
+        return Err(EngineError::of(disk, "convert", CHECKPOINT_FILE)(source));
     }
     tracing::info!(needed_bytes = needed, "converting the data of an earlier release");
-    Incoming::build(disk, async |engine| copy(disk, source, engine, step_bytes).await).await
+    StagedStore::build(disk, async |engine| copy(disk, source, engine, step_bytes).await).await
 }
 
 async fn copy<D: Disk>(
@@ -117,7 +117,7 @@ async fn copy<D: Disk>(
     mut source: FromTree,
     mut engine: Engine,
     step_bytes: u64,
-) -> Result<Engine, Failure> {
+) -> Result<Engine, EngineError> {
     loop {
         let step =
             move || source.step(&mut engine, step_bytes).map(|is_done| (is_done, source, engine));
@@ -130,6 +130,6 @@ async fn copy<D: Disk>(
         if is_done {
             return Ok(engine);
         }
-        engine.relieve(disk).await?;
+        engine.checkpoint_if_full(disk).await?;
     }
 }

@@ -7,12 +7,12 @@ use std::task::{Poll, ready};
 use urd_engine::Engine;
 
 use super::error::{Error, ErrorCode};
-use super::event::{Action as EventAction, Event, Node, Outcome};
+use super::event::{Action as EventAction, Node, Outcome, V2Event};
 use super::get::{find, first_expiring};
 use super::history;
 use super::keys;
 use super::meta::{Counts, Ends, Numbers};
-use super::path::Path;
+use super::path::V2Path;
 use super::record::{Record, is_dir};
 use super::request::{Action, Expiry, V2Request};
 use crate::work::{self, spend};
@@ -28,7 +28,7 @@ pub const AUTH_IS_ENABLED: &str = "true";
 
 /// How far a v2 request is applied. Removing a directory's contents, or many expired nodes, may take several passes.
 #[derive(Debug, Default)]
-pub(crate) struct Progress {
+pub(crate) struct V2Progress {
     /// The key prefix of a removed directory whose contents are still to be removed.
     content: Option<Vec<u8>>,
     outcome: Option<Box<Outcome>>,
@@ -37,7 +37,7 @@ pub(crate) struct Progress {
     removed: u64,
 }
 
-impl Progress {
+impl V2Progress {
     pub(crate) fn apply(
         &mut self,
         engine: &mut Engine,
@@ -51,7 +51,9 @@ impl Progress {
             let mut change = Change { engine, numbers, now, bound, content: &mut self.content };
             let outcome = change.request(request);
             numbers.counts.of(request.action()).count(outcome.is_ok());
-            if request.auth && outcome.is_ok() && Path::new(&request.path).as_str() == AUTH_ENABLED
+            if request.auth
+                && outcome.is_ok()
+                && V2Path::new(&request.path).as_str() == AUTH_ENABLED
             {
                 numbers.auth_enabled = request.value == AUTH_IS_ENABLED;
             }
@@ -168,11 +170,11 @@ impl Change<'_> {
         self.numbers.index + 1
     }
 
-    fn find(&self, path: &Path) -> Result<Record, Error> {
+    fn find(&self, path: &V2Path) -> Result<Record, Error> {
         find(self.engine, path, self.numbers.index)
     }
 
-    fn set(&mut self, path: &Path, request: &V2Request) -> Outcome {
+    fn set(&mut self, path: &V2Path, request: &V2Request) -> Outcome {
         let found = match self.find(path) {
             Ok(found) => Some(found),
             Err(error) if error.code == ErrorCode::KeyNotFound && !request.refresh => None,
@@ -194,7 +196,7 @@ impl Change<'_> {
         Ok(self.write(EventAction::Set, path, &record, prev_node, request.refresh))
     }
 
-    fn create(&mut self, path: &Path, request: &V2Request) -> Outcome {
+    fn create(&mut self, path: &V2Path, request: &V2Request) -> Outcome {
         if self.engine.get(&keys::node(path.as_str())).is_some() {
             return Err(self.error(ErrorCode::NodeExist, path.as_str()));
         }
@@ -214,7 +216,7 @@ impl Change<'_> {
         }
     }
 
-    fn update(&mut self, path: &Path, request: &V2Request) -> Outcome {
+    fn update(&mut self, path: &V2Path, request: &V2Request) -> Outcome {
         let found = self.find(path)?;
         if found.dir && !request.value.is_empty() {
             return Err(self.error(ErrorCode::NotFile, path.as_str()));
@@ -222,7 +224,7 @@ impl Change<'_> {
         Ok(self.change(EventAction::Update, path, &found, request))
     }
 
-    fn compare_and_swap(&mut self, path: &Path, request: &V2Request) -> Outcome {
+    fn compare_and_swap(&mut self, path: &V2Path, request: &V2Request) -> Outcome {
         let found = self.find_as_compared(path, request)?;
         Ok(self.change(EventAction::CompareAndSwap, path, &found, request))
     }
@@ -231,10 +233,10 @@ impl Change<'_> {
     fn change(
         &mut self,
         action: EventAction,
-        path: &Path,
+        path: &V2Path,
         found: &Record,
         request: &V2Request,
-    ) -> Event {
+    ) -> V2Event {
         let index = self.next_index();
         let value = if request.refresh { &found.value } else { &request.value };
         self.forget_expiration(path, found);
@@ -249,7 +251,7 @@ impl Change<'_> {
         self.write(action, path, &record, prev_node, request.refresh)
     }
 
-    fn delete(&mut self, path: &Path, request: &V2Request) -> Outcome {
+    fn delete(&mut self, path: &V2Path, request: &V2Request) -> Outcome {
         let found = self.find(path)?;
         if found.dir && !request.dir && !request.recursive {
             return Err(self.error(ErrorCode::NotFile, path.as_str()));
@@ -260,13 +262,13 @@ impl Change<'_> {
         Ok(self.remove(EventAction::Delete, path, &found))
     }
 
-    fn compare_and_delete(&mut self, path: &Path, request: &V2Request) -> Outcome {
+    fn compare_and_delete(&mut self, path: &V2Path, request: &V2Request) -> Outcome {
         let found = self.find_as_compared(path, request)?;
         Ok(self.remove(EventAction::CompareAndDelete, path, &found))
     }
 
     /// Finds the v2 key at `path`. Fails if it is a directory, or does not match the request's `prevValue` and `prevIndex`.
-    fn find_as_compared(&self, path: &Path, request: &V2Request) -> Result<Record, Error> {
+    fn find_as_compared(&self, path: &V2Path, request: &V2Request) -> Result<Record, Error> {
         let found = self.find(path)?;
         if found.dir {
             // For the root, the error's `cause` is empty, as in etcd.
@@ -289,7 +291,7 @@ impl Change<'_> {
     }
 
     /// Creates the missing directories above `path`.
-    fn make_directories(&mut self, path: &Path) -> Result<(), Error> {
+    fn make_directories(&mut self, path: &V2Path) -> Result<(), Error> {
         let above: Vec<&str> = path.ancestors().collect();
         // Search upwards for the nearest existing directory: all of its ancestors exist too.
         let mut missing = above.len();
@@ -311,11 +313,11 @@ impl Change<'_> {
     fn write(
         &mut self,
         action: EventAction,
-        path: &Path,
+        path: &V2Path,
         record: &Record,
         prev_node: Option<Node>,
         refresh: bool,
-    ) -> Event {
+    ) -> V2Event {
         record.insert(self.engine, path.as_str());
         let modified_index = self.next_index();
         let node = Node { modified_index, ..record.node(path.as_str(), self.now) };
@@ -328,15 +330,15 @@ impl Change<'_> {
         node: Node,
         prev_node: Option<Node>,
         refresh: bool,
-    ) -> Event {
+    ) -> V2Event {
         self.numbers.index += 1;
-        let event = Event { action, node, prev_node, index: self.numbers.index };
+        let event = V2Event { action, node, prev_node, index: self.numbers.index };
         history::add(self.engine, self.numbers, &event, refresh, self.bound);
         event
     }
 
-    /// Removes a node, and adds its event. Leaves a directory's contents to [`Progress::remove_content`].
-    fn remove(&mut self, action: EventAction, path: &Path, found: &Record) -> Event {
+    /// Removes a node, and adds its event. Leaves a directory's contents to [`V2Progress::remove_content`].
+    fn remove(&mut self, action: EventAction, path: &V2Path, found: &Record) -> V2Event {
         let key = keys::node(path.as_str());
         *self.content = if found.dir { Some(keys::content(&key)) } else { None };
         self.forget_expiration(path, found);
@@ -353,12 +355,12 @@ impl Change<'_> {
         self.add_event(action, node, prev_node, false)
     }
 
-    fn is_empty(&self, path: &Path) -> bool {
+    fn is_empty(&self, path: &V2Path) -> bool {
         let begin = keys::content(&keys::node(path.as_str()));
         self.engine.cursor_in(&begin, keys::after_all(&begin)).next().is_none()
     }
 
-    fn forget_expiration(&mut self, path: &Path, found: &Record) {
+    fn forget_expiration(&mut self, path: &V2Path, found: &Record) {
         if let Some(expiration) = found.expiration {
             let node = keys::node(path.as_str());
             let was_there = self.engine.remove(&keys::expiring(expiration, found.created, &node));
@@ -366,15 +368,15 @@ impl Change<'_> {
         }
     }
 
-    fn first_expired(&self) -> Option<Path> {
+    fn first_expired(&self) -> Option<V2Path> {
         let (expiration, _, path) = first_expiring(self.engine)?;
         if expiration > self.now {
             return None;
         }
-        Some(Path::of_clean(path))
+        Some(V2Path::of_clean(path))
     }
 
-    fn expire(&mut self, path: &Path) {
+    fn expire(&mut self, path: &V2Path) {
         let found = self.find(path);
         let found = found.unwrap_or_else(|error| panic!("invariant: it is there: {error}"));
         self.remove(EventAction::Expire, path, &found);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::error::Error;
 
 /// The result of applying a v2 request, which is the same on every member.
-pub type Outcome = Result<Event, Error>;
+pub type Outcome = Result<V2Event, Error>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
@@ -66,7 +66,7 @@ pub struct Node {
 
 /// The content of a v2 response or watch event: the action, the node that was read or changed, and its previous state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
+pub struct V2Event {
     pub action: Action,
     pub node: Node,
     pub prev_node: Option<Node>,
@@ -74,7 +74,7 @@ pub struct Event {
     pub index: u64,
 }
 
-impl Event {
+impl V2Event {
     /// Whether the node is new: HTTP status 201.
     pub fn is_created(&self) -> bool {
         match self.action {

@@ -1,18 +1,18 @@
 //! Reads nodes. A directory's contents are sorted by name, without hidden nodes, and read in slices.
 
 use urd_base::limits::RANGE_SLICE_BYTES;
-use urd_engine::Reader;
+use urd_engine::EngineReader;
 
 use super::error::{Error, ErrorCode};
-use super::event::{Action, Event, Node};
+use super::event::{Action, Node, V2Event};
 use super::keys;
 use super::meta::Counts;
-use super::path::Path;
+use super::path::V2Path;
 use super::record::{Record, is_dir};
 use crate::view::View;
 
 /// Looks up the v2 node at `path`. The error names the first missing part of the path, or an ancestor that is not a directory.
-pub(super) fn find(reader: &Reader, path: &Path, index: u64) -> Result<Record, Error> {
+pub(super) fn find(reader: &EngineReader, path: &V2Path, index: u64) -> Result<Record, Error> {
     if path.is_root() {
         return Ok(Record::ROOT);
     }
@@ -32,7 +32,7 @@ pub(super) fn find(reader: &Reader, path: &Path, index: u64) -> Result<Record, E
 }
 
 /// The expiration (Unix nanoseconds), created index and path of the v2 node that expires first. `None` if no node has a TTL.
-pub(super) fn first_expiring(reader: &Reader) -> Option<(i64, u64, String)> {
+pub(super) fn first_expiring(reader: &EngineReader) -> Option<(i64, u64, String)> {
     keys::expiring_key(reader.cursor_in(keys::EXPIRING, keys::after_all(keys::EXPIRING)).next()?.0)
 }
 
@@ -41,7 +41,7 @@ const NODE_BYTES: usize = 256;
 
 /// Reads a v2 node in steps, with its contents if it is a directory.
 #[derive(Debug)]
-pub struct Listing {
+pub struct V2Listing {
     view: View,
     recursive: bool,
     now: i64,
@@ -55,10 +55,10 @@ pub struct Listing {
     nodes: usize,
 }
 
-impl Listing {
+impl V2Listing {
     /// Starts a listing of the v2 node at `path`, with the contents of subdirectories if `recursive`. Remaining TTLs are computed
     /// from `now`, in nanoseconds of Unix time. Fails if there is no such node.
-    pub fn new(view: View, path: &Path, recursive: bool, now: i64) -> Result<Self, Error> {
+    pub fn new(view: View, path: &V2Path, recursive: bool, now: i64) -> Result<Self, Error> {
         let record = find(view.snapshot(), path, view.v2_index())?;
         let key = keys::node(path.as_str());
         let end = keys::after(&key);
@@ -78,7 +78,7 @@ impl Listing {
     }
 
     /// Reads up to `nodes_max` further v2 nodes, or fewer if their values are long. `None` until the listing is complete.
-    pub fn step(&mut self, nodes_max: usize) -> Option<Event> {
+    pub fn step(&mut self, nodes_max: usize) -> Option<V2Event> {
         let Self { view, recursive, now, next, end, open, bytes, nodes } = self;
         let mut cursor = view.snapshot().cursor_in(next, end.clone());
         let mut seen = 0;
@@ -91,7 +91,7 @@ impl Listing {
             }
             seen += 1;
             let path = keys::path(key).expect("invariant: a node's key was written here");
-            let path = Path::of_clean(path);
+            let path = V2Path::of_clean(path);
             let is_hidden = path.name().starts_with('_');
             if !is_hidden {
                 *bytes += path.as_str().len() + value.len();
@@ -108,7 +108,7 @@ impl Listing {
             close_last(open);
         }
         let (_, node) = open.pop()?;
-        Some(Event { action: Action::Get, node, prev_node: None, index: view.v2_index() })
+        Some(V2Event { action: Action::Get, node, prev_node: None, index: view.v2_index() })
     }
 }
 
@@ -131,9 +131,9 @@ fn close_last(open: &mut Vec<(Vec<u8>, Node)>) {
 }
 
 impl View {
-    /// Reads a node with its contents at once; see [`Listing`].
-    pub fn v2_get(&self, path: &Path, recursive: bool, now: i64) -> Result<Event, Error> {
-        let mut listing = Listing::new(self.clone(), path, recursive, now)?;
+    /// Reads a node with its contents at once; see [`V2Listing`].
+    pub fn v2_get(&self, path: &V2Path, recursive: bool, now: i64) -> Result<V2Event, Error> {
+        let mut listing = V2Listing::new(self.clone(), path, recursive, now)?;
         loop {
             if let Some(event) = listing.step(usize::MAX) {
                 return Ok(event);

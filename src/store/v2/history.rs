@@ -9,10 +9,10 @@ use urd_base::limits;
 use urd_engine::Engine;
 
 use super::error::{Error, ErrorCode};
-use super::event::{Action, Event, Node};
+use super::event::{Action, Node, V2Event};
 use super::keys;
 use super::meta::Numbers;
-use super::path::{Path, is_hidden_below};
+use super::path::{V2Path, is_hidden_below};
 use crate::view::View;
 
 /// Most old events that one new event evicts while the v2 history has too many, so that no request takes long. This does not
@@ -47,7 +47,7 @@ struct Body {
 pub(super) fn add(
     engine: &mut Engine,
     numbers: &mut Numbers,
-    event: &Event,
+    event: &V2Event,
     refresh: bool,
     bound: u64,
 ) {
@@ -91,7 +91,7 @@ fn trim(engine: &mut Engine, numbers: &mut Numbers, bound: u64) {
 /// The events that a watcher waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interest {
-    pub path: Path,
+    pub path: V2Path,
     /// Whether the watcher also gets the events of nodes below its path.
     pub recursive: bool,
     /// Whether hidden nodes (names that begin with `_`) below the watched path match. In etcd they do only for past events.
@@ -105,7 +105,7 @@ impl Interest {
         if key == path || (removed_dir && self.path.is_within(key)) {
             return true;
         }
-        let is_below = || Path::is_text_within(key, path);
+        let is_below = || V2Path::is_text_within(key, path);
         self.recursive && is_below() && (self.hidden || !is_hidden_below(path, key))
     }
 }
@@ -113,7 +113,7 @@ impl Interest {
 /// The result of searching the v2 history for the first event that matches a watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventSearch {
-    Found(Box<Event>),
+    Found(Box<V2Event>),
     /// No event up to the newest one matches the watcher.
     NotYet,
     /// The search of the v2 history has reached its limit of events per call without a match. Continue at this v2 index.
@@ -207,18 +207,18 @@ impl FoundEvent<'_> {
         !self.head.refresh && interest.concerns(&self.head.key, self.has_removed_dir())
     }
 
-    pub fn event(&self) -> Event {
+    pub fn event(&self) -> V2Event {
         event(self.index, self.record).expect("invariant: an event's record was encoded here")
     }
 }
 
 /// Decodes a stored record of the v2 history as an event; `None` if the record is invalid.
-pub(super) fn event(index: u64, record: &[u8]) -> Option<Event> {
+pub(super) fn event(index: u64, record: &[u8]) -> Option<V2Event> {
     let head = Head::decode(record).ok()?;
     let body = Body::decode(record).ok()?;
     let action = Action::try_from(head.action).ok()?;
     let with_key = |node| Node { key: head.key.clone(), ..node };
     let node = with_key(body.node?);
     let prev_node = body.prev_node.map(with_key);
-    Some(Event { action, node, prev_node, index })
+    Some(V2Event { action, node, prev_node, index })
 }

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use urd_base::limits::{RECEIVED_NUMBER_MAX, V2_HISTORY_EVENTS_DEFAULT};
 use urd_engine::Engine;
 
-use super::apply::{AUTH_ENABLED, AUTH_IS_ENABLED, Progress};
-use super::event::{Action, Event, Node, Outcome};
+use super::apply::{AUTH_ENABLED, AUTH_IS_ENABLED, V2Progress};
+use super::event::{Action, Node, Outcome, V2Event};
 use super::history;
 use super::keys;
 use super::meta::{Counts, Numbers};
-use super::path::Path;
+use super::path::V2Path;
 use super::record::Record;
 use super::request::{Expiry, V2Request};
 use crate::view::View;
@@ -36,7 +36,7 @@ impl V2Importer<'_> {
 
     /// Appends an imported event to v2's history, with the next v2 index. `event` is `None` for a change that clients cannot see.
     /// With `refresh`, watchers are not notified.
-    pub fn add_event(&mut self, event: Option<Event>, refresh: bool) {
+    pub fn add_event(&mut self, event: Option<V2Event>, refresh: bool) {
         let index = self.numbers.index + 1;
         self.numbers.index = index;
         let nothing = || {
@@ -44,27 +44,27 @@ impl V2Importer<'_> {
             let dir = true;
             let node =
                 Node { key, dir, modified_index: index, created_index: index, ..Node::default() };
-            Event { action: Action::Set, node, prev_node: None, index }
+            V2Event { action: Action::Set, node, prev_node: None, index }
         };
         let refresh = refresh || event.is_none();
-        let event = Event { index, ..event.unwrap_or_else(nothing) };
+        let event = V2Event { index, ..event.unwrap_or_else(nothing) };
         history::add(self.engine, self.numbers, &event, refresh, V2_HISTORY_EVENTS_DEFAULT);
     }
 
     /// Applies a v2 request from an etcd log that is being imported, regardless of v3's alarms.
     pub fn apply(&mut self, request: &V2Request) -> Outcome {
-        *at_once(|work| Progress::default().apply(self.engine, self.numbers, request, work))
+        *at_once(|work| V2Progress::default().apply(self.engine, self.numbers, request, work))
     }
 
     /// Applies an expiry of v2 nodes from an etcd log that is being imported.
     pub fn expire(&mut self, request: &Expiry) {
-        at_once(|work| Progress::default().expire(self.engine, self.numbers, request, work));
+        at_once(|work| V2Progress::default().expire(self.engine, self.numbers, request, work));
     }
 
     /// Adds an imported v2 node. Its directory may be added later. `node.key` is the whole path, for users and roles with the
-    /// prefix of [`Path::auth`]. Returns false if the node is invalid or exists already.
+    /// prefix of [`V2Path::auth`]. Returns false if the node is invalid or exists already.
     pub fn put_node(&mut self, node: &Node) -> bool {
-        let path = Path::of_text(&node.key);
+        let path = V2Path::of_text(&node.key);
         let modified = node.modified_index;
         let created = node.created_index;
         let is_sound = path.as_str() == node.key && !path.is_root() && !path.is_too_long();
@@ -72,7 +72,7 @@ impl V2Importer<'_> {
             return false;
         }
         let value = if node.dir { Bytes::new() } else { node.value.clone().unwrap_or_default() };
-        if path == Path::auth(AUTH_ENABLED) {
+        if path == V2Path::auth(AUTH_ENABLED) {
             self.numbers.auth_enabled = value == AUTH_IS_ENABLED;
         }
         let Node { dir, expiration, .. } = *node;

@@ -11,9 +11,9 @@
 //! All big-endian. Without a record, nothing has been written yet.
 
 use urd_base::limits::NUMBER_MAX;
-use urd_engine::Reader;
+use urd_engine::EngineReader;
 
-use crate::fault::Fault;
+use crate::fault::StoreFault;
 use crate::keys::V2_NUMBERS_KEY;
 
 const COUNTS: usize = 13;
@@ -90,12 +90,11 @@ impl Numbers {
     }
 
     /// Reads v2's index and counters, or their defaults if there is no record. Fails if the record is damaged.
-    pub(crate) fn open(reader: &Reader) -> Result<Self, Fault> {
+    pub(crate) fn open(reader: &EngineReader) -> Result<Self, StoreFault> {
         match reader.get(V2_NUMBERS_KEY) {
             None => Ok(Self::default()),
-            Some(numbers) => {
-                Self::decode(numbers).ok_or_else(|| Fault::new("v2's numbers are not readable"))
-            }
+            Some(numbers) => Self::decode(numbers)
+                .ok_or_else(|| StoreFault::new("v2's numbers are not readable")),
         }
     }
 

@@ -9,9 +9,9 @@ pub(super) const AUTH: &str = "2";
 
 /// The normalized absolute path of a v2 key or directory. The paths that store users and roles have the prefix [`AUTH`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Path(String);
+pub struct V2Path(String);
 
-impl Path {
+impl V2Path {
     pub fn root() -> Self {
         Self("/".to_owned())
     }
@@ -37,7 +37,7 @@ impl Path {
         Self(format!("{AUTH}{}", Self::new(raw)))
     }
 
-    /// Parses the output of [`Path::as_str`], and keeps the prefix that marks the paths of v2's users and roles.
+    /// Parses the output of [`V2Path::as_str`], and keeps the prefix that marks the paths of v2's users and roles.
     pub(super) fn of_text(text: &str) -> Self {
         text.strip_prefix(AUTH).map_or_else(|| Self::new(text), Self::auth)
     }
@@ -93,7 +93,7 @@ impl Path {
     }
 }
 
-impl fmt::Display for Path {
+impl fmt::Display for V2Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }

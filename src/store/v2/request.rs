@@ -1,6 +1,6 @@
 //! Requests that change v2's keys, as in the log.
 
-use super::path::Path;
+use super::path::V2Path;
 
 /// The kind of a v2 write. The API layer derives it from the HTTP request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
@@ -25,7 +25,7 @@ pub enum Action {
 pub struct V2Request {
     #[prost(enumeration = "Action", tag = "1")]
     pub action: i32,
-    /// The path as the client wrote it; [`Path::new`](super::Path::new) cleans it.
+    /// The path as the client wrote it; [`V2Path::new`](super::Path::new) cleans it.
     #[prost(string, tag = "2")]
     pub path: String,
     #[prost(bytes = "bytes", tag = "3")]
@@ -65,8 +65,8 @@ pub struct V2Request {
 
 impl V2Request {
     /// The path of the node that the request changes. `CreateInOrder` names its new node after `next`, the next v2 index.
-    pub(super) fn target(&self, next: u64) -> Path {
-        let path = if self.auth { Path::auth } else { Path::new };
+    pub(super) fn target(&self, next: u64) -> V2Path {
+        let path = if self.auth { V2Path::auth } else { V2Path::new };
         match self.action() {
             Action::CreateInOrder => path(&format!("{}/{next:020}", self.path)),
             _ => path(&self.path),

@@ -11,9 +11,9 @@ mod scripts;
 use urd_base::error::Rejected;
 use urd_base::ids::{Index, Term};
 
-use super::{Action, Event, EventSearch, Expiry, Interest, Outcome, Path, V2Request};
+use super::{Action, EventSearch, Expiry, Interest, Outcome, V2Event, V2Path, V2Request};
 use crate::command::{Batch, BatchBuilder, Command};
-use crate::{Response, Store, View};
+use crate::{CommandResponse, Store, View};
 
 /// The time at which a test begins, in nanoseconds of Unix time.
 const START: i64 = 1_700_000_000 * SECOND;
@@ -31,7 +31,7 @@ impl Feed {
         Self { store: Store::new(), now: START, history: 1000 }
     }
 
-    fn command(&mut self, command: &Command) -> Result<Response, Rejected> {
+    fn command(&mut self, command: &Command) -> Result<CommandResponse, Rejected> {
         let mut batch = BatchBuilder::default();
         batch.append_command(command);
         let batch = Batch::decode(batch.finish()).expect("own bytes");
@@ -42,7 +42,7 @@ impl Feed {
     fn apply(&mut self, request: V2Request) -> Outcome {
         let request = V2Request { now: self.now, history: self.history, ..request };
         match self.command(&Command::V2(request)).expect("no alarm is raised") {
-            Response::V2(outcome) => *outcome,
+            CommandResponse::V2(outcome) => *outcome,
             other => panic!("{other:?}"),
         }
     }
@@ -51,7 +51,7 @@ impl Feed {
     fn expire(&mut self, nodes_max: u64) -> u64 {
         let expiry = Expiry { cutoff: self.now, nodes_max, history: self.history };
         match self.command(&Command::V2Expiry(expiry)) {
-            Ok(Response::V2Expiry(events)) => events,
+            Ok(CommandResponse::V2Expiry(events)) => events,
             other => panic!("{other:?}"),
         }
     }
@@ -81,7 +81,7 @@ fn delete(path: &str) -> V2Request {
 }
 
 fn all_below(path: &str) -> Interest {
-    Interest { path: Path::new(path), recursive: true, hidden: false }
+    Interest { path: V2Path::new(path), recursive: true, hidden: false }
 }
 
 /// The first matching event, searched a few events at a time.
@@ -89,7 +89,7 @@ fn first_event(
     view: &View,
     interest: &Interest,
     since: u64,
-) -> Result<Option<Event>, super::Error> {
+) -> Result<Option<V2Event>, super::Error> {
     let mut next = since;
     loop {
         match view.v2_event_since(interest, next, 2)? {

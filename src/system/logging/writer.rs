@@ -1,14 +1,14 @@
 //! The thread that writes the lines of the log to its outputs.
 //!
-//! If the [`Queue`] is full, lines are dropped, and a later line reports their number. If an output fails, for example because
-//! its disk is full, it misses lines that the other outputs get. An output that blocks, such as a full pipe, delays the other
-//! outputs, because one thread writes to all of them.
+//! If the [`WriterQueue`] is full, lines are dropped, and a later line reports their number. If an output fails, for example
+//! because its disk is full, it misses lines that the other outputs get. An output that blocks, such as a full pipe, delays the
+//! other outputs, because one thread writes to all of them.
 
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use urd_base::queue::Queue;
+use urd_base::queue::WriterQueue;
 
 use super::sink::Sink;
 
@@ -17,7 +17,7 @@ pub(super) const QUEUED_BYTES_MAX: usize = 1 << 20;
 
 /// Sends log lines to the thread that writes them to the outputs. Clones share one buffer.
 #[derive(Clone)]
-pub(super) struct LogQueue(Arc<Queue<u8>>);
+pub(super) struct LogQueue(Arc<WriterQueue<u8>>);
 
 impl LogQueue {
     /// Starts the thread that writes log lines to `outputs`. `lost_line` formats the notice of how many lines were lost.
@@ -27,7 +27,7 @@ impl LogQueue {
     ) -> io::Result<Self> {
         let mut outputs: Vec<_> = outputs.into_iter().map(Sink::new).collect();
         let mut batch = Vec::new();
-        let write = move |queue: Arc<Queue<u8>>| loop {
+        let write = move |queue: Arc<WriterQueue<u8>>| loop {
             queue.wait();
             let lost = queue.take(&mut batch);
             queue.release(batch.len());
@@ -39,7 +39,7 @@ impl LogQueue {
             }
             batch.clear();
         };
-        Queue::start("log", QUEUED_BYTES_MAX, write).map(Self)
+        WriterQueue::start("log", QUEUED_BYTES_MAX, write).map(Self)
     }
 
     /// Queues a log line, which must end with a line break. If the queue is full, the line is dropped and counted as lost.

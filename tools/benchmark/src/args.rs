@@ -7,13 +7,13 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use urd_client::tls;
 use urd_tools::flags::duration;
-use urd_tools::login::{Credentials, Secret, ask_password};
+use urd_tools::login::{ClientCredentials, Secret, ask_password};
 use urd_tools::tls::ClientTls;
 
 use crate::generate::{check_key_size, key, value};
 
 #[derive(Debug, Args)]
-pub(crate) struct Common {
+pub(crate) struct CommonArgs {
     /// Servers, separated by commas. Connections are distributed over them
     #[arg(long, global = true, value_delimiter = ',', default_value = "127.0.0.1:2379")]
     pub(crate) endpoints: Vec<String>,
@@ -44,7 +44,7 @@ pub(crate) struct Common {
     dial_timeout: Duration,
     /// Output format
     #[arg(long, global = true, default_value = "text")]
-    pub(crate) output: Output,
+    pub(crate) output: ReportFormat,
     /// Threads that generate load; one suffices for some hundred thousand requests per second
     #[arg(long, global = true, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) threads: u32,
@@ -79,7 +79,7 @@ pub(crate) struct Common {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Output {
+pub(crate) enum ReportFormat {
     Text,
     Json,
 }
@@ -194,21 +194,25 @@ pub(crate) struct Amount {
 impl Amount {
     const TOTAL_DEFAULT: u64 = 10_000;
 
-    pub(crate) fn limits(&self) -> Limits {
-        Limits { rate: self.rate, total: self.total, total_default: Some(Amount::TOTAL_DEFAULT) }
+    pub(crate) fn limits(&self) -> LoadLimits {
+        LoadLimits {
+            rate: self.rate,
+            total: self.total,
+            total_default: Some(Amount::TOTAL_DEFAULT),
+        }
     }
 }
 
 /// The rate and the number of requests that a workload's flags set.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct LoadLimits {
     pub(crate) rate: u64,
     pub(crate) total: Option<u64>,
     /// The number of requests if the command line limits neither their number nor the duration. `None`: no limit.
     pub(crate) total_default: Option<u64>,
 }
 
-impl Common {
+impl CommonArgs {
     pub(crate) fn tls(&self, protocol: &'static [u8]) -> Result<ClientTls, String> {
         let settings = tls::Settings {
             trusted_ca_file: self.cacert.clone(),
@@ -221,11 +225,12 @@ impl Common {
     }
 
     /// The credentials of `--user` and `--password`. Prompts for the password if only a name is given.
-    pub(crate) fn credentials(&self) -> Result<Credentials, String> {
+    pub(crate) fn credentials(&self) -> Result<ClientCredentials, String> {
         let given = |secret: &Option<Secret>| secret.clone().unwrap_or_default();
-        let credentials = Credentials::of_user(&given(&self.user), &given(&self.password), || {
-            ask_password("Password: ")
-        });
+        let credentials =
+            ClientCredentials::of_user(&given(&self.user), &given(&self.password), || {
+                ask_password("Password: ")
+            });
         Ok(credentials.map_err(|error| format!("--user: {error}"))?.if_complete())
     }
 

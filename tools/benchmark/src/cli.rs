@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::args::{Common, Limits, PutArgs, RangeArgs};
+use crate::args::{CommonArgs, LoadLimits, PutArgs, RangeArgs};
 use crate::scenarios::{
     Scenario, connect, fairness, gateway, kubernetes, lease_keepalive, range, stm, txn_mixed,
     txn_put, watch, watch_get, watch_latency,
@@ -22,7 +22,7 @@ use urd_tools::tls::HTTP_2;
 #[command(name = "benchmark", version, args_override_self = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonArgs,
     #[command(subcommand)]
     pub(crate) workload: WorkloadArgs,
 }
@@ -101,7 +101,7 @@ impl WorkloadArgs {
         }
     }
 
-    fn limits(&self) -> Limits {
+    fn limits(&self) -> LoadLimits {
         match self {
             WorkloadArgs::Put(put) => put.amount.limits(),
             WorkloadArgs::Range(range) => range.amount.limits(),

@@ -6,9 +6,9 @@ use urd_proto::etcdserverpb::{
     MemberListResponse, RangeRequest, RangeResponse,
 };
 use urd_tools::grpc::endpoint::Endpoint;
-use urd_tools::grpc::login::Login;
+use urd_tools::grpc::login::SharedLogin;
 use urd_tools::grpc::unary::{UnaryError, call};
-use urd_tools::login::Credentials;
+use urd_tools::login::ClientCredentials;
 use urd_tools::members;
 use urd_tools::tls::ClientTls;
 
@@ -20,13 +20,13 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Logs in at the first endpoint that responds.
 pub(crate) async fn log_in(
     endpoints: &[Endpoint],
-    credentials: Credentials,
+    credentials: ClientCredentials,
     timeout: Duration,
-) -> Result<Login, String> {
+) -> Result<SharedLogin, String> {
     let mut reasons = String::new();
     for endpoint in endpoints {
         let login = match endpoint.dial(&[], timeout) {
-            Ok(dial) => Login::new(&dial, credentials.clone()).await,
+            Ok(dial) => SharedLogin::new(&dial, credentials.clone()).await,
             Err(error) => Err(error.into()),
         };
         match login {

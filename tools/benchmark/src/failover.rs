@@ -106,7 +106,7 @@ pub(crate) struct FailoverPlan {
 }
 
 /// Chooses the member to which a thread's lost connections reconnect.
-pub(crate) struct Failover {
+pub(crate) struct MemberChooser {
     pub(crate) plan: FailoverPlan,
     /// When the last search for the leader began, and its result: the leader's index in the list of endpoints.
     leader: RefCell<Option<(Instant, Result<usize, String>)>>,
@@ -114,9 +114,9 @@ pub(crate) struct Failover {
     asking: Cell<bool>,
 }
 
-impl Failover {
-    pub(crate) fn new(plan: FailoverPlan) -> Failover {
-        Failover { plan, leader: RefCell::default(), asking: Cell::new(false) }
+impl MemberChooser {
+    pub(crate) fn new(plan: FailoverPlan) -> MemberChooser {
+        MemberChooser { plan, leader: RefCell::default(), asking: Cell::new(false) }
     }
 
     /// Tries once to connect: to the leader with `--target-leader`, else to the endpoint after `dial`'s in `plan.places`.

@@ -12,8 +12,8 @@
 //! Calls that are refused because their token has expired are sent again with a new token.
 
 use crate::arrivals::{Arrival, Arrivals, Claim};
-use crate::failover::{self, Failover, FailoverPlan, TryElsewhere};
-use crate::record::Record;
+use crate::failover::{self, FailoverPlan, MemberChooser, TryElsewhere};
+use crate::record::LoadMeasurements;
 use crate::start::{LinePlan, round_robin};
 use crate::workload::Workload;
 use futures_lite::FutureExt;
@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use urd_tools::grpc::channel::{RECEIVES_PER_TURN, remember};
-use urd_tools::grpc::connection::{Connection, Finished, Keep};
+use urd_tools::grpc::connection::{Connection, FinishedCall, Keep};
 use urd_tools::grpc::dial::{Connected, Dial};
 use urd_tools::grpc::status::{CallError, RETRIES_MAX};
 use urd_tools::grpc::transport::{Transport, TransportError};
@@ -33,13 +33,13 @@ use urd_tools::grpc::unary::UnaryError;
 use urd_tools::runtime::{self, Timer};
 
 /// State that the connection tasks of a thread share.
-pub(crate) struct Load {
+pub(crate) struct ThreadLoad {
     arrivals: Arc<Arrivals>,
     workload: RefCell<Workload>,
-    record: RefCell<Record>,
+    record: RefCell<LoadMeasurements>,
     lines: Vec<Line>,
     /// The state of `--survive-failover`. `None`: failed requests are not repeated at another member.
-    failover: Option<Failover>,
+    failover: Option<MemberChooser>,
     /// The connection index of each idle client, longest idle first. Only used with `--rate`.
     idle: RefCell<VecDeque<usize>>,
     /// Waker of the task that hands due requests to idle clients. It is woken when a client becomes idle.
@@ -48,7 +48,8 @@ pub(crate) struct Load {
     over: Cell<bool>,
 }
 
-/// One of the `--conns` connections with its clients. A line outlives reconnections; its current connection is a `Link`.
+/// One of the `--conns` connections with its clients. A line outlives reconnections; its current connection is a
+/// `LoadConnection`.
 struct Line {
     plan: LinePlan,
     /// Requests that are due and assigned to this connection's clients, but not sent yet.
@@ -67,7 +68,7 @@ struct Line {
 }
 
 /// An open socket with its HTTP/2 state. A reconnection replaces it.
-pub(crate) struct Link {
+pub(crate) struct LoadConnection {
     transport: Transport,
     connection: Connection<Arrival>,
     /// Calls that ended on this connection.
@@ -87,25 +88,25 @@ enum Ended {
     Silent,
 }
 
-impl Link {
-    fn new(connected: Connected<Arrival>) -> Link {
+impl LoadConnection {
+    fn new(connected: Connected<Arrival>) -> LoadConnection {
         let Connected { transport, connection } = connected;
-        Link { transport, connection, finished: 0 }
+        LoadConnection { transport, connection, finished: 0 }
     }
 
-    pub(crate) async fn connect(dial: Dial) -> Result<Link, TransportError> {
-        Ok(Link::new(dial.connect().await?))
+    pub(crate) async fn connect(dial: Dial) -> Result<LoadConnection, TransportError> {
+        Ok(LoadConnection::new(dial.connect().await?))
     }
 }
 
-impl Load {
+impl ThreadLoad {
     pub(crate) fn new(
         arrivals: Arc<Arrivals>,
         workload: Workload,
         plans: Vec<LinePlan>,
         failover: Option<FailoverPlan>,
-        record: Record,
-    ) -> Rc<Load> {
+        record: LoadMeasurements,
+    ) -> Rc<ThreadLoad> {
         let line = |plan: LinePlan| Line {
             dial: RefCell::new(plan.dial.clone()),
             plan,
@@ -116,12 +117,12 @@ impl Load {
             expired: Cell::new(false),
             silent_since: Cell::new(None),
         };
-        Rc::new(Load {
+        Rc::new(ThreadLoad {
             arrivals,
             workload: RefCell::new(workload),
             record: RefCell::new(record),
             lines: plans.into_iter().map(line).collect(),
-            failover: failover.map(Failover::new),
+            failover: failover.map(MemberChooser::new),
             idle: RefCell::default(),
             pacer: RefCell::default(),
             over: Cell::new(false),
@@ -143,7 +144,7 @@ impl Load {
     }
 
     /// Sends the thread's requests over the connections in `links` until the run ends. Returns the results.
-    pub(crate) async fn run(self: Rc<Self>, links: Vec<Link>) -> Record {
+    pub(crate) async fn run(self: Rc<Self>, links: Vec<LoadConnection>) -> LoadMeasurements {
         let clients: usize = self.lines.iter().map(|line| line.plan.clients).sum();
         self.over.set(clients == 0);
         // Give each client its first request, round-robin over the connections.
@@ -158,7 +159,7 @@ impl Load {
             task.await;
         }
         pacer.cancel().await;
-        self.record.replace(Record::new())
+        self.record.replace(LoadMeasurements::new())
     }
 
     /// Queues the benchmark's next request for a client of connection `nth`. With `--rate`, the client idles if none is due yet.
@@ -225,7 +226,7 @@ impl Load {
     }
 
     /// The task of connection `nth`: exchanges requests until the run ends, and reconnects after each loss.
-    async fn drive(self: Rc<Self>, nth: usize, mut link: Link) {
+    async fn drive(self: Rc<Self>, nth: usize, mut link: LoadConnection) {
         let line = &self.lines[nth];
         loop {
             let mut ended = self.converse(nth, &mut link).await;
@@ -236,7 +237,7 @@ impl Load {
                     Err(error) => return self.give_up(nth, &error.to_string()),
                 }
             }
-            let Link { transport, connection, finished } = link;
+            let LoadConnection { transport, connection, finished } = link;
             self.record.borrow_mut().bytes_sent += transport.bytes_sent;
             self.record.borrow_mut().bytes_received += transport.bytes_received;
             drop(transport);
@@ -257,7 +258,7 @@ impl Load {
             let again = match &self.failover {
                 None => {
                     let again = line.plan.dial.again(used).await;
-                    again.map(Link::new).map_err(|error| error.to_string())
+                    again.map(LoadConnection::new).map_err(|error| error.to_string())
                 }
                 Some(failover) => match self.elsewhere(failover, nth, used).await {
                     None => return,
@@ -271,7 +272,7 @@ impl Load {
         }
     }
 
-    async fn log_in_again(&self, nth: usize, link: &mut Link) -> Result<(), UnaryError> {
+    async fn log_in_again(&self, nth: usize, link: &mut LoadConnection) -> Result<(), UnaryError> {
         let line = &self.lines[nth];
         line.expired.set(false);
         let dial = line.dial.borrow().clone();
@@ -282,7 +283,7 @@ impl Load {
         Ok(())
     }
 
-    async fn converse(&self, nth: usize, link: &mut Link) -> Ended {
+    async fn converse(&self, nth: usize, link: &mut LoadConnection) -> Ended {
         let conversing = poll_fn(|cx| self.poll_converse(cx, nth, link));
         match &self.failover {
             None => conversing.await,
@@ -304,10 +305,10 @@ impl Load {
     /// Reconnects connection `nth` for `--survive-failover`. `None` if the run ends first; an error if no server responds.
     async fn elsewhere(
         &self,
-        failover: &Failover,
+        failover: &MemberChooser,
         nth: usize,
         used: bool,
-    ) -> Option<Result<Link, String>> {
+    ) -> Option<Result<LoadConnection, String>> {
         let line = &self.lines[nth];
         let mut pause = if used { Duration::ZERO } else { failover::PAUSE };
         loop {
@@ -324,7 +325,7 @@ impl Load {
             match failover.connect(&dial).await {
                 Ok((dial, connected)) => {
                     line.dial.replace(dial);
-                    return Some(Ok(Link::new(connected)));
+                    return Some(Ok(LoadConnection::new(connected)));
                 }
                 Err(error) if failover.plan.served.is_hopeless(self.arrivals.now_ns()) => {
                     return Some(Err(error));
@@ -383,7 +384,12 @@ impl Load {
     }
 
     /// Sends requests and takes responses until both would block.
-    fn poll_converse(&self, cx: &mut Context<'_>, nth: usize, link: &mut Link) -> Poll<Ended> {
+    fn poll_converse(
+        &self,
+        cx: &mut Context<'_>,
+        nth: usize,
+        link: &mut LoadConnection,
+    ) -> Poll<Ended> {
         let line = &self.lines[nth];
         let mut finished = Vec::new();
         for _ in 0..RECEIVES_PER_TURN {
@@ -447,9 +453,9 @@ impl Load {
         expired
     }
 
-    fn record_finished(&self, nth: usize, finished: impl Iterator<Item = Finished<Arrival>>) {
+    fn record_finished(&self, nth: usize, finished: impl Iterator<Item = FinishedCall<Arrival>>) {
         let now_ns = self.arrivals.now_ns();
-        for Finished { context: request, outcome } in finished {
+        for FinishedCall { context: request, outcome } in finished {
             match outcome {
                 Ok(response) => {
                     if let Some(failover) = &self.failover {

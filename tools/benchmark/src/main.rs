@@ -35,15 +35,15 @@ mod workload;
 
 use cli::{Cli, WorkloadArgs};
 use report::Page;
-use run::Task;
+use run::BenchmarkTask;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
 use urd_tools::grpc::endpoint::Endpoint;
-use urd_tools::login::Credentials;
+use urd_tools::login::ClientCredentials;
 use urd_tools::tls::HTTP_2;
 
-use self::args::Output;
+use self::args::ReportFormat;
 
 fn main() -> ExitCode {
     let cli = urd_tools::flags::parse::<Cli>();
@@ -51,7 +51,7 @@ fn main() -> ExitCode {
         complain("--spin has no effect");
     }
     let checked = cli.checked_endpoints().and_then(|endpoints| {
-        let task = Task::new(&cli)?;
+        let task = BenchmarkTask::new(&cli)?;
         let page = Page::prepare(&cli.common, &endpoints)?;
         Ok((endpoints, task, page))
     });
@@ -79,7 +79,7 @@ fn main() -> ExitCode {
 fn benchmark(
     cli: &Cli,
     endpoints: Vec<Endpoint>,
-    task: Task,
+    task: BenchmarkTask,
     page: Option<Page>,
 ) -> Result<(u64, u64), String> {
     let endpoints = log_in(cli, endpoints)?;
@@ -96,10 +96,10 @@ fn benchmark(
     let report = &finished.report;
     let counts = (report.errors, report.requests);
     print(&match cli.common.output {
-        Output::Json => {
+        ReportFormat::Json => {
             serde_json::to_string_pretty(report).map_err(|error| error.to_string())? + "\n"
         }
-        Output::Text => {
+        ReportFormat::Text => {
             let precise = cli.common.precise;
             let sample = cli.common.sample;
             text::Text { report, precise, sample }.to_string()
@@ -117,7 +117,7 @@ fn benchmark(
 /// Logs in, so that requests to all endpoints use the user's token.
 fn log_in(cli: &Cli, endpoints: Vec<Endpoint>) -> Result<Vec<Endpoint>, String> {
     let credentials = cli.common.credentials()?;
-    if credentials == Credentials::None {
+    if credentials == ClientCredentials::None {
         return Ok(endpoints);
     }
     let login = control::log_in(&endpoints, credentials, cli.common.dial_timeout());
@@ -129,9 +129,9 @@ fn hash_kv(cli: &Cli, endpoint: &Endpoint) -> Result<(), String> {
     let summary = start::executor()?.run(control::hash_kv(endpoint));
     let summary = summary.map_err(|error| format!("--check-hashkv: {error}"))?;
     match cli.common.output {
-        Output::Text => print(&summary),
+        ReportFormat::Text => print(&summary),
         // With JSON output the summary goes to stderr, so that stdout stays one JSON document.
-        Output::Json => {
+        ReportFormat::Json => {
             complain(&summary);
             Ok(())
         }

@@ -9,7 +9,7 @@ use urd_tools::report::{self, Latency, Second, histogram_pairs, latency_histogra
 const SECOND_NS: u64 = 1_000_000_000;
 
 /// One benchmark thread's results: latencies, throughput over time, and error counts.
-pub(crate) struct Record {
+pub(crate) struct LoadMeasurements {
     pub(crate) histogram: Histogram<u64>,
     seconds: Vec<SecondSums>,
     pub(crate) error_counts: BTreeMap<String, u64>,
@@ -20,14 +20,14 @@ pub(crate) struct Record {
     pub(crate) bytes_received: u64,
     /// When the last request ended, in nanoseconds since the start of the run.
     pub(crate) end_ns: u64,
-    kinds: BTreeMap<&'static str, Kind>,
+    kinds: BTreeMap<&'static str, KindMeasurements>,
     pub(crate) counters: BTreeMap<&'static str, u64>,
     /// Latencies over time. `None` without `--report`.
     pub(crate) latencies: Option<Latencies>,
 }
 
 /// Latencies and errors of one kind of measured operation, such as `txn-put` or `lease-grant`.
-pub(crate) struct Kind {
+pub(crate) struct KindMeasurements {
     histogram: Histogram<u64>,
     errors: u64,
     /// When the first request of this kind started, and when the last one ended.
@@ -43,9 +43,9 @@ struct SecondSums {
     sum_ns: u64,
 }
 
-impl Record {
-    pub(crate) fn new() -> Record {
-        Record {
+impl LoadMeasurements {
+    pub(crate) fn new() -> LoadMeasurements {
+        LoadMeasurements {
             histogram: latency_histogram(),
             seconds: Vec::new(),
             error_counts: BTreeMap::new(),
@@ -60,8 +60,8 @@ impl Record {
         }
     }
 
-    pub(crate) fn kind(&mut self, name: &'static str) -> &mut Kind {
-        self.kinds.entry(name).or_insert_with(Kind::new)
+    pub(crate) fn kind(&mut self, name: &'static str) -> &mut KindMeasurements {
+        self.kinds.entry(name).or_insert_with(KindMeasurements::new)
     }
 
     pub(crate) fn count(&mut self, counter: &'static str, more: u64) {
@@ -107,7 +107,7 @@ impl Record {
     }
 
     /// Adds the latencies, errors and counters that another thread has measured.
-    pub(crate) fn merge(&mut self, other: Record) {
+    pub(crate) fn merge(&mut self, other: LoadMeasurements) {
         self.histogram
             .add(&other.histogram)
             .expect("invariant: all histograms here have the same bounds");
@@ -139,7 +139,7 @@ impl Record {
         }
     }
 
-    pub(crate) fn kinds(&self) -> Vec<report::Kind> {
+    pub(crate) fn kinds(&self) -> Vec<report::RequestKindReport> {
         self.kinds.iter().map(|(name, kind)| kind.report(name)).collect()
     }
 
@@ -156,9 +156,9 @@ impl Record {
     }
 }
 
-impl Kind {
-    fn new() -> Kind {
-        Kind { histogram: latency_histogram(), errors: 0, span: None }
+impl KindMeasurements {
+    fn new() -> KindMeasurements {
+        KindMeasurements { histogram: latency_histogram(), errors: 0, span: None }
     }
 
     pub(crate) fn ended(&mut self, begin: Instant, end: Instant) {
@@ -176,7 +176,7 @@ impl Kind {
         self.span = Some((first.min(begin), last.max(end)));
     }
 
-    fn merge(&mut self, other: &Kind) {
+    fn merge(&mut self, other: &KindMeasurements) {
         self.histogram
             .add(&other.histogram)
             .expect("invariant: all histograms here have the same bounds");
@@ -186,11 +186,11 @@ impl Kind {
         }
     }
 
-    fn report(&self, name: &str) -> report::Kind {
+    fn report(&self, name: &str) -> report::RequestKindReport {
         let count = self.histogram.len();
         let span = self.span.map_or_else(Default::default, |(begin, end)| end - begin);
         let seconds = span.as_secs_f64();
-        report::Kind {
+        report::RequestKindReport {
             name: name.into(),
             count,
             errors: self.errors,
@@ -221,13 +221,14 @@ mod tests {
     #[test]
     fn merged_records_equal_one_record_of_all() {
         let events = [(1_000, 0, false), (2_500_000_000, 900_000, false), (2_600_000_000, 0, true)];
-        let add = |record: &mut Record, &(now, due, fails): &(u64, u64, bool)| match fails {
+        let add = |record: &mut LoadMeasurements, &(now, due, fails): &(u64, u64, bool)| match fails
+        {
             true => record.failed(now, "error".into()),
             false => record.answered(now, due, 7),
         };
-        let mut one = Record::new();
-        let mut first = Record::new();
-        let mut second = Record::new();
+        let mut one = LoadMeasurements::new();
+        let mut first = LoadMeasurements::new();
+        let mut second = LoadMeasurements::new();
         for (nth, event) in events.iter().enumerate() {
             add(&mut one, event);
             add(if nth % 2 == 0 { &mut first } else { &mut second }, event);
@@ -247,8 +248,8 @@ mod tests {
         let begin = at(0);
         let middle = at(500);
         let end = at(2000);
-        let mut first = Record::new();
-        let mut second = Record::new();
+        let mut first = LoadMeasurements::new();
+        let mut second = LoadMeasurements::new();
         first.kind("event").ended(middle, end);
         second.kind("event").ended(begin, middle);
         second.kind("event").failed();

@@ -8,12 +8,12 @@ use crate::cli::{self, Cli, WorkloadArgs};
 use crate::control;
 use crate::failover::{FailoverPlan, Served};
 use crate::generate::share;
-use crate::load::{Link, Load};
-use crate::record::Record;
+use crate::load::{LoadConnection, ThreadLoad};
+use crate::record::LoadMeasurements;
 use crate::report::timeline::Latencies;
 use crate::scenarios::Scenario;
-use crate::scenarios::site::{Method, Site, ThreadPlan};
-use crate::start::{Begin, Gate, LinePlan, connect_all, executor, process_cpu};
+use crate::scenarios::site::{Method, ScenarioThread, ThreadPlan};
+use crate::start::{Gate, LinePlan, RunStart, connect_all, executor, process_cpu};
 use crate::workload::Workload;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,12 +21,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 use urd_tools::grpc::dial::Dial;
 use urd_tools::grpc::endpoint::Endpoint;
-use urd_tools::progress::Progress;
-use urd_tools::report::{Failover, Latency, Report, histogram_pairs};
+use urd_tools::progress::ProgressLine;
+use urd_tools::report::{BenchmarkReport, FailoverReport, Latency, histogram_pairs};
 use urd_tools::runtime::{self, Timer};
 
 #[derive(Clone)]
-pub(crate) enum Task {
+pub(crate) enum BenchmarkTask {
     /// Independent unary calls of one kind (put or range), which [`load`](crate::load) sends.
     Alike(Workload),
     /// A workload with several steps or streams.
@@ -34,8 +34,8 @@ pub(crate) enum Task {
 }
 
 /// The results of a run.
-pub(crate) struct Finished {
-    pub(crate) report: Report,
+pub(crate) struct FinishedRun {
+    pub(crate) report: BenchmarkReport,
     /// Latencies over time. `None` without `--report`.
     pub(crate) latencies: Option<Latencies>,
     pub(crate) begin: Instant,
@@ -48,22 +48,22 @@ struct Compaction {
     delta: i64,
 }
 
-impl Task {
+impl BenchmarkTask {
     /// The task that the command line describes. Fails for an invalid combination of flags.
-    pub(crate) fn new(cli: &Cli) -> Result<Task, String> {
+    pub(crate) fn new(cli: &Cli) -> Result<BenchmarkTask, String> {
         Ok(match &cli.workload {
-            WorkloadArgs::Put(put) => Task::Alike(Workload::put(put, cli.common.seed)?),
+            WorkloadArgs::Put(put) => BenchmarkTask::Alike(Workload::put(put, cli.common.seed)?),
             WorkloadArgs::Range(range) if cli.workload.is_alike() => {
-                Task::Alike(Workload::range(range, cli.common.seed)?)
+                BenchmarkTask::Alike(Workload::range(range, cli.common.seed)?)
             }
-            _ => Task::Scenario(cli::scenario(cli)?),
+            _ => BenchmarkTask::Scenario(cli::scenario(cli)?),
         })
     }
 
     fn paths(&self) -> &[&'static str] {
         match self {
-            Task::Alike(workload) => std::slice::from_ref(&workload.path),
-            Task::Scenario(_) => &Method::PATHS,
+            BenchmarkTask::Alike(workload) => std::slice::from_ref(&workload.path),
+            BenchmarkTask::Scenario(_) => &Method::PATHS,
         }
     }
 }
@@ -73,8 +73,8 @@ pub(crate) fn run(
     cli: &Cli,
     endpoints: &[Endpoint],
     others: &[Endpoint],
-    task: Task,
-) -> Result<Finished, String> {
+    task: BenchmarkTask,
+) -> Result<FinishedRun, String> {
     let arrivals = Arc::new(Arrivals::new(cli.total(), cli.rate(), cli.common.duration));
     let lines = lines(cli, endpoints, task.paths())?;
     let failover = match cli.common.survive_failover {
@@ -86,7 +86,7 @@ pub(crate) fn run(
     let mut compaction = compaction(&cli.workload, endpoints);
     let gate = Arc::new(Gate::new(threads));
     let job = |(thread, lines)| {
-        let mut record = Record::new();
+        let mut record = LoadMeasurements::new();
         if cli.common.page.report.is_some() {
             record.latencies = Some(Latencies::new());
         }
@@ -98,10 +98,10 @@ pub(crate) fn run(
         move || {
             let executor = executor().inspect_err(|_| gate.fail())?;
             match task {
-                Task::Alike(workload) => {
+                BenchmarkTask::Alike(workload) => {
                     executor.run(run_alike(plan, workload, compaction, arrivals, &gate))
                 }
-                Task::Scenario(scenario) => {
+                BenchmarkTask::Scenario(scenario) => {
                     executor.run(run_scenario(plan, scenario, arrivals, &gate))
                 }
             }
@@ -110,7 +110,7 @@ pub(crate) fn run(
     let jobs = lines.into_iter().enumerate().map(job).collect();
 
     let shown = arrivals.clone();
-    let progress = Progress::start(move || (shown.progress(), shown.taken()));
+    let progress = ProgressLine::start(move || (shown.progress(), shown.taken()));
     let done = on_threads(jobs, &gate);
     drop(progress);
     let cpu_end = process_cpu();
@@ -118,16 +118,16 @@ pub(crate) fn run(
     let longest = failover.map(|plan| plan.served.longest_without_ns(record.end_ns));
     let latencies = record.latencies.take();
     let report = report(cli, endpoints, threads, record, longest, begin, cpu_end);
-    Ok(Finished { report, latencies, begin: arrivals.start() })
+    Ok(FinishedRun { report, latencies, begin: arrivals.start() })
 }
 
 /// Runs each load-generating job on a separate thread. Returns their merged measurements and the start of the run.
 fn on_threads(
-    jobs: Vec<impl FnOnce() -> Result<Option<Record>, String> + Send + 'static>,
+    jobs: Vec<impl FnOnce() -> Result<Option<LoadMeasurements>, String> + Send + 'static>,
     gate: &Gate,
-) -> Result<(Record, Begin), String> {
+) -> Result<(LoadMeasurements, RunStart), String> {
     let handles: Vec<_> = jobs.into_iter().map(thread::spawn).collect();
-    let mut record = Record::new();
+    let mut record = LoadMeasurements::new();
     let mut first_error = None;
     for handle in handles {
         let joined = handle.join().unwrap_or_else(|_| Err("a load thread panicked".into()));
@@ -204,8 +204,8 @@ async fn run_scenario(
     scenario: Arc<dyn Scenario>,
     arrivals: Arc<Arrivals>,
     gate: &Arc<Gate>,
-) -> Result<Option<Record>, String> {
-    let site = Site::open(plan, arrivals, gate.clone());
+) -> Result<Option<LoadMeasurements>, String> {
+    let site = ScenarioThread::open(plan, arrivals, gate.clone());
     let site = site.await.inspect_err(|_| gate.fail())?;
     site.run(scenario.run(site.clone())).await
 }
@@ -217,12 +217,13 @@ async fn run_alike(
     compaction: Option<Compaction>,
     arrivals: Arc<Arrivals>,
     gate: &Gate,
-) -> Result<Option<Record>, String> {
-    let links = connect_all(&plan.lines, Link::connect).await.inspect_err(|_| gate.fail())?;
+) -> Result<Option<LoadMeasurements>, String> {
+    let links =
+        connect_all(&plan.lines, LoadConnection::connect).await.inspect_err(|_| gate.fail())?;
     if !gate.pass(&arrivals) {
         return Ok(None);
     }
-    let load = Load::new(arrivals, workload, plan.lines, plan.failover, plan.record);
+    let load = ThreadLoad::new(arrivals, workload, plan.lines, plan.failover, plan.record);
     let compaction = compaction.map(|c| runtime::spawn_local(compact(load.clone(), c)));
     let record = load.run(links).await;
     if let Some(compaction) = compaction {
@@ -231,7 +232,7 @@ async fn run_alike(
     Ok(Some(record))
 }
 
-async fn compact(load: Rc<Load>, compaction: Compaction) {
+async fn compact(load: Rc<ThreadLoad>, compaction: Compaction) {
     loop {
         Timer::new(compaction.interval).await;
         if let Err(error) = control::compact(&compaction.endpoint, compaction.delta).await {
@@ -244,17 +245,17 @@ fn report(
     cli: &Cli,
     endpoints: &[Endpoint],
     threads: usize,
-    record: Record,
+    record: LoadMeasurements,
     longest_without_answer_ns: Option<u64>,
-    begin: Begin,
+    begin: RunStart,
     cpu_end: Duration,
-) -> Report {
+) -> BenchmarkReport {
     let requests = record.histogram.len();
     let errors = record.error_counts.values().sum();
     let seconds = Duration::from_nanos(record.end_ns).as_secs_f64();
     let cpu_seconds = cpu_end.saturating_sub(begin.cpu).as_secs_f64();
     let per = |amount: f64, of: f64| if of > 0.0 { amount / of } else { 0.0 };
-    Report {
+    BenchmarkReport {
         workload: cli.workload.name().into(),
         endpoints: endpoints.iter().map(|endpoint| endpoint.authority.clone()).collect(),
         conns: cli.common.conns as usize,
@@ -275,7 +276,7 @@ fn report(
         cpu_us_per_request: per(cpu_seconds * 1e6, (requests + errors) as f64),
         over_time: record.over_time(),
         histogram: histogram_pairs(&record.histogram),
-        failover: longest_without_answer_ns.map(|longest_without_answer_ns| Failover {
+        failover: longest_without_answer_ns.map(|longest_without_answer_ns| FailoverReport {
             errors: record.survived_counts.values().sum(),
             error_counts: record.survived_counts.clone(),
             longest_without_answer_ns,

@@ -26,12 +26,12 @@ pub(crate) struct Gate {
     barrier: Barrier,
     /// Whether a load thread could not connect or prepare its scenario. If so, no thread starts the run.
     failed: AtomicBool,
-    pub(crate) begin: OnceLock<Begin>,
+    pub(crate) begin: OnceLock<RunStart>,
 }
 
 /// This process's CPU time and the wall-clock time at the start of a run.
 #[derive(Clone, Copy)]
-pub(crate) struct Begin {
+pub(crate) struct RunStart {
     pub(crate) cpu: Duration,
     pub(crate) unix_seconds: u64,
 }
@@ -59,7 +59,7 @@ impl Gate {
         }
         self.begin.get_or_init(|| {
             let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            Begin { cpu: process_cpu(), unix_seconds: unix.as_secs() }
+            RunStart { cpu: process_cpu(), unix_seconds: unix.as_secs() }
         });
         arrivals.start();
         true

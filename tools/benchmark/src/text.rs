@@ -1,7 +1,7 @@
 //! The report as text, in the form of etcd's benchmark tool.
 
 use std::fmt::{self, Display, Formatter};
-use urd_tools::report::Report;
+use urd_tools::report::BenchmarkReport;
 
 /// The number of equal steps from the fastest to the slowest response in the printed histogram.
 const HISTOGRAM_ROWS: usize = 10;
@@ -12,7 +12,7 @@ const MILLISECOND_NS: f64 = 1e6;
 
 /// Formats a benchmark's report as text, in the layout of etcd's benchmark tool.
 pub(crate) struct Text<'a> {
-    pub(crate) report: &'a Report,
+    pub(crate) report: &'a BenchmarkReport,
     /// `--precise`: print full floating point precision.
     pub(crate) precise: bool,
     /// `--sample`: print a line of figures for every second.
@@ -189,15 +189,17 @@ impl Text<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use urd_tools::report::{Failover, Kind, Latency, Second, histogram_pairs, latency_histogram};
+    use urd_tools::report::{
+        FailoverReport, Latency, RequestKindReport, Second, histogram_pairs, latency_histogram,
+    };
 
-    fn report() -> Report {
+    fn report() -> BenchmarkReport {
         let mut histogram = latency_histogram();
         for nth in 1..=100 {
             histogram.saturating_record(nth * 1_000_000);
         }
         let second = |second, requests| Second { second, requests, ..Second::default() };
-        Report {
+        BenchmarkReport {
             requests: 100,
             seconds: 2.0,
             requests_per_second: 50.0,
@@ -205,11 +207,11 @@ mod tests {
             histogram: histogram_pairs(&histogram),
             started_unix_seconds: 1000,
             over_time: vec![second(0, 60), second(1, 40)],
-            ..Report::default()
+            ..BenchmarkReport::default()
         }
     }
 
-    fn text(report: &Report, sample: bool) -> String {
+    fn text(report: &BenchmarkReport, sample: bool) -> String {
         Text { report, precise: false, sample }.to_string()
     }
 
@@ -239,15 +241,18 @@ mod tests {
     #[test]
     fn kinds_and_counters_follow() {
         let histogram = report().latency_histogram();
-        let kind = Kind {
+        let kind = RequestKindReport {
             name: "event".into(),
             count: 100,
             per_second: 12.5,
             latency: Latency::of(&histogram),
-            ..Kind::default()
+            ..RequestKindReport::default()
         };
         let counters = [("retries".to_string(), 3)].into();
-        let text = text(&Report { kinds: vec![kind], counters, ..Report::default() }, false);
+        let text = text(
+            &BenchmarkReport { kinds: vec![kind], counters, ..BenchmarkReport::default() },
+            false,
+        );
         for part in ["Of kind event:\n  Count:\t100 (0 failed)", "12.5000", "99.9%:\t100."] {
             assert!(text.contains(part), "{part}: {text}");
         }
@@ -258,8 +263,11 @@ mod tests {
     fn tolerated_errors_are_separate() {
         let error_counts = [("etcdserver: leader changed".to_string(), 3)].into();
         let failover =
-            Failover { errors: 3, error_counts, longest_without_answer_ns: 1_250_000_000 };
-        let text = text(&Report { failover: Some(failover), ..Report::default() }, false);
+            FailoverReport { errors: 3, error_counts, longest_without_answer_ns: 1_250_000_000 };
+        let text = text(
+            &BenchmarkReport { failover: Some(failover), ..BenchmarkReport::default() },
+            false,
+        );
         let expected = "\nSurvived:\n  Errors:\t3\n  Longest time without an answered request:\t\
                         1.2500 secs.\n  [3]\tetcdserver: leader changed\n";
         assert_eq!(text, expected);
@@ -268,7 +276,7 @@ mod tests {
     #[test]
     fn errors_are_grouped() {
         let error_counts = [("lost".to_string(), 3), ("refused".to_string(), 1)].into();
-        let report = Report { errors: 4, error_counts, ..Report::default() };
+        let report = BenchmarkReport { errors: 4, error_counts, ..BenchmarkReport::default() };
         assert_eq!(text(&report, false), "\nError distribution:\n  [3]\tlost\n  [1]\trefused\n");
     }
 }

@@ -4,10 +4,10 @@ use std::io;
 use std::time::Duration;
 
 use urd_client::connect::Connector;
-use urd_client::http1::{Agent, Cause, Limits, Route};
-pub use urd_client::http1::{Answer, Error, HttpRequest, Timeouts};
+pub use urd_client::http1::{Error, HttpAnswer, HttpRequest, Timeouts};
+use urd_client::http1::{HttpAgent, HttpCause, HttpLimits, Route};
 
-use crate::target::Target;
+use crate::target::EndpointTarget;
 use crate::tls::{ClientTls, first_cause};
 
 /// Timeouts of `get`, which serves auxiliary requests such as `/health` and `/metrics`.
@@ -15,7 +15,7 @@ const DEFAULT: Timeouts =
     Timeouts { connect: Duration::from_secs(2), response: Duration::from_secs(5) };
 
 /// `GET path` at an endpoint with or without a scheme.
-pub fn get(endpoint: &str, tls: &ClientTls, path: &str) -> Result<Answer, Error> {
+pub fn get(endpoint: &str, tls: &ClientTls, path: &str) -> Result<HttpAnswer, Error> {
     send(endpoint, tls, HttpRequest::new("GET", path), DEFAULT)
 }
 
@@ -26,14 +26,14 @@ pub fn send(
     tls: &ClientTls,
     mut request: HttpRequest,
     timeouts: Timeouts,
-) -> Result<Answer, Error> {
+) -> Result<HttpAnswer, Error> {
     request.headers.push(("User-Agent", "urd-tools".to_owned()));
     request.headers.push(("Connection", "close".to_owned()));
     let start = || {
-        let target: Target = endpoint.parse()?;
+        let target: EndpointTarget = endpoint.parse()?;
         let encryption = tls.encryption(&target, &target)?;
         let connector = Connector::new(target.server, encryption);
-        Ok::<_, Cause>(Agent::start(Route::direct(connector), timeouts, Limits::NONE)?)
+        Ok::<_, HttpCause>(HttpAgent::start(Route::direct(connector), timeouts, HttpLimits::NONE)?)
     };
     let agent = start().map_err(|error| Error::NotSent(io::Error::other(error.to_string())));
     agent.and_then(|agent| agent.send(request)).map_err(|error| match error {
@@ -75,7 +75,7 @@ mod tests {
     use crate::tls::HTTP_1;
 
     /// Sends a GET to a server that responds with `response` and closes the connection.
-    fn get_from(response: &'static str) -> Result<Answer, Error> {
+    fn get_from(response: &'static str) -> Result<HttpAnswer, Error> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         thread::spawn(move || {

@@ -14,7 +14,7 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 pub struct Secret(String);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Credentials {
+pub enum ClientCredentials {
     #[default]
     None,
     /// A token given by the user.
@@ -56,30 +56,32 @@ impl fmt::Debug for Secret {
     }
 }
 
-impl Credentials {
+impl ClientCredentials {
     /// The credentials of `user`, which may be `NAME:PASSWORD` unless `password` is given. Calls `ask` if there is no
     /// password.
     pub fn of_user<E>(
         user: &Secret,
         password: &Secret,
         ask: impl FnOnce() -> Result<Secret, E>,
-    ) -> Result<Credentials, E> {
+    ) -> Result<ClientCredentials, E> {
         if user.is_empty() {
-            return Ok(Credentials::None);
+            return Ok(ClientCredentials::None);
         }
         let (user, password) = match user.reveal().split_once(':') {
             _ if !password.is_empty() => (user.reveal(), password.clone()),
             Some((user, password)) => (user, Secret(password.to_owned())),
             None => (user.reveal(), ask()?),
         };
-        Ok(Credentials::Password { user: user.to_owned(), password })
+        Ok(ClientCredentials::Password { user: user.to_owned(), password })
     }
 
     /// Drops credentials with an empty name or password: etcd's v3 clients do not log in with them.
-    pub fn if_complete(self) -> Credentials {
+    pub fn if_complete(self) -> ClientCredentials {
         match &self {
-            Credentials::Password { user, password } if user.is_empty() || password.is_empty() => {
-                Credentials::None
+            ClientCredentials::Password { user, password }
+                if user.is_empty() || password.is_empty() =>
+            {
+                ClientCredentials::None
             }
             _ => self,
         }
@@ -117,25 +119,25 @@ fn ask(question: &str) -> io::Result<Secret> {
 mod tests {
     use super::*;
 
-    fn credentials(user: &str, password: &str) -> Credentials {
+    fn credentials(user: &str, password: &str) -> ClientCredentials {
         let ask = || Ok::<_, Infallible>(Secret("asked".into()));
         let user = Secret(user.into());
         let password = Secret(password.into());
-        let Ok(credentials) = Credentials::of_user(&user, &password, ask);
+        let Ok(credentials) = ClientCredentials::of_user(&user, &password, ask);
         credentials.if_complete()
     }
 
     #[test]
     fn passwords_come_from_the_user_flag_or_their_own() {
-        let is = |user: &str, password: &str| Credentials::Password {
+        let is = |user: &str, password: &str| ClientCredentials::Password {
             user: user.into(),
             password: Secret(password.into()),
         };
         assert_eq!(credentials("root:a:b", ""), is("root", "a:b"));
         assert_eq!(credentials("root:a", "b"), is("root:a", "b"), "then the name holds none");
         assert_eq!(credentials("root", ""), is("root", "asked"));
-        assert_eq!(credentials("", "b"), Credentials::None);
-        assert_eq!(credentials("root:", ""), Credentials::None);
+        assert_eq!(credentials("", "b"), ClientCredentials::None);
+        assert_eq!(credentials("root:", ""), ClientCredentials::None);
     }
 
     #[test]

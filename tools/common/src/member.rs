@@ -1,4 +1,4 @@
-//! Members of a cluster as processes. Tests, `torture`, the benches and `localcluster` all launch them with [`Member`].
+//! Members of a cluster as processes. Tests, `torture`, the benches and `localcluster` all launch them with [`MemberProcess`].
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ const LOG_LINES_SHOWN: usize = 15;
 
 /// A cluster member that is run as a child process. It keeps its ports and files while it is stopped.
 #[derive(Debug)]
-pub struct Member {
+pub struct MemberProcess {
     pub name: String,
     /// The certificates with which the member uses TLS for clients and peers. `None` without TLS.
     pub certificates: Option<Certificates>,
@@ -49,29 +49,34 @@ pub fn name(nth: usize) -> String {
 }
 
 /// The value of `--initial-cluster` that lists `members`.
-pub fn initial_cluster(members: &[Member]) -> String {
-    members.iter().map(Member::initial_part).collect::<Vec<_>>().join(",")
+pub fn initial_cluster(members: &[MemberProcess]) -> String {
+    members.iter().map(MemberProcess::initial_part).collect::<Vec<_>>().join(",")
 }
 
 /// The endpoints at which clients in this process reach the `members` of one cluster.
-pub fn endpoints(members: &[Member]) -> io::Result<Vec<Endpoint>> {
+pub fn endpoints(members: &[MemberProcess]) -> io::Result<Vec<Endpoint>> {
     let tls = match members.iter().find_map(|member| member.certificates.as_ref()) {
         Some(certificates) => certificates.client_tls().map_err(io::Error::other)?,
         None => ClientTls::none(HTTP_2),
     };
-    let endpoint = |member: &Member| Endpoint::new(&member.client_url(), &tls);
+    let endpoint = |member: &MemberProcess| Endpoint::new(&member.client_url(), &tls);
     members.iter().map(endpoint).collect::<Result<_, _>>().map_err(io::Error::other)
 }
 
-impl Member {
+impl MemberProcess {
     /// Member `nth`, counted from 0, on free ports of 127.0.0.1. Data and log are in `directory`.
-    pub fn new(directory: &Path, nth: usize) -> Member {
-        Member::on_ports(directory, &name(nth), ports::free(), ports::free())
+    pub fn new(directory: &Path, nth: usize) -> MemberProcess {
+        MemberProcess::on_ports(directory, &name(nth), ports::free(), ports::free())
     }
 
     /// A member on these ports of 127.0.0.1. Its data are in `directory/NAME`, and its log is `directory/NAME.log`.
-    pub fn on_ports(directory: &Path, name: &str, client_port: u16, peer_port: u16) -> Member {
-        Member {
+    pub fn on_ports(
+        directory: &Path,
+        name: &str,
+        client_port: u16,
+        peer_port: u16,
+    ) -> MemberProcess {
+        MemberProcess {
             name: name.to_owned(),
             certificates: None,
             client: format!("127.0.0.1:{client_port}"),
@@ -88,7 +93,7 @@ impl Member {
     }
 
     /// Sets `--initial-cluster` of all `members`, so that they start as one new cluster.
-    pub fn join(members: &mut [Member]) {
+    pub fn join(members: &mut [MemberProcess]) {
         let all = initial_cluster(members);
         for member in members {
             member.initial_cluster.clone_from(&all);

@@ -9,13 +9,13 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const WIDTH: usize = 40;
 
 /// A progress bar on stderr, shown until this value is dropped. Holds `None`, and shows nothing, if stderr is not a terminal.
-pub struct Progress(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
+pub struct ProgressLine(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
 
-impl Progress {
+impl ProgressLine {
     /// Shows the bar if stderr is a terminal. `state` returns the finished part, from 0 to 1, and the number of requests so far.
-    pub fn start(state: impl Fn() -> (f64, u64) + Send + 'static) -> Progress {
+    pub fn start(state: impl Fn() -> (f64, u64) + Send + 'static) -> ProgressLine {
         if !stderr().is_terminal() {
-            return Progress(None);
+            return ProgressLine(None);
         }
         let (stop, stopped) = mpsc::channel::<()>();
         let draw = move || {
@@ -29,11 +29,11 @@ impl Progress {
             }
             stderr().write_all(b"\r\x1b[K").ok();
         };
-        Progress(Some((stop, thread::spawn(draw))))
+        ProgressLine(Some((stop, thread::spawn(draw))))
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressLine {
     /// Removes the bar.
     fn drop(&mut self) {
         if let Some((stop, drawing)) = self.0.take() {

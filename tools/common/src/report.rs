@@ -22,7 +22,7 @@ pub fn latency_histogram() -> Histogram<u64> {
 
 /// The settings and results of one benchmark run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Report {
+pub struct BenchmarkReport {
     /// The subcommand of `benchmark` that was run, such as `put`.
     pub workload: String,
     pub endpoints: Vec<String>,
@@ -54,10 +54,10 @@ pub struct Report {
     pub histogram: Vec<(u64, u64)>,
     /// Errors that `--survive-failover` tolerated. `None` without that flag.
     #[serde(default)]
-    pub failover: Option<Failover>,
+    pub failover: Option<FailoverReport>,
     /// Separate results for each kind of request, and for other timed work, such as watch events or a workload's preparation.
     #[serde(default)]
-    pub kinds: Vec<Kind>,
+    pub kinds: Vec<RequestKindReport>,
     /// Further counts of a workload by name, such as conflicts or received events.
     #[serde(default)]
     pub counters: BTreeMap<String, u64>,
@@ -65,7 +65,7 @@ pub struct Report {
 
 /// The errors that a benchmark run with `--survive-failover` tolerated, and its longest outage.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Failover {
+pub struct FailoverReport {
     /// Number of errors after which a request or a connection was retried at another member.
     pub errors: u64,
     /// How often each error message occurred among the errors that led to a retry at another member.
@@ -76,7 +76,7 @@ pub struct Failover {
 
 /// The results of one kind of request, such as the updates of a mixed workload.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Kind {
+pub struct RequestKindReport {
     pub name: String,
     /// Successful requests. Only these are in the latencies.
     pub count: u64,
@@ -157,7 +157,7 @@ impl Latency {
     }
 }
 
-impl Report {
+impl BenchmarkReport {
     /// Rebuilds the histogram of latencies from the pairs in `histogram`.
     pub fn latency_histogram(&self) -> Histogram<u64> {
         let mut histogram = latency_histogram();
@@ -184,13 +184,13 @@ mod tests {
         for value in [50, 1_000, 1_001, 123_456_789, LATENCY_NS_MAX * 2] {
             histogram.saturating_record(value);
         }
-        let report = Report {
+        let report = BenchmarkReport {
             latency: Latency::of(&histogram),
             histogram: histogram_pairs(&histogram),
-            ..Report::default()
+            ..BenchmarkReport::default()
         };
         let json = serde_json::to_string(&report).unwrap();
-        let read: Report = serde_json::from_str(&json).unwrap();
+        let read: BenchmarkReport = serde_json::from_str(&json).unwrap();
         assert_eq!(read, report);
         assert_eq!(read.latency_histogram(), histogram);
         assert_eq!(Latency::of(&read.latency_histogram()), report.latency);

@@ -15,14 +15,14 @@ use std::str::FromStr;
 pub use urd_client::connect::ServerAddress;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Target {
+pub struct EndpointTarget {
     pub server: ServerAddress,
-    pub security: Security,
+    pub security: TlsUse,
 }
 
 /// Whether connections to an endpoint use TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Security {
+pub enum TlsUse {
     Always,
     Never,
     /// TLS is used if the flags configure it.
@@ -38,39 +38,42 @@ pub enum TargetError {
     Empty(&'static str),
 }
 
-impl FromStr for Target {
+impl FromStr for EndpointTarget {
     type Err = TargetError;
 
-    fn from_str(text: &str) -> Result<Target, TargetError> {
+    fn from_str(text: &str) -> Result<EndpointTarget, TargetError> {
         let text = text.trim();
-        let unix = [("unix:", Security::IfConfigured), ("unixs:", Security::Always)];
+        let unix = [("unix:", TlsUse::IfConfigured), ("unixs:", TlsUse::Always)];
         for (scheme, security) in unix {
             if let Some(path) = text.strip_prefix(scheme) {
                 let path = path.strip_prefix("//").unwrap_or(path);
                 return match path {
                     "" => Err(TargetError::Empty("path")),
-                    path => Ok(Target { server: ServerAddress::Unix(path.into()), security }),
+                    path => {
+                        Ok(EndpointTarget { server: ServerAddress::Unix(path.into()), security })
+                    }
                 };
             }
         }
         let (security, rest) = match text.split_once("://") {
-            None => (Security::IfConfigured, text),
-            Some(("http", rest)) => (Security::Never, rest),
-            Some(("https", rest)) => (Security::Always, rest),
+            None => (TlsUse::IfConfigured, text),
+            Some(("http", rest)) => (TlsUse::Never, rest),
+            Some(("https", rest)) => (TlsUse::Always, rest),
             Some((scheme, _)) => return Err(TargetError::Scheme(scheme.to_owned())),
         };
         let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
         let host_and_port = authority.rsplit('@').next().unwrap_or_default();
         match host_and_port {
             "" => Err(TargetError::Empty("host")),
-            host_and_port => {
-                Ok(Target { server: ServerAddress::Tcp(host_and_port.to_owned()), security })
-            }
+            host_and_port => Ok(EndpointTarget {
+                server: ServerAddress::Tcp(host_and_port.to_owned()),
+                security,
+            }),
         }
     }
 }
 
-impl Target {
+impl EndpointTarget {
     /// The name that the server's certificate must have. For a unix socket it is the file's name, so that TLS works
     /// there too.
     pub fn server_name(&self) -> String {
@@ -100,8 +103,8 @@ fn host(authority: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> (ServerAddress, Security, String) {
-        let target: Target = text.parse().unwrap();
+    fn read(text: &str) -> (ServerAddress, TlsUse, String) {
+        let target: EndpointTarget = text.parse().unwrap();
         let name = target.server_name();
         (target.server, target.security, name)
     }
@@ -111,13 +114,13 @@ mod tests {
         let tcp = |server: &str| ServerAddress::Tcp(server.into());
         let unix = |path: &str| ServerAddress::Unix(path.into());
         for (text, server, security, name) in [
-            ("a:1", tcp("a:1"), Security::IfConfigured, "a"),
-            (" http://a:1/ ", tcp("a:1"), Security::Never, "a"),
-            ("https://me@b.c:2/path?x", tcp("b.c:2"), Security::Always, "b.c"),
-            ("https://[::1]:2", tcp("[::1]:2"), Security::Always, "::1"),
-            ("unix:sock:7", unix("sock:7"), Security::IfConfigured, "sock"),
-            ("unix:///run/urd:7", unix("/run/urd:7"), Security::IfConfigured, "urd"),
-            ("unixs://localhost:7", unix("localhost:7"), Security::Always, "localhost"),
+            ("a:1", tcp("a:1"), TlsUse::IfConfigured, "a"),
+            (" http://a:1/ ", tcp("a:1"), TlsUse::Never, "a"),
+            ("https://me@b.c:2/path?x", tcp("b.c:2"), TlsUse::Always, "b.c"),
+            ("https://[::1]:2", tcp("[::1]:2"), TlsUse::Always, "::1"),
+            ("unix:sock:7", unix("sock:7"), TlsUse::IfConfigured, "sock"),
+            ("unix:///run/urd:7", unix("/run/urd:7"), TlsUse::IfConfigured, "urd"),
+            ("unixs://localhost:7", unix("localhost:7"), TlsUse::Always, "localhost"),
         ] {
             assert_eq!(read(text), (server, security, name.to_owned()), "{text}");
         }
@@ -125,7 +128,7 @@ mod tests {
 
     #[test]
     fn invalid_forms_are_refused() {
-        let error = |text: &str| text.parse::<Target>().unwrap_err().to_string();
+        let error = |text: &str| text.parse::<EndpointTarget>().unwrap_err().to_string();
         assert!(error("ftp://a:1").starts_with("ftp:// is not supported"));
         assert_eq!(error("https://"), "the host is missing");
         assert_eq!(error("unixs:"), "the path is missing");

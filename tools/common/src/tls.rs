@@ -9,9 +9,9 @@ use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
 use urd_client::call::causes;
 pub use urd_client::connect::Encryption;
-use urd_client::tls::{ALERT_RECEIVED, Error, Failure, Flaw, Identity, Settings};
+use urd_client::tls::{ALERT_RECEIVED, Error, Flaw, Settings, TlsFailure, TlsIdentity};
 
-use crate::target::{Security, Target};
+use crate::target::{EndpointTarget, TlsUse};
 
 /// The loaded TLS configuration with which a command-line tool connects to its endpoints.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ pub const HTTP_1: &[u8] = b"http/1.1";
 
 /// Reads the certificate and key files of `settings`.
 fn config(settings: &Settings, protocol: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
-    let identity = Identity::load(settings)?;
+    let identity = TlsIdentity::load(settings)?;
     // Fail early for a CA file without certificates: every handshake would fail, with an error that does not name the file.
     let empty = identity.warnings().into_iter().find(|it| matches!(it.flaw, Flaw::Empty(_)));
     if let Some(warning) = empty
@@ -79,8 +79,8 @@ impl ClientTls {
     /// `first` endpoint uses it for all, whatever their schemes are.
     pub fn encryption(
         &self,
-        target: &Target,
-        first: &Target,
+        target: &EndpointTarget,
+        first: &EndpointTarget,
     ) -> Result<Option<Encryption>, TlsError> {
         let config = match self.config_of(target.security)? {
             Some(config) => Some(config),
@@ -92,11 +92,11 @@ impl ClientTls {
         Ok(Some(Encryption { config, name }))
     }
 
-    fn config_of(&self, security: Security) -> Result<Option<Arc<ClientConfig>>, TlsError> {
+    fn config_of(&self, security: TlsUse) -> Result<Option<Arc<ClientConfig>>, TlsError> {
         match (security, &self.configured) {
-            (Security::Never, _) | (Security::IfConfigured, None) => Ok(None),
+            (TlsUse::Never, _) | (TlsUse::IfConfigured, None) => Ok(None),
             (_, Some(config)) => Ok(Some(config.clone())),
-            (Security::Always, None) => {
+            (TlsUse::Always, None) => {
                 if let Some(config) = self.plain.get() {
                     return Ok(Some(config.clone()));
                 }
@@ -130,7 +130,7 @@ fn within_sentence(error: &str) -> String {
 
 /// The text of a TLS error, with advice on how to fix it. `None` for other errors.
 pub(crate) fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
-    let Some(failure) = Failure::of(error) else {
+    let Some(failure) = TlsFailure::of(error) else {
         // The h2 crate keeps only the text of an error, so look for a TLS alert in the text.
         return refused(&error.to_string());
     };

@@ -2,7 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::failure::Failure;
-use crate::process::State;
+use crate::process::ProcessState;
 use std::io;
 use std::time::Duration;
 use urd_proto::etcdserverpb::StatusResponse;
@@ -13,19 +13,19 @@ use urd_tools::{member, members};
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running member's status, or an error.
-pub(crate) type Answer = Result<StatusResponse, String>;
+pub(crate) type StatusResult = Result<StatusResponse, String>;
 
 /// Requests the status of all running members at the same time. `None` for stopped and paused members.
-pub(crate) fn all(cluster: &Cluster) -> Result<Vec<Option<Answer>>, Failure> {
+pub(crate) fn all(cluster: &Cluster) -> Result<Vec<Option<StatusResult>>, Failure> {
     let members = &cluster.settings.members;
     let failed = |error: io::Error| Failure::Failed(error.to_string());
     let endpoints = member::endpoints(&cluster.launchers()).map_err(failed)?;
     let running = endpoints.into_iter().enumerate();
-    let running = running.filter(|(nth, _)| members[*nth].state() == State::Running);
+    let running = running.filter(|(nth, _)| members[*nth].state() == ProcessState::Running);
     let (places, endpoints): (Vec<_>, Vec<_>) = running.unzip();
     let executor = Executor::new().map_err(failed)?;
     let responses = executor.run(members::statuses(&endpoints, TIMEOUT));
-    let mut all: Vec<Option<Answer>> = members.iter().map(|_| None).collect();
+    let mut all: Vec<Option<StatusResult>> = members.iter().map(|_| None).collect();
     for (nth, response) in places.into_iter().zip(responses) {
         all[nth] = Some(response.map_err(|error| error.to_string()));
     }

@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, LOCK_FILE, STATE_FILE, TLS_DIR};
 use crate::failure::Failure;
-use crate::process::State;
+use crate::process::ProcessState;
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
@@ -10,7 +10,7 @@ use std::path::Path;
 pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Failure> {
     let cluster = Cluster::open(dir)?;
     let members = &cluster.settings.members;
-    if let Some(member) = members.iter().find(|member| member.state() != State::Stopped) {
+    if let Some(member) = members.iter().find(|member| member.state() != ProcessState::Stopped) {
         return Err(Failure::Refused(format!("{} runs; stop it first", member.name)));
     }
     // Remove only the cluster's own files: the directory may contain files of the user.

@@ -4,7 +4,7 @@
 //! whole, at once after the start of each process.
 
 use crate::failure::Failure;
-use crate::process::{Process, State};
+use crate::process::{Process, ProcessState};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::Write;
@@ -19,15 +19,15 @@ pub(crate) const TLS_DIR: &str = "tls";
 
 /// The content of `cluster.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Settings {
+pub(crate) struct ClusterFile {
     pub(crate) server: PathBuf,
     /// Flags that the user gave for every member.
     pub(crate) flags: Vec<String>,
-    pub(crate) members: Vec<Member>,
+    pub(crate) members: Vec<ClusterFileMember>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Member {
+pub(crate) struct ClusterFileMember {
     pub(crate) name: String,
     pub(crate) client_port: u16,
     pub(crate) peer_port: u16,
@@ -41,13 +41,13 @@ pub(crate) struct Member {
 /// A local cluster with the lock on its directory. Other commands wait until the `Cluster` is dropped.
 pub(crate) struct Cluster {
     pub(crate) dir: PathBuf,
-    pub(crate) settings: Settings,
+    pub(crate) settings: ClusterFile,
     _lock: File,
 }
 
-impl Member {
-    pub(crate) fn state(&self) -> State {
-        self.process.as_ref().map_or(State::Stopped, Process::state)
+impl ClusterFileMember {
+    pub(crate) fn state(&self) -> ProcessState {
+        self.process.as_ref().map_or(ProcessState::Stopped, Process::state)
     }
 
     pub(crate) fn client_url(&self) -> String {
@@ -73,7 +73,7 @@ impl Cluster {
     /// Opens the cluster in `dir` or creates it with `settings`. Returns whether it is new.
     pub(crate) fn open_or_create(
         dir: &Path,
-        settings: impl FnOnce() -> Result<Settings, Failure>,
+        settings: impl FnOnce() -> Result<ClusterFile, Failure>,
     ) -> Result<(Cluster, bool), Failure> {
         let existing = dir.join(STATE_FILE).is_file();
         if !existing && dir.exists() && fs::read_dir(dir).is_ok_and(|mut all| all.next().is_some())
@@ -127,10 +127,10 @@ impl Cluster {
     }
 
     /// The files, URLs and flags of all members, in the order of `settings.members`.
-    pub(crate) fn launchers(&self) -> Vec<member::Member> {
-        let launcher = |stored: &Member| member::Member {
+    pub(crate) fn launchers(&self) -> Vec<member::MemberProcess> {
+        let launcher = |stored: &ClusterFileMember| member::MemberProcess {
             certificates: self.certificates(),
-            ..member::Member::on_ports(
+            ..member::MemberProcess::on_ports(
                 &self.dir,
                 &stored.name,
                 stored.client_port,
@@ -138,7 +138,7 @@ impl Cluster {
             )
         };
         let mut launchers: Vec<_> = self.settings.members.iter().map(launcher).collect();
-        member::Member::join(&mut launchers);
+        member::MemberProcess::join(&mut launchers);
         launchers
     }
 
@@ -162,7 +162,7 @@ fn lock(dir: &Path) -> Result<File, Failure> {
     Ok(file)
 }
 
-fn read(dir: &Path) -> Result<Option<Settings>, Failure> {
+fn read(dir: &Path) -> Result<Option<ClusterFile>, Failure> {
     let path = dir.join(STATE_FILE);
     let text = match fs::read(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -180,8 +180,8 @@ fn absolute(dir: &Path) -> Result<PathBuf, Failure> {
 mod tests {
     use super::*;
 
-    fn settings() -> Settings {
-        let member = |name: &str, client_port| Member {
+    fn settings() -> ClusterFile {
+        let member = |name: &str, client_port| ClusterFileMember {
             name: name.into(),
             client_port,
             peer_port: client_port + 1,
@@ -189,7 +189,7 @@ mod tests {
             process: None,
         };
         let members = vec![member("infra1", 1), member("infra2", 3)];
-        Settings { server: "/bin/urd".into(), flags: vec!["--x".into()], members }
+        ClusterFile { server: "/bin/urd".into(), flags: vec!["--x".into()], members }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use crate::ask;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
-use crate::process::{Process, State};
+use crate::process::{Process, ProcessState};
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::process::CommandExt;
@@ -71,7 +71,7 @@ impl Cluster {
         loop {
             let Some((nth, why)) = self.not_ready(places)? else { return Ok(()) };
             let member = &self.settings.members[nth];
-            let ended = member.state() == State::Stopped;
+            let ended = member.state() == ProcessState::Stopped;
             if ended || Instant::now() >= deadline {
                 let why = if ended { "it ended".into() } else { why };
                 let log = self.log(nth);

@@ -25,7 +25,7 @@ mod stop;
 
 use clap::{Parser, Subcommand};
 use failure::Failure;
-use process::Action;
+use process::SignalAction;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -85,9 +85,9 @@ fn run(cli: &Cli, out: &mut impl Write) -> Result<(), Failure> {
         Command::Status(args) => status::run(&cli.dir, args, out),
         Command::Stop(args) => stop::run(&cli.dir, args, out),
         Command::Restart(args) => restart::run(&cli.dir, args, out),
-        Command::Kill(args) => signal::run(&cli.dir, args, Action::Kill, out),
-        Command::Pause(args) => signal::run(&cli.dir, args, Action::Pause, out),
-        Command::Resume(args) => signal::run(&cli.dir, args, Action::Resume, out),
+        Command::Kill(args) => signal::run(&cli.dir, args, SignalAction::Kill, out),
+        Command::Pause(args) => signal::run(&cli.dir, args, SignalAction::Pause, out),
+        Command::Resume(args) => signal::run(&cli.dir, args, SignalAction::Resume, out),
         Command::Logs(args) => logs::run(&cli.dir, args, out),
         Command::Clean => clean::run(&cli.dir, out),
     }

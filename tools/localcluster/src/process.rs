@@ -25,14 +25,14 @@ pub(crate) struct Process {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum ProcessState {
     Running,
     Paused,
     Stopped,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum SignalAction {
     /// Asks the process to exit, with SIGTERM.
     Terminate,
     Kill,
@@ -47,22 +47,22 @@ impl Process {
         Some(Process { pid, start_ticks: Stat::of(pid)?.start_ticks, program: program.into() })
     }
 
-    pub(crate) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> ProcessState {
         let Some(stat) = Stat::of(self.pid).filter(|stat| stat.start_ticks == self.start_ticks)
         else {
-            return State::Stopped;
+            return ProcessState::Stopped;
         };
         match stat.state {
             // A zombie counts as stopped: it has ended, and only its exit status is not read yet.
-            'Z' | 'X' => State::Stopped,
-            _ if !self.runs_its_program() => State::Stopped,
-            'T' | 't' => State::Paused,
-            _ => State::Running,
+            'Z' | 'X' => ProcessState::Stopped,
+            _ if !self.runs_its_program() => ProcessState::Stopped,
+            'T' | 't' => ProcessState::Paused,
+            _ => ProcessState::Running,
         }
     }
 
     /// Sends this process the Unix signals that carry out `action`. Returns false if the process has already ended.
-    pub(crate) fn signal(&self, action: Action) -> Result<bool, String> {
+    pub(crate) fn signal(&self, action: SignalAction) -> Result<bool, String> {
         let failed = |errno: Errno| format!("process {}: {errno}", self.pid);
         let Some(pid) = Pid::from_raw(self.pid) else { return Ok(false) };
         let descriptor = match pidfd_open(pid, PidfdFlags::empty()) {
@@ -70,15 +70,15 @@ impl Process {
             Err(Errno::SRCH) => return Ok(false),
             Err(errno) => return Err(failed(errno)),
         };
-        if self.state() == State::Stopped {
+        if self.state() == ProcessState::Stopped {
             return Ok(false);
         }
         let signals: &[Signal] = match action {
             // A paused process handles SIGTERM only when it is resumed.
-            Action::Terminate => &[Signal::TERM, Signal::CONT],
-            Action::Kill => &[Signal::KILL],
-            Action::Pause => &[Signal::STOP],
-            Action::Resume => &[Signal::CONT],
+            SignalAction::Terminate => &[Signal::TERM, Signal::CONT],
+            SignalAction::Kill => &[Signal::KILL],
+            SignalAction::Pause => &[Signal::STOP],
+            SignalAction::Resume => &[Signal::CONT],
         };
         for signal in signals {
             match pidfd_send_signal(&descriptor, *signal) {
@@ -91,7 +91,7 @@ impl Process {
     }
 
     /// Waits until the process is in `state`, for at most `timeout`. Returns whether it is.
-    pub(crate) fn wait_for(&self, state: State, timeout: Duration) -> bool {
+    pub(crate) fn wait_for(&self, state: ProcessState, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         while self.state() != state {
             if Instant::now() >= deadline {
@@ -126,22 +126,22 @@ mod tests {
         let program = fs::canonicalize("/bin/sleep").unwrap();
         let child = Command::new(&program).arg("1000").spawn().unwrap();
         let process = Process::of_child(child.id(), &program).unwrap();
-        assert!(process.wait_for(State::Running, TIMEOUT));
+        assert!(process.wait_for(ProcessState::Running, TIMEOUT));
         (child, process)
     }
 
     #[test]
     fn states_follow_the_signals() {
         let (mut child, process) = sleeper();
-        assert_eq!(process.signal(Action::Pause), Ok(true));
-        assert!(process.wait_for(State::Paused, TIMEOUT));
-        assert_eq!(process.signal(Action::Resume), Ok(true));
-        assert!(process.wait_for(State::Running, TIMEOUT));
-        assert_eq!(process.signal(Action::Pause), Ok(true));
-        assert_eq!(process.signal(Action::Terminate), Ok(true), "a paused one, too");
-        assert!(process.wait_for(State::Stopped, TIMEOUT), "though nobody waited for it");
+        assert_eq!(process.signal(SignalAction::Pause), Ok(true));
+        assert!(process.wait_for(ProcessState::Paused, TIMEOUT));
+        assert_eq!(process.signal(SignalAction::Resume), Ok(true));
+        assert!(process.wait_for(ProcessState::Running, TIMEOUT));
+        assert_eq!(process.signal(SignalAction::Pause), Ok(true));
+        assert_eq!(process.signal(SignalAction::Terminate), Ok(true), "a paused one, too");
+        assert!(process.wait_for(ProcessState::Stopped, TIMEOUT), "though nobody waited for it");
         child.wait().unwrap();
-        assert_eq!(process.signal(Action::Kill), Ok(false));
+        assert_eq!(process.signal(SignalAction::Kill), Ok(false));
     }
 
     #[test]
@@ -150,10 +150,10 @@ mod tests {
         let later = Process { start_ticks: process.start_ticks + 1, ..process.clone() };
         let other = Process { program: "/bin/other".into(), ..process.clone() };
         for other_process in [later, other] {
-            assert_eq!(other_process.state(), State::Stopped);
-            assert_eq!(other_process.signal(Action::Kill), Ok(false));
+            assert_eq!(other_process.state(), ProcessState::Stopped);
+            assert_eq!(other_process.signal(SignalAction::Kill), Ok(false));
         }
-        assert_eq!(process.state(), State::Running);
+        assert_eq!(process.state(), ProcessState::Running);
         child.kill().unwrap();
         child.wait().unwrap();
     }

@@ -2,7 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::failure::Failure;
-use crate::process::{Action, State};
+use crate::process::{ProcessState, SignalAction};
 use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub(crate) struct Args {
 pub(crate) fn run(
     dir: &Path,
     args: &Args,
-    action: Action,
+    action: SignalAction,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let cluster = Cluster::open(dir)?;
@@ -29,9 +29,9 @@ pub(crate) fn run(
     let not_running = || Failure::Refused(format!("{name}: not running"));
     let process = member.process.as_ref().ok_or_else(not_running)?;
     let (becomes, done) = match action {
-        Action::Terminate | Action::Kill => (State::Stopped, "killed"),
-        Action::Pause => (State::Paused, "paused"),
-        Action::Resume => (State::Running, "resumed"),
+        SignalAction::Terminate | SignalAction::Kill => (ProcessState::Stopped, "killed"),
+        SignalAction::Pause => (ProcessState::Paused, "paused"),
+        SignalAction::Resume => (ProcessState::Running, "resumed"),
     };
     let signalled = process.signal(action);
     if !signalled.map_err(|error| Failure::Failed(format!("{name}: {error}")))? {

@@ -1,8 +1,8 @@
 //! `localcluster start`: creates a cluster, or starts a stopped one.
 
-use crate::cluster::{Cluster, Member, Settings, TLS_DIR};
+use crate::cluster::{Cluster, ClusterFile, ClusterFileMember, TLS_DIR};
 use crate::failure::Failure;
-use crate::process::State;
+use crate::process::ProcessState;
 use clap::value_parser;
 use std::fs;
 use std::io::Write;
@@ -51,7 +51,9 @@ pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), F
     let (mut cluster, new) = Cluster::open_or_create(dir, || args.settings())?;
     let all: Vec<usize> = (0..cluster.settings.members.len()).collect();
     for member in &cluster.settings.members {
-        if let (State::Running | State::Paused, Some(process)) = (member.state(), &member.process) {
+        if let (ProcessState::Running | ProcessState::Paused, Some(process)) =
+            (member.state(), &member.process)
+        {
             let name = &member.name;
             let pid = process.pid;
             return Err(Failure::Refused(format!("{name}: already running, process {pid}")));
@@ -71,7 +73,8 @@ pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), F
         cluster.launch(nth)?;
     }
     cluster.wait_until_ready(&all, args.timeout)?;
-    let urls: Vec<String> = cluster.settings.members.iter().map(Member::client_url).collect();
+    let urls: Vec<String> =
+        cluster.settings.members.iter().map(ClusterFileMember::client_url).collect();
     let urls = urls.join(",");
     writeln!(out, "{} members run; clients: --endpoints={urls}", all.len())?;
     if let Some(certificates) = cluster.certificates() {
@@ -96,7 +99,7 @@ fn quoted(path: &Path) -> String {
 }
 
 impl Args {
-    fn settings(&self) -> Result<Settings, Failure> {
+    fn settings(&self) -> Result<ClusterFile, Failure> {
         let members = self.members.unwrap_or(MEMBERS_DEFAULT);
         if self.base_port.is_none() && members > MEMBERS_WELL_KNOWN_MAX {
             return Err(Failure::Refused(format!(
@@ -105,21 +108,27 @@ impl Args {
         }
         let server = self.server.as_deref().map_or_else(server_beside_us, find_server)?;
         let members = (0..members).map(|nth| self.member(nth)).collect();
-        Ok(Settings { server, flags: self.flags.clone(), members })
+        Ok(ClusterFile { server, flags: self.flags.clone(), members })
     }
 
-    fn member(&self, nth: u16) -> Member {
+    fn member(&self, nth: u16) -> ClusterFileMember {
         let client_port = match (self.base_port, nth) {
             (Some(base), _) => base + nth * PORT_STEP,
             (None, 0) => PORT_WELL_KNOWN,
             (None, _) => PORT_WELL_KNOWN + (nth + 1) * PORT_STEP_WELL_KNOWN,
         };
         let name = member::name(nth.into());
-        Member { name, client_port, peer_port: client_port + 1, tls: self.tls, process: None }
+        ClusterFileMember {
+            name,
+            client_port,
+            peer_port: client_port + 1,
+            tls: self.tls,
+            process: None,
+        }
     }
 
     /// Fails if arguments differ from those of the first start.
-    fn check_same(&self, settings: &Settings) -> Result<(), Failure> {
+    fn check_same(&self, settings: &ClusterFile) -> Result<(), Failure> {
         let server = self.server.as_deref().map(find_server).transpose()?;
         let wanted = self.base_port.map(|_| self.member(0).client_port);
         let differs = [

@@ -1,9 +1,9 @@
 //! `localcluster status`: prints the members' processes and status.
 
-use crate::ask::{self, Answer};
-use crate::cluster::{Cluster, Member};
+use crate::ask::{self, StatusResult};
+use crate::cluster::{Cluster, ClusterFileMember};
 use crate::failure::Failure;
-use crate::process::State;
+use crate::process::ProcessState;
 use clap::ValueEnum;
 use serde::Serialize;
 use std::io::Write;
@@ -53,9 +53,9 @@ pub(crate) fn run(dir: &Path, args: &Args, out: &mut impl Write) -> Result<(), F
     Ok(())
 }
 
-fn row(member: &Member, response: Option<Answer>) -> Row {
+fn row(member: &ClusterFileMember, response: Option<StatusResult>) -> Row {
     let state = member.state();
-    let process = if state == State::Stopped { None } else { member.process.as_ref() };
+    let process = if state == ProcessState::Stopped { None } else { member.process.as_ref() };
     let (status, error) = match response {
         Some(Ok(status)) => (Some(status), None),
         Some(Err(error)) => (None, Some(error)),
@@ -66,9 +66,9 @@ fn row(member: &Member, response: Option<Answer>) -> Row {
         name: member.name.clone(),
         pid: process.map(|process| process.pid),
         state: match state {
-            State::Running => "running",
-            State::Paused => "paused",
-            State::Stopped => "stopped",
+            ProcessState::Running => "running",
+            ProcessState::Paused => "paused",
+            ProcessState::Stopped => "stopped",
         },
         client_url: member.client_url(),
         leads: status.map(is_leader),
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn columns_align_and_errors_follow() {
-        let member = |name: &str, client_port| Member {
+        let member = |name: &str, client_port| ClusterFileMember {
             name: name.into(),
             client_port,
             peer_port: 1,

@@ -2,7 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::failure::Failure;
-use crate::process::{Action, State};
+use crate::process::{ProcessState, SignalAction};
 use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
@@ -33,7 +33,8 @@ impl Cluster {
         let mut signalled = Vec::new();
         for &nth in places {
             let member = &self.settings.members[nth];
-            let signal = member.process.as_ref().map(|process| process.signal(Action::Terminate));
+            let signal =
+                member.process.as_ref().map(|process| process.signal(SignalAction::Terminate));
             match signal.transpose() {
                 Ok(Some(true)) => signalled.push(nth),
                 Ok(_) => {}
@@ -43,7 +44,7 @@ impl Cluster {
         for &nth in &signalled {
             let member = &self.settings.members[nth];
             let process = member.process.as_ref();
-            if !process.is_none_or(|process| process.wait_for(State::Stopped, timeout)) {
+            if !process.is_none_or(|process| process.wait_for(ProcessState::Stopped, timeout)) {
                 let name = &member.name;
                 return Err(Failure::Failed(format!(
                     "{name} still runs after {timeout:?}; kill ends it at once"

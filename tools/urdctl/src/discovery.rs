@@ -1,6 +1,6 @@
 //! Endpoints from SRV records, by etcdctl's rules: `--discovery-srv`, `--discovery-srv-name`, `--insecure-discovery`.
 
-use urd_client::dns::{self, Found, Server};
+use urd_client::dns::{self, SrvLookup, SrvTarget};
 use urd_client::tls::ServerDomain;
 
 /// The service name in the SRV records of the members' client ports.
@@ -39,8 +39,8 @@ impl Discovery {
         self.judge(&found)
     }
 
-    fn judge(&self, found: &Found) -> Result<Vec<String>, String> {
-        let (usable, ignored): (Vec<&Server>, Vec<&Server>) =
+    fn judge(&self, found: &SrvLookup) -> Result<Vec<String>, String> {
+        let (usable, ignored): (Vec<&SrvTarget>, Vec<&SrvTarget>) =
             found.servers.iter().partition(|server| server.is_encrypted || self.is_insecure);
         for server in &ignored {
             eprintln!("ignoring discovered insecure endpoint \"{server}\"");
@@ -62,16 +62,17 @@ mod tests {
 
     #[test]
     fn servers_without_tls_are_ignored_unless_allowed() {
-        let server = |is_encrypted, port| Server { is_encrypted, host: "a".to_owned(), port };
-        let found = Found { servers: vec![server(true, 1), server(false, 2)], missing: Vec::new() };
-        let judge = |is_insecure, found: &Found| {
+        let server = |is_encrypted, port| SrvTarget { is_encrypted, host: "a".to_owned(), port };
+        let found =
+            SrvLookup { servers: vec![server(true, 1), server(false, 2)], missing: Vec::new() };
+        let judge = |is_insecure, found: &SrvLookup| {
             let domain = "example.com".to_owned();
             let name = String::new();
             Discovery { domain, name, is_insecure }.judge(found)
         };
         assert_eq!(judge(true, &found).unwrap(), ["https://a:1", "http://a:2"]);
         assert_eq!(judge(false, &found).unwrap(), ["https://a:1"]);
-        let plain = Found { servers: vec![server(false, 2)], missing: Vec::new() };
+        let plain = SrvLookup { servers: vec![server(false, 2)], missing: Vec::new() };
         assert!(judge(false, &plain).unwrap_err().contains("--discovery-srv=example.com finds no"));
     }
 }

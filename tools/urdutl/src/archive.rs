@@ -9,15 +9,15 @@ use futures_lite::future::block_on;
 use urd_base::ids::Revision;
 use urd_formats::archive::catalogue;
 use urd_formats::archive::restore::{plan, restore};
-use urd_formats::archive::{Source, Time};
+use urd_formats::archive::{ArchiveSource, UtcTime};
 use urd_server::start::new_member::NewMember;
 use urd_wal::disk::plain::PlainDisk;
 
 use crate::archive_list::list;
-use crate::archive_location::{Location, open, warn_of_skipped};
+use crate::archive_location::{ArchiveArgs, open, warn_of_skipped};
 use crate::failure::{Failure, complain};
 use crate::output::Format;
-use crate::target::Target;
+use crate::target::NewMemberArgs;
 use crate::{archive_log, archive_verify};
 
 #[derive(Debug, clap::Subcommand)]
@@ -36,7 +36,7 @@ pub(crate) enum Command {
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
     #[command(flatten)]
-    location: Location,
+    location: ArchiveArgs,
 }
 
 /// Create a member's data directory from an archive, as of any revision or time
@@ -58,13 +58,13 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
     /// Restore the state at this time, like 2026-03-01T12:00:00Z [default: the newest state]
-    #[arg(long, value_name = "TIME", value_parser = Time::parse, conflicts_with = "to_revision")]
-    to_time: Option<Time>,
+    #[arg(long, value_name = "TIME", value_parser = UtcTime::parse, conflicts_with = "to_revision")]
+    to_time: Option<UtcTime>,
     /// Only print the revisions and times that can be restored
     #[arg(long)]
     list: bool,
     #[command(flatten)]
-    target: Target,
+    target: NewMemberArgs,
 }
 
 pub(crate) fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Failure> {
@@ -82,9 +82,9 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<()
         return list(&archive, Format::Simple, out);
     }
     let moment = match (args.to_revision, args.to_time) {
-        (Some(revision), _) => catalogue::Target::Revision(Revision(revision)),
-        (None, Some(time)) => catalogue::Target::Time(check_time(&archive, time)?),
-        (None, None) => catalogue::Target::Newest,
+        (Some(revision), _) => catalogue::RestoreTarget::Revision(Revision(revision)),
+        (None, Some(time)) => catalogue::RestoreTarget::Time(check_time(&archive, time)?),
+        (None, None) => catalogue::RestoreTarget::Newest,
     };
     // Check that the archive has the revision or time before any directory is created.
     plan(&archive, moment)?;
@@ -92,7 +92,7 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<()
     let target = args.target.resolve()?;
     let place = target.data_dir.display().to_string();
     let member = NewMember::begin(target)?;
-    let tree_dir = member.tree_dir();
+    let tree_dir = member.engine_dir();
     let disk = PlainDisk::open(&tree_dir)
         .map_err(|error| Failure::Unusable(format!("open {}: {error}", tree_dir.display())))?;
     let restored = block_on(restore(&archive, moment, disk))?;
@@ -104,13 +104,13 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<()
 }
 
 /// Refuses a time in the future, and warns of one after the end of the archive.
-fn check_time(archive: &Source, time: Time) -> Result<Time, Failure> {
-    if time > Time::now() {
+fn check_time(archive: &ArchiveSource, time: UtcTime) -> Result<UtcTime, Failure> {
+    if time > UtcTime::now() {
         return Err(Failure::Unusable(format!("--to-time {time} lies in the future")));
     }
     if let Some(end) = archive.newest_span().map(|span| span.end().time)
         && end < time
-        && plan(archive, catalogue::Target::Newest).is_ok()
+        && plan(archive, catalogue::RestoreTarget::Newest).is_ok()
     {
         complain(&format!("warning: the archive ends at {end}: restoring its newest state"));
     }

@@ -3,8 +3,10 @@
 use std::io::{self, Write};
 
 use serde::Serialize;
-use urd_formats::archive::Source;
-use urd_formats::archive::catalogue::{NotArchived, Series, SeriesId, Span, Standing, UNNAMED};
+use urd_formats::archive::ArchiveSource;
+use urd_formats::archive::catalogue::{
+    NotArchived, RestorableSpan, Series, SeriesId, Standing, UNNAMED,
+};
 use urd_formats::archive::restore::check_files;
 
 use crate::failure::{Failure, complain};
@@ -34,7 +36,7 @@ impl Listed {
         let id = series.id();
         let descent = series.descent().unwrap_or_default();
         let spans = series.spans();
-        let of_span = |span: &Span| {
+        let of_span = |span: &RestorableSpan| {
             let newest = span.newest();
             let is_passed = Some(span) != spans.last() && series.rival_of(span).is_some();
             Self {
@@ -74,7 +76,11 @@ impl Listed {
     }
 }
 
-pub(crate) fn list(archive: &Source, format: Format, out: &mut impl Write) -> Result<(), Failure> {
+pub(crate) fn list(
+    archive: &ArchiveSource,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
     let choice = archive.choice();
     let default = choice.as_ref().ok().map(|choice| choice.series.id());
     let mut lines: Vec<(&Series, Listed)> = Vec::new();

@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 
 use urd_formats::archive::catalogue::NotArchived;
 use urd_formats::archive::restore::RestoreError;
-use urd_formats::archive::{Error, Source};
+use urd_formats::archive::{ArchiveSource, Error};
 use urd_store::storage;
 
 use crate::failure::{Failure, complain};
 
 // The archive to read, and its decryption key. A doc comment would become the help text of every command.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Location {
+pub(crate) struct ArchiveArgs {
     /// The archive: a member's --archive-dir or a copy of it, or the cluster's --archive-url
     #[arg(value_name = "DIR|URL")]
     pub(crate) archive: PathBuf,
@@ -23,18 +23,18 @@ pub(crate) struct Location {
     pub(crate) timeline: Option<String>,
 }
 
-impl Location {
-    pub(crate) fn open(&self) -> Result<Source, Failure> {
+impl ArchiveArgs {
+    pub(crate) fn open(&self) -> Result<ArchiveSource, Failure> {
         Ok(open(&self.archive, self.identity.as_deref())?.with_timeline(self.timeline.clone()))
     }
 }
 
-pub(crate) fn open(archive: &Path, identity: Option<&Path>) -> Result<Source, Failure> {
-    Ok(Source::open(archive, identity).map_err(RestoreError::File)?)
+pub(crate) fn open(archive: &Path, identity: Option<&Path>) -> Result<ArchiveSource, Failure> {
+    Ok(ArchiveSource::open(archive, identity).map_err(RestoreError::File)?)
 }
 
 /// Warns of the timelines that the command leaves out.
-pub(crate) fn warn_of_skipped(archive: &Source) {
+pub(crate) fn warn_of_skipped(archive: &ArchiveSource) {
     for skipped in archive.choice().map(|choice| choice.skipped).unwrap_or_default() {
         complain(&format!("warning: {skipped}"));
     }
@@ -45,7 +45,7 @@ impl From<RestoreError> for Failure {
         match error {
             RestoreError::File(Error::Damaged { .. })
             | RestoreError::NotArchived(NotArchived::Incomplete { .. })
-            | RestoreError::Storage(storage::Failure::Refused(_)) => Failure::damaged(error),
+            | RestoreError::Storage(storage::EngineError::Refused(_)) => Failure::damaged(error),
             RestoreError::Store(fault) => fault.into(),
             RestoreError::Storage(error) => error.into(),
             other => Failure::unusable(other),

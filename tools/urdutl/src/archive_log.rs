@@ -16,14 +16,14 @@ use signal_hook::low_level::emulate_default_handler;
 use tempfile::TempDir;
 use urd_base::go::quote;
 use urd_base::ids::Revision;
-use urd_formats::archive::catalogue::{NotArchived, Span};
-use urd_formats::archive::changes::{Window, for_each_change};
+use urd_formats::archive::catalogue::{NotArchived, RestorableSpan};
+use urd_formats::archive::changes::{ChangeWindow, for_each_change};
 use urd_formats::archive::restore::check_files;
-use urd_formats::archive::{Source, Time};
-use urd_store::Version;
+use urd_formats::archive::{ArchiveSource, UtcTime};
+use urd_store::StoredVersion;
 use urd_wal::disk::plain::PlainDisk;
 
-use crate::archive_location::{Location, warn_of_skipped};
+use crate::archive_location::{ArchiveArgs, warn_of_skipped};
 use crate::failure::{Failure, complain};
 use crate::output::Format;
 
@@ -35,7 +35,7 @@ use crate::output::Format;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    location: Location,
+    location: ArchiveArgs,
     /// Print only the changes of this key [default: all keys]
     key: Option<OsString>,
     /// Print the changes of all keys that begin with KEY
@@ -48,11 +48,11 @@ pub(crate) struct Args {
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
     /// Print only changes at or after this time, like 2026-03-01T12:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = Time::parse)]
-    from_time: Option<Time>,
+    #[arg(long, value_name = "TIME", value_parser = UtcTime::parse)]
+    from_time: Option<UtcTime>,
     /// Print only changes at or before this time
-    #[arg(long, value_name = "TIME", value_parser = Time::parse)]
-    to_time: Option<Time>,
+    #[arg(long, value_name = "TIME", value_parser = UtcTime::parse)]
+    to_time: Option<UtcTime>,
     /// Print each value instead of its size
     #[arg(long)]
     values: bool,
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
         )));
     }
     let scratch = create_scratch().map_err(unusable)?;
-    let mut last = None::<&Span>;
+    let mut last = None::<&RestorableSpan>;
     for span in spans.iter().filter(|span| window.overlaps(span)) {
         let begin = span.begin().revision;
         if last.is_none() && begin > Revision(1) && !window.begins_after(span.begin()) {
@@ -120,15 +120,15 @@ pub(crate) fn unusable(error: io::Error) -> Failure {
 
 fn print_span(
     args: &Args,
-    archive: &Source,
-    span: &Span,
-    window: &Window,
+    archive: &ArchiveSource,
+    span: &RestorableSpan,
+    window: &ChangeWindow,
     scratch: &Path,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     let disk = PlainDisk::open(scratch).map_err(unusable)?;
-    let print = |time, change: Version<'_>| {
+    let print = |time, change: StoredVersion<'_>| {
         if !args.has(&change.key) {
             return ControlFlow::Continue(());
         }
@@ -144,16 +144,16 @@ fn print_span(
 }
 
 impl Args {
-    fn window(&self) -> Result<Window, Failure> {
+    fn window(&self) -> Result<ChangeWindow, Failure> {
         let first = self.from_revision.unwrap_or(1);
         let last = self.to_revision.unwrap_or(i64::MAX);
-        let times = self.from_time.unwrap_or_default()..=self.to_time.unwrap_or(Time(u64::MAX));
+        let times = self.from_time.unwrap_or_default()..=self.to_time.unwrap_or(UtcTime(u64::MAX));
         for (name, is_empty) in [("revision", first > last), ("time", times.is_empty())] {
             if is_empty {
                 return Err(Failure::Arguments(format!("--from-{name} is after --to-{name}")));
             }
         }
-        Ok(Window { revisions: Revision(first)..=Revision(last), times })
+        Ok(ChangeWindow { revisions: Revision(first)..=Revision(last), times })
     }
 
     fn has(&self, key: &[u8]) -> bool {
@@ -163,7 +163,7 @@ impl Args {
     }
 }
 
-fn text(time: Time, change: &Version<'_>, values: bool) -> String {
+fn text(time: UtcTime, change: &StoredVersion<'_>, values: bool) -> String {
     let revision = change.mod_revision;
     let key = quote(&change.key);
     match change.value.map(|record| record.value) {
@@ -173,7 +173,7 @@ fn text(time: Time, change: &Version<'_>, values: bool) -> String {
     }
 }
 
-fn object(time: Time, change: &Version<'_>, values: bool) -> String {
+fn object(time: UtcTime, change: &StoredVersion<'_>, values: bool) -> String {
     let mut object = json!({
         "time": time.to_string(),
         "revision": change.mod_revision.0,

@@ -8,16 +8,16 @@ use futures_lite::future::block_on;
 use urd_base::ids::Revision;
 use urd_base::url::Url;
 use urd_client::tls;
-use urd_client::{Client, Login, Password, Source};
-use urd_formats::archive::catalogue::Target;
+use urd_client::{Client, Login, Password, SourceCluster};
+use urd_formats::archive::catalogue::RestoreTarget;
 use urd_formats::archive::restore::restore;
 use urd_proto::etcdserverpb::{CompactionRequest, HashKvRequest, HashKvResponse};
 use urd_store::Store;
 use urd_store::command::{Batch, BatchBuilder, Command};
-use urd_tools::login::{Credentials, Secret, ask_password};
+use urd_tools::login::{ClientCredentials, Secret, ask_password};
 use urd_wal::disk::plain::PlainDisk;
 
-use crate::archive_location::{Location, warn_of_skipped};
+use crate::archive_location::{ArchiveArgs, warn_of_skipped};
 use crate::archive_log::{create_scratch, unusable};
 use crate::failure::Failure;
 use crate::member::check_store;
@@ -34,7 +34,7 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    location: Location,
+    location: ArchiveArgs,
     /// Client URLs of the cluster to compare the archive with [default: no comparison]
     #[arg(long, value_name = "URLS", value_delimiter = ',', value_parser = endpoint)]
     endpoints: Vec<Url>,
@@ -73,7 +73,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         client.as_ref().zip(newest).map(|(client, revision)| request_hash(client, revision));
     let scratch = create_scratch().map_err(unusable)?;
     let disk = PlainDisk::open(scratch.path()).map_err(unusable)?;
-    let mut restored = block_on(restore(&source, Target::Newest, disk))?;
+    let mut restored = block_on(restore(&source, RestoreTarget::Newest, disk))?;
     check_store(&restored.store)?;
     let revision = restored.moment.revision.0;
     let time = restored.moment.time;
@@ -134,7 +134,8 @@ impl Args {
             ..tls::Settings::default()
         };
         let login = self.login()?;
-        let source = Source { endpoints: self.endpoints.clone(), tls, login, ca_flag: "cacert" };
+        let source =
+            SourceCluster { endpoints: self.endpoints.clone(), tls, login, ca_flag: "cacert" };
         Client::start(&source).map(Some).map_err(Failure::unusable)
     }
 
@@ -150,12 +151,13 @@ impl Args {
             }));
         }
         let password = or_variable(self.password.as_ref(), "PASSWORD").unwrap_or_default();
-        let credentials = Credentials::of_user(&user, &password, || ask_password("Password: "));
+        let credentials =
+            ClientCredentials::of_user(&user, &password, || ask_password("Password: "));
         Ok(match credentials.map_err(Failure::unusable)? {
-            Credentials::Password { user, password } => {
+            ClientCredentials::Password { user, password } => {
                 Some(Login { user, password: Password::Text(password.reveal().to_owned()) })
             }
-            Credentials::None | Credentials::Token(_) => None,
+            ClientCredentials::None | ClientCredentials::Token(_) => None,
         })
     }
 }

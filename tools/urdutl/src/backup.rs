@@ -14,7 +14,7 @@ use urd_store::storage::{self, CheckpointFile};
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
 use crate::failure::{Failure, complain};
-use crate::member::{Directories, Member, check_store};
+use crate::member::{Directories, OfflineMember, check_store};
 
 /// Opens a backup, or a member's data, as an etcd database. `accepts_loss` allows a checkpoint without its log, with a warning.
 pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure> {
@@ -27,8 +27,8 @@ pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure>
     let data_dir = directory.join("../..");
     let is_of_member = file.is_symlink() && file.ends_with("db") && is_beside_member(directory);
     let directories = Directories { data_dir, wal_dir: None };
-    let member = if is_of_member { Some(Member::open(&directories)?) } else { None };
-    let has_log = |member: &Member| member.log_dir.read_dir().is_ok_and(|it| it.count() > 0);
+    let member = if is_of_member { Some(OfflineMember::open(&directories)?) } else { None };
+    let has_log = |member: &OfflineMember| member.log_dir.read_dir().is_ok_and(|it| it.count() > 0);
     let mut store = match member.as_ref() {
         Some(member) if has_log(member) => member.replayed()?,
         Some(member) => without_log(file, member.store()?, accepts_loss)?,

@@ -10,7 +10,7 @@ use urd_member::raft::replay::{decode_batch, for_each_entry};
 use urd_store::{Stamp, Store};
 
 use crate::failure::Failure;
-use crate::member::{Directories, Log, Member, check_store, replay, verified};
+use crate::member::{Directories, OfflineLog, OfflineMember, check_store, replay, verified};
 
 /// Verify checkpoint and log in full, and print what is damaged
 ///
@@ -24,7 +24,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let member = Member::open(&args.directories)?;
+    let member = OfflineMember::open(&args.directories)?;
     let mut faults = Faults::default();
     let identity = faults.record(member.identity())?;
     if let Some(None) = identity {
@@ -82,7 +82,7 @@ impl Faults {
     }
 }
 
-fn describe_log(log: &Log, out: &mut impl Write) -> Result<(), Failure> {
+fn describe_log(log: &OfflineLog, out: &mut impl Write) -> Result<(), Failure> {
     let it = log.checked();
     let first = it.first;
     let last = it.last;
@@ -111,7 +111,7 @@ fn check_checkpoint(engine: Engine, out: &mut impl Write) -> Result<Store, Failu
 }
 
 /// Decodes every entry. Checks that terms never fall, and that the log agrees with `stamp`, the checkpoint's last index and term.
-fn check_entries(log: &Log, stamp: Stamp, faults: &mut Faults) -> Result<(), Failure> {
+fn check_entries(log: &OfflineLog, stamp: Stamp, faults: &mut Faults) -> Result<(), Failure> {
     let entries = log.entries();
     let mut last_term = 0;
     for_each_entry(&entries, entries.first(), entries.last(), |entry| {

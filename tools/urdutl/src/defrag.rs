@@ -9,7 +9,7 @@ use urd_store::Store;
 use urd_store::storage;
 
 use crate::failure::{Failure, complain};
-use crate::member::Member;
+use crate::member::OfflineMember;
 
 /// Give the space of a stopped member's compacted data back to the file system
 ///
@@ -23,7 +23,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let place = args.data_dir.display();
-    let member = Member::of(DataDir::open_existing(&args.data_dir)?, None);
+    let member = OfflineMember::of(DataDir::open_existing(&args.data_dir)?, None);
     if member.identity()?.is_none() {
         let database = args.data_dir.join(MEMBER).join("snap/db");
         Database::open(&database).map_err(|error| crate::backup::failure(&database, error))?;

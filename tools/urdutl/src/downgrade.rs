@@ -9,7 +9,7 @@ use urd_store::storage;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
 use crate::failure::Failure;
-use crate::member::{Directories, Member, check_store};
+use crate::member::{Directories, OfflineMember, check_store};
 
 /// Make a stopped member's data readable for an earlier release of Urd
 ///
@@ -25,7 +25,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let Directories { data_dir, wal_dir } = &args.directories;
     let place = data_dir.display();
-    let member = Member::of(DataDir::open_existing(data_dir)?, wal_dir.as_deref());
+    let member = OfflineMember::of(DataDir::open_existing(data_dir)?, wal_dir.as_deref());
     if member.identity()?.is_none() {
         return Err(Failure::Unusable(format!("{place} has no member of Urd")));
     }

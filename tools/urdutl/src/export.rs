@@ -9,8 +9,8 @@ use urd_store::members;
 
 use crate::failure::Failure;
 use crate::import::cluster_of_one;
-use crate::member::{Directories, Member, check_store};
-use crate::target::Target;
+use crate::member::{Directories, OfflineMember, check_store};
+use crate::target::NewMemberArgs;
 
 /// Create a data directory for etcd 3.4 to 3.7
 ///
@@ -44,7 +44,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let member = Member::open(&args.directories)?;
+    let member = OfflineMember::open(&args.directories)?;
     let mut store = member.replayed()?;
     check_store(&store)?;
     let own = member.identity()?.map_or(0, |identity| identity.member_id);
@@ -64,7 +64,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let name = name.clone().unwrap_or_else(|| own.name.clone());
     let urls = urls.clone().unwrap_or_else(|| own.peer_ur_ls.join(","));
     let cluster = initial_cluster.clone().unwrap_or_else(|| cluster_of_one(&name, &urls));
-    let identity = Target {
+    let identity = NewMemberArgs {
         data_dir: Some(args.to.clone()),
         wal_dir: None,
         name,

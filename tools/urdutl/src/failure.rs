@@ -8,7 +8,7 @@ use urd_base::command_line::is_called;
 use urd_base::error::Rejected;
 use urd_member::raft::Fatal;
 use urd_server::data_dir::DataDirError;
-use urd_store::Fault;
+use urd_store::StoreFault;
 use urd_store::storage;
 use urd_wal::ReadError;
 
@@ -81,10 +81,10 @@ impl From<DataDirError> for Failure {
     }
 }
 
-impl From<storage::Failure> for Failure {
-    fn from(error: storage::Failure) -> Failure {
+impl From<storage::EngineError> for Failure {
+    fn from(error: storage::EngineError) -> Failure {
         match error {
-            storage::Failure::Damaged(_) => Failure::damaged(error),
+            storage::EngineError::Damaged(_) => Failure::damaged(error),
             _ => Failure::unusable(error),
         }
     }
@@ -114,8 +114,8 @@ impl From<Fatal> for Failure {
     }
 }
 
-impl From<Fault> for Failure {
-    fn from(fault: Fault) -> Failure {
+impl From<StoreFault> for Failure {
+    fn from(fault: StoreFault) -> Failure {
         match fault.is_newer() {
             true => Failure::unusable(fault),
             false => Failure::damaged(fault),

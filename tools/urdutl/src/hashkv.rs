@@ -9,7 +9,7 @@ use urd_formats::etcd::restore;
 
 use crate::backup;
 use crate::failure::Failure;
-use crate::member::{Directories, Member, check_store};
+use crate::member::{Directories, OfflineMember, check_store};
 use crate::output::{self, Format, Row};
 
 /// Print HashKV of a backup, or the HashKV that a server would return after starting from a data directory
@@ -40,7 +40,7 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     }
     let format = format.of_document()?;
     let data_dir = args.data_dir.clone().expect("invariant: clap requires it without a file");
-    let member = Member::open(&Directories { data_dir, wal_dir: args.wal_dir.clone() })?;
+    let member = OfflineMember::open(&Directories { data_dir, wal_dir: args.wal_dir.clone() })?;
     let store = if args.checkpoint_only { member.store()? } else { member.replayed()? };
     check_store(&store)?;
     let found = store.view().hash_kv(Revision(args.rev))?;

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use urd_formats::etcd::buckets::Member;
-use urd_formats::etcd::import::{Error, Report, Source};
+use urd_formats::etcd::import::{Error, EtcdFiles, ReplayReport};
 use urd_formats::etcd::{history, restore};
 use urd_server::start::new_member::{self, NewMember};
 
 use crate::failure::{Failure, complain};
-use crate::target::Target;
+use crate::target::NewMemberArgs;
 
 /// Create a member's data directory from that of a stopped etcd member
 ///
@@ -49,7 +49,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     new_member::check_place(&args.data_dir, args.wal_dir.as_deref())?;
-    let source = Source::open(&args.from, args.from_wal_dir.as_deref())?;
+    let source = EtcdFiles::open(&args.from, args.from_wal_dir.as_deref())?;
     if let Some(torn) = &source.log.torn {
         complain(&format!(
             "warning: {}: the record at offset {} is not whole, as after a crash, and is left out",
@@ -81,7 +81,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
 }
 
 /// The new member's settings. Its name and URLs default to those of the etcd member with the id `own`, if that was the only one.
-fn target(args: &Args, own: u64, report: &Report) -> Result<Target, Failure> {
+fn target(args: &Args, own: u64, report: &ReplayReport) -> Result<NewMemberArgs, Failure> {
     let Args { name, initial_cluster, initial_advertise_peer_urls: urls, .. } = args;
     let members = &report.members;
     let own = members.get(&own);
@@ -95,7 +95,7 @@ fn target(args: &Args, own: u64, report: &Report) -> Result<Target, Failure> {
     let name = name.clone().unwrap_or_else(|| own_name.to_owned());
     let urls = urls.clone().unwrap_or_else(|| own.peer_urls.join(","));
     let cluster = initial_cluster.clone().unwrap_or_else(|| cluster_of_one(&name, &urls));
-    Ok(Target {
+    Ok(NewMemberArgs {
         // Rebuild the path from its components, to drop a trailing slash.
         data_dir: Some(args.data_dir.components().collect()),
         wal_dir: args.wal_dir.clone(),
@@ -112,7 +112,7 @@ pub(crate) fn cluster_of_one(name: &str, urls: &str) -> String {
     members.join(",")
 }
 
-fn flags_needed(own: Option<&Member>, report: &Report) -> String {
+fn flags_needed(own: Option<&Member>, report: &ReplayReport) -> String {
     let members = report.members.len();
     let last = report.last;
     let mut text = format!(

@@ -34,10 +34,10 @@ pub(crate) struct Directories {
 /// Maximum number of damaged pages that are reported.
 const DAMAGES_MAX: usize = 1000;
 
-pub(crate) type Log = Offline<ReadOnlyDisk>;
+pub(crate) type OfflineLog = Offline<ReadOnlyDisk>;
 
 /// A member's data directory, locked against a server as long as this value lives.
-pub(crate) struct Member {
+pub(crate) struct OfflineMember {
     data_dir: DataDir,
     /// The directory that has `identity.json`.
     path: PathBuf,
@@ -46,19 +46,19 @@ pub(crate) struct Member {
     pub(crate) tree_dir: PathBuf,
 }
 
-impl Member {
-    pub(crate) fn open(directories: &Directories) -> Result<Member, Failure> {
-        Ok(Member::of(
+impl OfflineMember {
+    pub(crate) fn open(directories: &Directories) -> Result<OfflineMember, Failure> {
+        Ok(OfflineMember::of(
             DataDir::open_read_only(&directories.data_dir)?,
             directories.wal_dir.as_deref(),
         ))
     }
 
-    pub(crate) fn of(data_dir: DataDir, wal_dir: Option<&Path>) -> Member {
+    pub(crate) fn of(data_dir: DataDir, wal_dir: Option<&Path>) -> OfflineMember {
         let path = data_dir.state_dir();
         let log_dir = data_dir.log_dir(wal_dir);
-        let tree_dir = urd_config::tree_dir(&path);
-        Member { data_dir, path, wal_dir: wal_dir.map(Path::to_owned), log_dir, tree_dir }
+        let tree_dir = urd_config::engine_dir(&path);
+        OfflineMember { data_dir, path, wal_dir: wal_dir.map(Path::to_owned), log_dir, tree_dir }
     }
 
     /// Moves the member's files to where earlier releases find them.
@@ -102,7 +102,7 @@ impl Member {
         changed.and(give().map_err(failed))
     }
 
-    pub(crate) fn log(&self) -> Result<Log, Failure> {
+    pub(crate) fn log(&self) -> Result<OfflineLog, Failure> {
         self.data_dir.check_log(self.wal_dir.as_deref())?;
         let known_end = log_end::read(&self.path).inspect_err(|warning| warn(warning));
         let disk = ReadOnlyDisk::new(&self.log_dir);
@@ -131,7 +131,7 @@ impl Member {
     }
 
     /// Gives a store what a start gives it before the log: the first members, and the history on which the founders have agreed.
-    pub(crate) fn found(&self, log: &Log, store: &mut Store) -> Result<(), Failure> {
+    pub(crate) fn found(&self, log: &OfflineLog, store: &mut Store) -> Result<(), Failure> {
         if let Some(identity) = self.identity()? {
             bootstrap::begin(store, &identity, &log.entries());
         }
@@ -166,7 +166,7 @@ pub(crate) fn check_store(store: &Store) -> Result<(), Failure> {
 /// Applies the log's committed entries to `store`. The checksums of the store's files must have been verified.
 pub(crate) fn replay(
     identity: Option<&StoredIdentity>,
-    log: &Log,
+    log: &OfflineLog,
     store: &mut Store,
 ) -> Result<(), Failure> {
     let entries = log.entries();

@@ -3,10 +3,10 @@
 use std::io::Write;
 
 use urd_server::data_dir::DataDir;
-use urd_server::takeover::back::{self, Error, Options, Revert};
+use urd_server::takeover::back::{self, Error, Revert, RevertOptions};
 
 use crate::failure::{Failure, complain};
-use crate::member::{Directories, Member};
+use crate::member::{Directories, OfflineMember};
 
 const REMOVING_V2: &str =
     "To remove such keys, start Urd once, stop it, and revert with --without-v2";
@@ -43,10 +43,11 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         }
         return Ok(writeln!(out, "{place} is a data directory of etcd")?);
     }
-    let member = Member::of(data_dir, wal_dir);
+    let member = OfflineMember::of(data_dir, wal_dir);
     let data = read(&member)?;
     let revision = data.store.revision();
-    let options = Options { has_v2: !args.without_v2, drops_uncommitted: args.drop_uncommitted };
+    let options =
+        RevertOptions { has_v2: !args.without_v2, drops_uncommitted: args.drop_uncommitted };
     let keeps_v2 = options.has_v2 && data.store.view().v2_has_nodes();
     let kept = revert.run(data, options)?;
     if keeps_v2 {
@@ -59,14 +60,14 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     Ok(writeln!(out, "Urd's files are kept in {}{}", kept.display(), log.unwrap_or_default())?)
 }
 
-fn read(member: &Member) -> Result<back::Member, Failure> {
+fn read(member: &OfflineMember) -> Result<back::RevertedMember, Failure> {
     let missing = || Failure::Unusable("the data directory has no member".to_owned());
     let identity = member.identity()?.ok_or_else(missing)?;
     let log = member.log()?;
     let mut store = member.store()?;
     crate::member::replay(Some(&identity), &log, &mut store)?;
     crate::member::check_store(&store)?;
-    Ok(back::Member::new(identity, &log, store)?)
+    Ok(back::RevertedMember::new(identity, &log, store)?)
 }
 
 impl From<Error> for Failure {

@@ -13,7 +13,7 @@ use urd_tools::size::show_size;
 use crate::backup::{self, failure};
 use crate::failure::{Failure, complain};
 use crate::output::{Format, Row};
-use crate::target::Target;
+use crate::target::NewMemberArgs;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -43,7 +43,7 @@ pub(crate) struct RestoreArgs {
     /// The backup: of etcd 3.4 to 3.7, or of Urd
     file: PathBuf,
     #[command(flatten)]
-    target: Target,
+    target: NewMemberArgs,
     /// Do not compare the file with the hash at its end. A copy of a member's database has none
     #[arg(long)]
     skip_hash_check: bool,

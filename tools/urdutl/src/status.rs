@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use serde_json::{Value, json};
-use urd_base::history::{History, Timeline};
+use urd_base::history::{ClusterHistory, Timeline};
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::version::Version;
 use urd_member::raft::entry::decode_hard_state;
@@ -11,10 +11,10 @@ use urd_member::raft::replay::for_each_entry;
 use urd_server::data_dir::StoredIdentity;
 use urd_store::command::{Batch, Command, raised_version};
 use urd_store::mirror::Step;
-use urd_store::{Statistics, Store, View};
+use urd_store::{EngineStatistics, Store, View};
 
 use crate::failure::{Failure, complain};
-use crate::member::{Directories, Log, Member};
+use crate::member::{Directories, OfflineLog, OfflineMember};
 use crate::output::{self, Format};
 
 /// Print the cluster and member ids, revisions and raft indexes in a data directory, without verifying all pages
@@ -25,7 +25,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(), Failure> {
-    let member = Member::open(&args.directories)?;
+    let member = OfflineMember::open(&args.directories)?;
     let identity = member.identity()?.as_ref().map(identity);
     let engine = member.checkpoint()?;
     let sizes = engine.statistics();
@@ -59,7 +59,7 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
 
 /// The highest cluster version in the store and in any entry of the log, committed or not. A release that does not
 /// support this version cannot use the data.
-fn cluster_version(store: &Store, log: &Log) -> Result<Version, Failure> {
+fn cluster_version(store: &Store, log: &OfflineLog) -> Result<Version, Failure> {
     let entries = log.entries();
     let mut highest = store.members().version();
     for_each_entry(&entries, entries.first(), entries.last(), |entry| {
@@ -81,7 +81,11 @@ fn identity(stored: &StoredIdentity) -> Value {
 }
 
 /// The history as a start would find it. Verifies the files and applies the log only if an entry after the checkpoint changes it.
-fn newest_history(member: &Member, store: &Store, log: &Log) -> Result<Option<History>, Failure> {
+fn newest_history(
+    member: &OfflineMember,
+    store: &Store,
+    log: &OfflineLog,
+) -> Result<Option<ClusterHistory>, Failure> {
     let entries = log.entries();
     let first = entries.first().max(store.applied().next().0);
     let mut is_changed = false;
@@ -105,7 +109,7 @@ fn changes_history(command: &Command) -> bool {
 }
 
 /// The origin, the timeline, and the place at which that has left its parent.
-fn history(history: &History) -> Value {
+fn history(history: &ClusterHistory) -> Value {
     let is_pending = history.timeline == Timeline::PENDING;
     json!({
         "origin": history.origin.to_string(),
@@ -119,7 +123,7 @@ fn history(history: &History) -> Value {
     })
 }
 
-fn checkpoint(view: &View, sizes: &Statistics) -> Value {
+fn checkpoint(view: &View, sizes: &EngineStatistics) -> Value {
     json!({
         // The checkpoint's sequence number. 0 for an earlier release's B+tree, whose sizes are printed as converted in memory.
         "number": sizes.checkpoint,
@@ -138,7 +142,7 @@ fn checkpoint(view: &View, sizes: &Statistics) -> Value {
     })
 }
 
-fn log_numbers(log: &Log) -> Result<Value, Failure> {
+fn log_numbers(log: &OfflineLog) -> Result<Value, Failure> {
     let checked = log.checked();
     let state = log.hard_state().map(decode_hard_state).transpose().map_err(Failure::damaged)?;
     Ok(json!({

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use urd_base::url;
-use urd_config::{Config, Loaded};
+use urd_config::{Config, LoadedCommand};
 use urd_server::start::bootstrap;
 use urd_server::start::new_member;
 
@@ -13,7 +13,7 @@ use crate::failure::{Failure, is_etcdutl};
 
 // Flags for the member to create, as in etcdutl. Not a doc comment: clap would show that as the help of each command with them.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Target {
+pub(crate) struct NewMemberArgs {
     /// The data directory to create. It must be new or empty [default: --name plus `.urd`, or `.etcd` when run as etcdutl]
     #[arg(long, value_name = "DIR", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub(crate) data_dir: Option<PathBuf>,
@@ -34,9 +34,9 @@ pub(crate) struct Target {
     pub(crate) initial_advertise_peer_urls: String,
 }
 
-impl Target {
+impl NewMemberArgs {
     /// Checks the flags, and computes the ids of the member and the cluster, as a server does at its first start.
-    pub(crate) fn resolve(&self) -> Result<new_member::Target, Failure> {
+    pub(crate) fn resolve(&self) -> Result<new_member::NewMemberTarget, Failure> {
         let flag = |name: &str, value: &dyn AsRef<std::ffi::OsStr>| {
             let mut flag = OsString::from(format!("--{name}="));
             flag.push(value.as_ref());
@@ -57,13 +57,14 @@ impl Target {
         if let Some(directory) = &self.wal_dir {
             arguments.push(flag("wal-dir", directory));
         }
-        let Loaded::Run { config, .. } = Config::load(arguments, []).map_err(Failure::unusable)?
+        let LoadedCommand::Run { config, .. } =
+            Config::load(arguments, []).map_err(Failure::unusable)?
         else {
             unreachable!("invariant: no flag asks for help");
         };
         let are_same = |urls: &[_], others: &[_]| Ok(url::are_equivalent(urls, others));
         config.validate_first_start(are_same).map_err(Failure::unusable)?;
-        Ok(new_member::Target {
+        Ok(new_member::NewMemberTarget {
             data_dir: config.data_dir.clone(),
             wal_dir: config.wal_dir.clone(),
             identity: bootstrap::of_new_cluster(&config),

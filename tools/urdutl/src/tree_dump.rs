@@ -4,10 +4,10 @@ use std::ffi::OsString;
 use std::io::{self, Write};
 use std::ops::ControlFlow;
 
-use urd_store::{Version, for_each_version};
+use urd_store::{StoredVersion, for_each_version};
 
 use crate::failure::Failure;
-use crate::member::{Directories, Member};
+use crate::member::{Directories, OfflineMember};
 use crate::show;
 
 /// Print the store's applied index, revisions and key count, then each version of each key, the newest version first
@@ -29,7 +29,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
-    let member = Member::open(&args.directories)?;
+    let member = OfflineMember::open(&args.directories)?;
     let store = if args.replay { member.replayed()? } else { member.store()? };
     let view = store.view();
     if !args.keys_only {
@@ -59,7 +59,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     ended.break_value().map_or(Ok(()), |error| Err(error.into()))
 }
 
-fn write_version(version: &Version<'_>, out: &mut impl Write) -> io::Result<()> {
+fn write_version(version: &StoredVersion<'_>, out: &mut impl Write) -> io::Result<()> {
     write!(out, "{} mod={}.{}", show::key(&version.key), version.mod_revision, version.sub)?;
     match &version.value {
         None => writeln!(out, " deleted"),

@@ -7,7 +7,7 @@ use urd_member::raft::entry::decode_hard_state;
 use urd_member::raft::replay;
 
 use crate::failure::Failure;
-use crate::member::{Directories, Member};
+use crate::member::{Directories, OfflineMember};
 use crate::show;
 
 /// Print the log: the hard state, then each entry with its index, term and requests
@@ -27,7 +27,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     // `member` holds the lock that keeps servers out of the data directory until the dump ends.
-    let member = Member::open(&args.directories)?;
+    let member = OfflineMember::open(&args.directories)?;
     let log = member.log()?;
     match log.hard_state() {
         Some(bytes) => {

@@ -12,8 +12,8 @@
 //! | power cut at any operation | [`MemoryDisk::crash_at`] | keep all acknowledged |
 //! | torn, lost, reordered writes | [`MemoryDisk::after_crash`] | keep all acknowledged |
 //! | a killed process, late writes | [`MemoryDisk::after_kill`] | keep all acknowledged |
-//! | a failed or short write | [`Fault::Fail`], [`Fault::Short`] | refuse everything after it |
-//! | a write lost or misplaced | [`Fault::Drop`], [`Fault::Misdirect`] | refuse to open |
+//! | a failed or short write | [`InjectedFault::Fail`], [`InjectedFault::Short`] | refuse everything after it |
+//! | a write lost or misplaced | [`InjectedFault::Drop`], [`InjectedFault::Misdirect`] | refuse to open |
 //! | flipped bits | [`MemoryDisk::corrupt`] | refuse to open |
 //! | a full disk | [`MemoryDisk::set_capacity`] | refuse before it accepts |
 //! | slow, reordered completions | [`MemoryDisk::set_latency`] | acknowledge in order |
@@ -34,7 +34,7 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use self::random::Random;
-use super::{Disk, File, Listed, ReadDisk};
+use super::{DirectoryEntry, Disk, File, ReadDisk};
 
 /// The unit that a device writes atomically: a torn write is torn between two sectors.
 pub const SECTOR_BYTES: usize = 512;
@@ -61,7 +61,7 @@ enum Durability {
 
 /// A fault injected into one operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum InjectedFault {
     /// The operation returns an error and does nothing.
     Fail,
     /// A write stops half-way and returns how much it wrote.
@@ -150,7 +150,7 @@ struct State {
     /// Number of writes, syncs and directory changes that have begun. Faults and power cuts are scheduled by this count.
     operations: u64,
     crash_at: Option<u64>,
-    faults: BTreeMap<u64, Fault>,
+    faults: BTreeMap<u64, InjectedFault>,
     capacity: u64,
     latency: Latency,
     random: Random,
@@ -187,7 +187,7 @@ impl MemoryDisk {
     }
 
     /// Injects `fault` into the disk's operation `number`. Writes, syncs and directory changes are counted from 0.
-    pub fn fail_at(&self, number: u64, fault: Fault) {
+    pub fn fail_at(&self, number: u64, fault: InjectedFault) {
         self.state.borrow_mut().faults.insert(number, fault);
     }
 
@@ -369,7 +369,7 @@ impl State {
         self.crash_at.is_some_and(|number| self.operations > number)
     }
 
-    fn begin(&mut self) -> Option<Fault> {
+    fn begin(&mut self) -> Option<InjectedFault> {
         let fault = self.faults.get(&self.operations).copied();
         self.operations += 1;
         self.land_orphan();
@@ -499,11 +499,13 @@ impl ReadDisk for MemoryDisk {
         name.to_owned()
     }
 
-    async fn list(&self) -> io::Result<Vec<Listed>> {
+    async fn list(&self) -> io::Result<Vec<DirectoryEntry>> {
         alive(&self.state).await;
         let state = self.state.borrow();
-        let listed =
-            |(name, inode)| Listed { name: String::clone(name), bytes: state.length(inode) };
+        let listed = |(name, inode)| DirectoryEntry {
+            name: String::clone(name),
+            bytes: state.length(inode),
+        };
         Ok(state.names.iter().map(listed).collect())
     }
 
@@ -611,10 +613,10 @@ impl MemoryFile {
         }
         let fault = state.begin();
         match fault {
-            None | Some(Fault::Drop) => {}
-            Some(Fault::Fail) => return Err(io::Error::other("injected fault")),
-            Some(Fault::Short) => data.truncate(data.len() / 2),
-            Some(Fault::Misdirect(further)) => offset += further,
+            None | Some(InjectedFault::Drop) => {}
+            Some(InjectedFault::Fail) => return Err(io::Error::other("injected fault")),
+            Some(InjectedFault::Short) => data.truncate(data.len() / 2),
+            Some(InjectedFault::Misdirect(further)) => offset += further,
         }
         let length = data.len();
         let grows = (offset + length as u64).saturating_sub(state.length(&self.inode));
@@ -625,7 +627,7 @@ impl MemoryFile {
         state.piece_next += 1;
         let bound = u64::from(state.latency.write) + 1;
         let polls = state.random.below(bound);
-        if fault != Some(Fault::Drop) {
+        if fault != Some(InjectedFault::Drop) {
             let content = state.files.entry(self.inode).or_default();
             let offset = offset as usize;
             let progress = Progress::InFlight;

@@ -34,7 +34,7 @@ use std::path::{Path, PathBuf};
 
 /// A file as a directory lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct DirectoryEntry {
     pub name: String,
     pub bytes: u64,
 }
@@ -47,7 +47,7 @@ pub trait ReadDisk {
     /// The file's name for error messages.
     fn path(&self, name: &str) -> String;
 
-    fn list(&self) -> impl Future<Output = io::Result<Vec<Listed>>>;
+    fn list(&self) -> impl Future<Output = io::Result<Vec<DirectoryEntry>>>;
 
     /// The file's path, for mapping it. `None` unless it is on a real file system.
     fn file_path(&self, name: &str) -> Option<PathBuf>;

@@ -10,14 +10,14 @@ use std::sync::mpsc;
 use std::thread;
 
 /// An I/O error with a file offset: that of the failed write, or of the last write before a failed `fdatasync`.
-pub(super) type Failed = (u64, io::Error);
+pub(super) type FailedWrite = (u64, io::Error);
 
 /// Writes each `(offset, bytes)` to `file`, with an `fdatasync` after every `at_once` bytes. A shorter remainder is not synced.
 pub(super) fn write(
     file: &File,
     pieces: impl Iterator<Item = (u64, Vec<u8>)>,
     at_once: usize,
-) -> Result<(), Failed> {
+) -> Result<(), FailedWrite> {
     let flush = |offset| file.sync_data().map_err(|error| (offset, error));
     thread::scope(|scope| {
         // Requests an `fdatasync` from a second thread. With no buffer, a send blocks until the previous `fdatasync` has ended.

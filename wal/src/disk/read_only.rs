@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::map::Mapped;
-use super::{Listed, ReadDisk};
+use super::{DirectoryEntry, ReadDisk};
 
 /// A directory on a real file system. Every implementor gets the same implementation of `ReadDisk`.
 pub trait Directory {
@@ -31,7 +31,7 @@ impl<D: Directory> ReadDisk for D {
         self.directory().join(name).display().to_string()
     }
 
-    async fn list(&self) -> io::Result<Vec<Listed>> {
+    async fn list(&self) -> io::Result<Vec<DirectoryEntry>> {
         let directory = self.directory().to_owned();
         self.run(move || list(&directory)).await
     }
@@ -57,12 +57,13 @@ impl<D: Directory> ReadDisk for D {
     }
 }
 
-fn list(directory: &Path) -> io::Result<Vec<Listed>> {
+fn list(directory: &Path) -> io::Result<Vec<DirectoryEntry>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let bytes = entry.metadata()?.len();
-        files.push(Listed { name: entry.file_name().to_string_lossy().into_owned(), bytes });
+        files
+            .push(DirectoryEntry { name: entry.file_name().to_string_lossy().into_owned(), bytes });
     }
     Ok(files)
 }

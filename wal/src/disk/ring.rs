@@ -17,7 +17,7 @@ use io_uring::{IoUring, opcode, squeue};
 use memmap2::MmapMut;
 use rustix::io::Errno;
 
-use super::pieces::Failed;
+use super::pieces::FailedWrite;
 
 /// The most reads of one call of [`read_all`].
 const READS_MAX: usize = 128;
@@ -133,7 +133,7 @@ pub(super) fn write_pieces(
     file: &File,
     pieces: impl Iterator<Item = (u64, Vec<u8>)>,
     at_once: usize,
-) -> Result<(), Failed> {
+) -> Result<(), FailedWrite> {
     RING.with_borrow_mut(|ring| {
         let ring = ring.as_mut().expect("invariant: the caller has checked that there is a ring");
         let mut writer = Writer { ring, file, in_flight: VecDeque::new(), first: 0 };
@@ -222,7 +222,7 @@ impl Writer<'_> {
     }
 
     /// Waits for the oldest pieces until at most `left` are in flight.
-    fn finish(&mut self, left: usize) -> Result<(), Failed> {
+    fn finish(&mut self, left: usize) -> Result<(), FailedWrite> {
         while self.in_flight.len() > left {
             let Some(piece) = self.in_flight.pop_front_if(|piece| piece.is_complete()) else {
                 self.take_completion();

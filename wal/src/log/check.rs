@@ -5,22 +5,22 @@
 use super::Log;
 use crate::disk::Disk;
 use crate::error::CheckError;
-use crate::format::Position;
-use crate::index::Index;
-use crate::recover::{self, Scan};
+use crate::format::LogPosition;
+use crate::index::EntryLocations;
+use crate::recover::{self, DirectoryScan};
 use crate::scan::SegmentScan;
 
 /// Summary of an undamaged log: the numbers of segments and writes, and the first and last index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Checked {
+pub struct LogSummary {
     pub segments: usize,
     pub writes: u64,
     pub first: u64,
     pub last: u64,
 }
 
-pub(super) fn checked(scan: &Scan) -> Checked {
-    Checked {
+pub(super) fn checked(scan: &DirectoryScan) -> LogSummary {
+    LogSummary {
         segments: scan.chain.len(),
         writes: scan.chain.iter().map(SegmentScan::writes).sum(),
         first: scan.index.first(),
@@ -30,7 +30,7 @@ pub(super) fn checked(scan: &Scan) -> Checked {
 
 impl<D: Disk> Log<D> {
     /// The end of the durable writes in each segment.
-    pub fn durable_parts(&self) -> Vec<Position> {
+    pub fn durable_parts(&self) -> Vec<LogPosition> {
         let end = self.window.durable_end();
         let begun = self.segments.iter().filter(|segment| segment.header.id <= end.segment);
         begun.map(|segment| segment.end_position().min(end)).collect()
@@ -39,7 +39,7 @@ impl<D: Disk> Log<D> {
     /// Reads all log segments again, and compares them with the log's state in memory. While writes are in flight, only checks
     /// that the files reach the last durable position. Must not run together with a [`Prepare`](crate::Prepare), which removes
     /// files.
-    pub async fn check(&self) -> Result<Checked, CheckError> {
+    pub async fn check(&self) -> Result<LogSummary, CheckError> {
         let (scan, _) = recover::examine(&self.disk, crate::KnownEnd::default()).await?;
         let durable_end = self.window.durable_end();
         same("durable end", &scan.end().min(durable_end), &durable_end)?;
@@ -49,7 +49,7 @@ impl<D: Disk> Log<D> {
         Ok(checked(&scan))
     }
 
-    fn compare(&self, scan: &Scan) -> Result<(), CheckError> {
+    fn compare(&self, scan: &DirectoryScan) -> Result<(), CheckError> {
         same("end", &scan.end(), &self.tail().end_position())?;
         let crc = scan.chain.last().map_or(0, SegmentScan::crc);
         same("checksum of the last frame", &crc, &self.chain)?;
@@ -60,7 +60,7 @@ impl<D: Disk> Log<D> {
         }
         let mut index = scan.index.clone();
         index.trim(self.index.first());
-        let range = |index: &Index| (index.first(), index.last());
+        let range = |index: &EntryLocations| (index.first(), index.last());
         same("first and last entry", &range(&index), &range(&self.index))?;
         for entry in self.index.first()..=self.index.last() {
             same("place of an entry", &index.get(entry), &self.index.get(entry))?;

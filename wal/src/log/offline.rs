@@ -1,18 +1,18 @@
 //! A closed log, for tools: what the next opening would find, without its repairs and its first
 //! write.
 
-use super::check::{Checked, checked};
-use super::read::Entries;
+use super::check::{LogSummary, checked};
+use super::read::LogEntries;
 use crate::disk::ReadDisk;
 use crate::error::{LostEnd, OpenError};
-use crate::format::Position;
+use crate::format::LogPosition;
 use crate::known_end::KnownEnd;
-use crate::recover::{self, Scan};
+use crate::recover::{self, DirectoryScan};
 
 /// A closed log for reading. No process may write to it meanwhile.
 pub struct Offline<D> {
     disk: D,
-    scan: Scan,
+    scan: DirectoryScan,
     warnings: Vec<String>,
 }
 
@@ -29,11 +29,11 @@ impl<D: ReadDisk> Offline<D> {
     }
 
     /// Detects a truncated log: fails if it ends before `known_end`, as [`Log::open_reaching`](crate::Log::open_reaching) does.
-    pub fn check_end(&self, known_end: Position) -> Result<(), LostEnd> {
+    pub fn check_end(&self, known_end: LogPosition) -> Result<(), LostEnd> {
         recover::check_end(&self.disk, &self.scan, known_end)
     }
 
-    pub fn checked(&self) -> Checked {
+    pub fn checked(&self) -> LogSummary {
         checked(&self.scan)
     }
 
@@ -51,9 +51,9 @@ impl<D: ReadDisk> Offline<D> {
         self.scan.chain.iter().map(|segment| u64::from(segment.header.bytes)).sum()
     }
 
-    pub fn entries(&self) -> Entries<'_, D> {
+    pub fn entries(&self) -> LogEntries<'_, D> {
         let segments = self.scan.chain.iter().map(|segment| segment.header).collect();
-        Entries {
+        LogEntries {
             disk: &self.disk,
             index: &self.scan.index,
             segments,

@@ -3,23 +3,28 @@
 use super::Log;
 use crate::disk::{Disk, ReadDisk};
 use crate::error::{Damage, ReadError, failed};
-use crate::format::{Frame, Kind, Position, SegmentHeader, frame_bytes};
-use crate::index::{Index, Location};
+use crate::format::{Frame, FrameKind, LogPosition, SegmentHeader, frame_bytes};
+use crate::index::{EntryLocation, EntryLocations};
 use crate::segment;
 
 /// The entries of an open log or of an [`Offline`](crate::Offline) one.
-pub struct Entries<'a, D> {
+pub struct LogEntries<'a, D> {
     pub(super) disk: &'a D,
-    pub(super) index: &'a Index,
+    pub(super) index: &'a EntryLocations,
     pub(super) segments: Vec<SegmentHeader>,
     /// Frames that start before this position are durable.
-    pub(super) durable_end: Position,
+    pub(super) durable_end: LogPosition,
 }
 
 impl<D: Disk> Log<D> {
-    pub fn entries(&self) -> Entries<'_, D> {
+    pub fn entries(&self) -> LogEntries<'_, D> {
         let segments = self.segments.iter().map(|segment| segment.header).collect();
-        Entries { disk: &self.disk, index: &self.index, segments, durable_end: self.durable_end() }
+        LogEntries {
+            disk: &self.disk,
+            index: &self.index,
+            segments,
+            durable_end: self.durable_end(),
+        }
     }
 
     /// The index and payload of the durable entries in `lo..hi`, up to about `bytes_max`. Blocks the thread.
@@ -50,7 +55,7 @@ impl<D: Disk> Log<D> {
     }
 }
 
-impl<D: ReadDisk> Entries<'_, D> {
+impl<D: ReadDisk> LogEntries<'_, D> {
     /// The index of the log's first entry; one more than [`last`](Entries::last) if the log is empty.
     pub fn first(&self) -> u64 {
         self.index.first()
@@ -88,11 +93,11 @@ impl<D: ReadDisk> Entries<'_, D> {
 
     /// The locations of durable entries from `lo` on that follow each other in one segment: at least one, up to about
     /// `bytes_max`.
-    fn run(&self, lo: u64, hi: u64, bytes_max: usize) -> Result<Vec<Location>, ReadError> {
+    fn run(&self, lo: u64, hi: u64, bytes_max: usize) -> Result<Vec<EntryLocation>, ReadError> {
         if lo < self.index.first() {
             return Err(ReadError::Trimmed { index: lo, first: self.index.first() });
         }
-        let mut run: Vec<Location> = Vec::new();
+        let mut run: Vec<EntryLocation> = Vec::new();
         let mut bytes = 0;
         for index in lo..hi {
             let Some(location) = self.index.get(index) else {
@@ -120,7 +125,7 @@ impl<D: ReadDisk> Entries<'_, D> {
     fn read_run(
         &self,
         lo: u64,
-        run: &[Location],
+        run: &[EntryLocation],
         entries: &mut Vec<(u64, Vec<u8>)>,
     ) -> Result<(), ReadError> {
         let (Some(first), Some(last)) = (run.first(), run.last()) else {
@@ -140,7 +145,7 @@ impl<D: ReadDisk> Entries<'_, D> {
         Ok(())
     }
 
-    fn salt(&self, location: &Location) -> u32 {
+    fn salt(&self, location: &EntryLocation) -> u32 {
         let segment = self.segments.iter().find(|segment| segment.id == location.segment);
         segment.expect("invariant: an indexed entry is in a segment of the log").salt
     }
@@ -151,7 +156,7 @@ impl<D: ReadDisk> Entries<'_, D> {
 fn verify<'b>(
     disk: &impl ReadDisk,
     index: u64,
-    location: &Location,
+    location: &EntryLocation,
     salt: u32,
     bytes: &'b [u8],
 ) -> Result<&'b [u8], Damage> {
@@ -163,7 +168,7 @@ fn verify<'b>(
     };
     let frame = Frame::decode(bytes, salt).map_err(|fault| damage(fault.to_string()))?;
     let Frame { kind, segment, payload, .. } = frame;
-    let expected = (Kind::Entry, index, location.segment, location.bytes as usize);
+    let expected = (FrameKind::Entry, index, location.segment, location.bytes as usize);
     if (kind, frame.index, segment, payload.len()) != expected {
         return Err(damage(format!("{kind:?} {} of {} bytes", frame.index, payload.len())));
     }

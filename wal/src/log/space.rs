@@ -12,19 +12,19 @@ use crate::error::WriteError;
 
 /// The state of writes that wait for disk space, shared between the log and the futures of its writes.
 #[derive(Default)]
-pub(super) struct Space {
+pub(super) struct SpaceWaiters {
     /// Whether log writes that find the disk full wait for free space instead of failing.
     pub(super) is_awaited: Cell<bool>,
     /// Number of log writes that have found the disk full and are not complete.
     writes: Cell<usize>,
     /// The last error of the writes that wait for space.
     error: RefCell<String>,
-    /// Counts the calls of [`Space::wake_writes`]. A write that waits for disk space tries again when this changes.
+    /// Counts the calls of [`SpaceWaiters::wake_writes`]. A write that waits for disk space tries again when this changes.
     attempt: Cell<u64>,
     wakers: RefCell<Vec<Waker>>,
 }
 
-impl Space {
+impl SpaceWaiters {
     pub(super) fn has_waiting_writes(&self) -> bool {
         self.writes.get() > 0
     }

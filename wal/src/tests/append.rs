@@ -318,7 +318,7 @@ fn an_append_before_the_first_entry_panics() {
 fn options_out_of_bounds_are_refused() {
     let sizes = [(512, 1 << 12), (512, (16 << 10) + 1), (4096, 16 << 10), (512, (1 << 30) + 512)];
     for (block, segment_bytes) in sizes {
-        let options = Options { segment_bytes, ..options() };
+        let options = LogOptions { segment_bytes, ..options() };
         let Err(OpenError::Unusable(why)) = block_on(Log::open(MemoryDisk::new(block), options))
         else {
             panic!("opened with segments of {segment_bytes} bytes");
@@ -341,7 +341,7 @@ fn blocks_and_segments_may_change_between_openings() {
             next.put(&name, disk.bytes(&name));
         }
         disk = next;
-        let options = Options { segment_bytes, ..options() };
+        let options = LogOptions { segment_bytes, ..options() };
         let (mut log, recovered) = block_on(Log::open(disk.clone(), options)).expect("opens");
         assert_eq!(recovered.last, last);
         for _ in 0..20 {
@@ -356,7 +356,7 @@ fn blocks_and_segments_may_change_between_openings() {
 #[test]
 fn the_next_segment_is_filled_in_step_with_the_appends() {
     let disk = MemoryDisk::new(BLOCK);
-    let options = Options { segment_bytes: 2 << 20, ..options() };
+    let options = LogOptions { segment_bytes: 2 << 20, ..options() };
     let (mut log, _) = block_on(Log::open(disk.clone(), options)).expect("opens");
     let is_filling = || disk.names().iter().any(|name| name.ends_with(".fill"));
     let append_32_kib = |log: &mut Log<MemoryDisk>| {

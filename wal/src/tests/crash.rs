@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 
 use super::*;
 use crate::disk::memory::Survival;
-use crate::{AppendError, Position, Prepared};
+use crate::{AppendError, LogPosition, PreparedSegment};
 
 /// The content of the log after a write, as if it were never trimmed.
 #[derive(Clone, Debug, Default)]
@@ -44,7 +44,7 @@ struct Model {
     /// A restart that becomes durable with the next write.
     restart: Option<u64>,
     /// The newest durable end, which every later opening must reach.
-    known_end: Position,
+    known_end: LogPosition,
 }
 
 impl Model {
@@ -54,7 +54,7 @@ impl Model {
             acknowledged: 0,
             trimmed,
             restart: None,
-            known_end: Position::default(),
+            known_end: LogPosition::default(),
         }
     }
 
@@ -97,8 +97,8 @@ impl Model {
 }
 
 enum Done {
-    Written(Completed),
-    Prepared(Prepared<MemoryDisk>),
+    Written(CompletedWrite),
+    Prepared(PreparedSegment<MemoryDisk>),
 }
 
 type Task = Pin<Box<dyn Future<Output = Done>>>;
@@ -213,7 +213,7 @@ impl Run {
     fn append(&mut self, hard_state: Option<Vec<u8>>, entries: &[(u64, Rc<Vec<u8>>)]) -> bool {
         let borrowed: Vec<_> = entries
             .iter()
-            .map(|(index, payload)| Entry { index: *index, payload: [payload, &[]] })
+            .map(|(index, payload)| NewEntry { index: *index, payload: [payload, &[]] })
             .collect();
         let write = match self.log.append(hard_state.as_deref(), &borrowed) {
             Ok(write) => write,
@@ -240,9 +240,9 @@ impl Run {
         }
     }
 
-    fn begin<F>(&mut self, write: Write<F>)
+    fn begin<F>(&mut self, write: AcceptedWrite<F>)
     where
-        F: Future<Output = Result<Completed, WriteError>> + 'static,
+        F: Future<Output = Result<CompletedWrite, WriteError>> + 'static,
     {
         assert_eq!(write.number.0 as usize + 1, self.model.states.len());
         let done = write.done;
@@ -308,7 +308,7 @@ fn interrupt(disk: &MemoryDisk, random: &mut fastrand::Rng) -> MemoryDisk {
 /// Opens an interrupted log, checks it, and uses it until the next interruption.
 fn second_run(disk: MemoryDisk, before: &Model, random: &mut fastrand::Rng) -> (MemoryDisk, Model) {
     disk.set_latency(6, random.u64(..));
-    let options = Options { salt: 8, ..options() };
+    let options = LogOptions { salt: 8, ..options() };
     let (log, recovered) = block_on(Log::open_reaching(disk.clone(), options, before.known_end))
         .unwrap_or_else(|error| panic!("{error}"));
     block_on(log.check()).expect("sound");

@@ -3,8 +3,8 @@
 
 use super::*;
 use crate::OpenError;
-use crate::disk::memory::Fault;
-use crate::format::{Frame, Kind, Position, SegmentHeader, SegmentId, WriteHead};
+use crate::disk::memory::InjectedFault;
+use crate::format::{Frame, FrameKind, LogPosition, SegmentHeader, SegmentId, WriteHead};
 
 fn segments(disk: &MemoryDisk) -> Vec<String> {
     disk.names().into_iter().filter(|name| name.ends_with(".segment")).collect()
@@ -184,7 +184,7 @@ fn a_log_without_space_writes_no_sync_marker() {
     let (mut log, _) = open(&disk);
     let payload = [0; 700];
     for index in 1.. {
-        let entry = Entry { index, payload: [&payload, &[]] };
+        let entry = NewEntry { index, payload: [&payload, &[]] };
         match log.append(None, &[entry]) {
             Ok(write) => finish(&mut log, write),
             Err(error) => {
@@ -242,7 +242,7 @@ fn a_flipped_bit_in_the_last_write_is_taken_for_a_torn_tail() {
 
 #[test]
 fn a_write_reported_durable_and_dropped_is_refused() {
-    for fault in [Fault::Drop, Fault::Misdirect(4096)] {
+    for fault in [InjectedFault::Drop, InjectedFault::Misdirect(4096)] {
         let disk = MemoryDisk::new(BLOCK);
         let (mut log, _) = open(&disk);
         prepare(&mut log);
@@ -312,14 +312,14 @@ fn rewritten(bytes: &[u8], header: SegmentHeader) -> Vec<u8> {
     let mut previous = None;
     while let Ok(head) = Frame::decode(&bytes[at..], old.salt) {
         let length = WriteHead::decode(&head).expect("a head").bytes as usize;
-        let stamp = format::Stamp { segment: header.id, salt: header.salt };
+        let stamp = format::WriteStamp { segment: header.id, salt: header.salt };
         let previous_crc = previous.unwrap_or(head.previous);
         let mut encoder = format::Encoder::new(&mut new[at..at + length], stamp, previous_crc);
         let mut inner = at;
         while inner < at + length {
             let frame = Frame::decode(&bytes[inner..], old.salt).expect("a frame");
             let mut payload = frame.payload.to_vec();
-            if frame.kind == Kind::Write {
+            if frame.kind == FrameKind::Write {
                 // Sync markers for the old segment become markers for the new one.
                 let mut head = WriteHead::decode(&frame).expect("a head");
                 if head.durable.segment == old.id {
@@ -411,12 +411,12 @@ fn an_id_out_of_range_is_refused() {
 
 /// A value that looks like a write of the log at each of its blocks.
 fn forged(segment: SegmentId, salt: u32) -> Vec<u8> {
-    let durable = Position { segment: SegmentId(u64::MAX), offset: u32::MAX };
+    let durable = LogPosition { segment: SegmentId(u64::MAX), offset: u32::MAX };
     let mut value = vec![0; 5 * BLOCK as usize];
     for block in value.chunks_mut(BLOCK as usize) {
         let head = WriteHead { durable, bytes: 48 };
-        let mut encoder = format::Encoder::new(block, format::Stamp { segment, salt }, 0);
-        encoder.frame(Kind::Write, 0, [&head.encode(), &[]]);
+        let mut encoder = format::Encoder::new(block, format::WriteStamp { segment, salt }, 0);
+        encoder.frame(FrameKind::Write, 0, [&head.encode(), &[]]);
     }
     value
 }
@@ -426,7 +426,7 @@ fn every_segment_has_another_salt() {
     let mut salts = Vec::new();
     for salt in 0..20 {
         let disk = MemoryDisk::new(BLOCK);
-        let opened = block_on(Log::open(disk.clone(), Options { salt, ..options() }));
+        let opened = block_on(Log::open(disk.clone(), LogOptions { salt, ..options() }));
         let (mut log, _) = opened.expect("opens");
         prepare(&mut log);
         for name in segments(&disk) {
@@ -452,7 +452,7 @@ fn a_client_cannot_forge_sync_markers() {
         let value = forged(SegmentId(1), guess(salt));
         // Aligns the forged heads with blocks.
         let before = BLOCK as usize - 48 - 32;
-        let write = log.append(None, &[Entry { index: 2, payload: [&vec![0; before], &value] }]);
+        let write = log.append(None, &[NewEntry { index: 2, payload: [&vec![0; before], &value] }]);
         finish(&mut log, write.expect("appends"));
         let (at, _) = writes(&disk, &name)[2];
         // The write is torn: its first sector is missing.

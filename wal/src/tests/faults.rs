@@ -4,11 +4,11 @@ use futures_lite::future::poll_once;
 
 use super::*;
 use crate::disk::File;
-use crate::disk::memory::{Fault, Survival};
+use crate::disk::memory::{InjectedFault, Survival};
 use crate::{AppendError, CloseError, HARD_STATE_BYTES_MAX, OpenError, WriteError};
 
-fn entry(index: u64, payload: &[u8]) -> [Entry<'_>; 1] {
-    [Entry { index, payload: [payload, &[]] }]
+fn entry(index: u64, payload: &[u8]) -> [NewEntry<'_>; 1] {
+    [NewEntry { index, payload: [payload, &[]] }]
 }
 
 /// Appends until the log refuses, and prepares segments whenever possible.
@@ -63,7 +63,7 @@ fn a_write_that_waits_for_space_is_durable_only_after_it_was_repeated() {
     let disk = MemoryDisk::new(BLOCK);
     let (mut log, _) = open(&disk);
     log.let_writes_wait_for_space();
-    disk.fail_at(disk.operations(), Fault::Short);
+    disk.fail_at(disk.operations(), InjectedFault::Short);
     let first = log.append(None, &entry(1, &[7; 1800])).unwrap();
     let mut first = Box::pin(first.done);
     assert!(block_on(poll_once(&mut first)).is_none());
@@ -109,7 +109,7 @@ fn a_flush_covers_what_was_written_before_it_began() {
 #[test]
 fn a_member_starts_on_a_full_disk() {
     let disk = MemoryDisk::new(BLOCK);
-    let larger = Options { segment_bytes: 64 << 10, ..options() };
+    let larger = LogOptions { segment_bytes: 64 << 10, ..options() };
     disk.set_capacity(3 * (64 << 10));
     let (mut log, _) = block_on(Log::open(disk.clone(), larger)).expect("opens");
     assert_eq!(append_until_refused(&mut log), AppendError::Full);
@@ -186,7 +186,7 @@ fn an_entry_larger_than_any_segment_is_refused() {
 
 #[test]
 fn a_failed_write_ends_the_log() {
-    for fault in [Fault::Fail, Fault::Short] {
+    for fault in [InjectedFault::Fail, InjectedFault::Short] {
         let disk = MemoryDisk::new(BLOCK);
         let (mut log, _) = open(&disk);
         prepare(&mut log);
@@ -196,8 +196,8 @@ fn a_failed_write_ends_the_log() {
         let write = log.append(None, &entry(3, &payload)).expect("accepted");
         let error = block_on(write.done).expect_err("fails");
         match (fault, &error) {
-            (Fault::Fail, WriteError::Io { offset, bytes, .. })
-            | (Fault::Short, WriteError::Short { offset, bytes, .. }) => {
+            (InjectedFault::Fail, WriteError::Io { offset, bytes, .. })
+            | (InjectedFault::Short, WriteError::Short { offset, bytes, .. }) => {
                 assert_eq!((*offset as usize, *bytes), (4096 + 512 + 4608, 2560), "{error}");
             }
             _ => panic!("{error}"),
@@ -261,7 +261,7 @@ fn a_failed_preparation_is_reported_and_repeated() {
         let disk = MemoryDisk::new(BLOCK);
         let (mut log, _) = open(&disk);
         let names = disk.names();
-        disk.fail_at(disk.operations() + step, Fault::Fail);
+        disk.fail_at(disk.operations() + step, InjectedFault::Fail);
         let work = log.prepare().expect("work");
         let error = log.prepared(block_on(work.run())).expect_err("fails");
         assert!(!error.is_full(), "{error}");
@@ -288,7 +288,7 @@ fn a_failed_recycling_is_reported_and_repeated() {
         }
         prepare(&mut log);
         log.trim_prefix(50);
-        disk.fail_at(disk.operations() + step, Fault::Fail);
+        disk.fail_at(disk.operations() + step, InjectedFault::Fail);
         let work = log.prepare().expect("work");
         log.prepared(block_on(work.run())).expect_err("fails");
         prepare(&mut log);
@@ -312,7 +312,7 @@ fn a_failed_opening_changes_nothing_that_was_acknowledged() {
     drop(log);
     for step in 0.. {
         let before = disk.operations();
-        disk.fail_at(before + step, Fault::Fail);
+        disk.fail_at(before + step, InjectedFault::Fail);
         if block_on(Log::open(disk.clone(), options())).is_ok() {
             assert!(step > 6, "every step of an opening can fail");
             break;

@@ -60,11 +60,11 @@ fn the_layout_is_the_one_in_format_md() {
         ],
     );
     let kinds = [
-        (Kind::Write, "write head"),
-        (Kind::Start, "start"),
-        (Kind::HardState, "hard state"),
-        (Kind::Restart, "restart"),
-        (Kind::Entry, "entry"),
+        (FrameKind::Write, "write head"),
+        (FrameKind::Start, "start"),
+        (FrameKind::HardState, "hard state"),
+        (FrameKind::Restart, "restart"),
+        (FrameKind::Entry, "entry"),
     ];
     for (kind, name) in kinds {
         documented(&format!("| {} | {name} |", kind as u8));
@@ -87,12 +87,12 @@ fn a_segment_to_the_byte() {
     );
     assert_eq!(SegmentHeader::decode(&header.encode()), Ok(header));
     let mut write = [0xee; 512];
-    let stamp = Stamp { segment: header.id, salt: header.salt };
+    let stamp = WriteStamp { segment: header.id, salt: header.salt };
     let mut encoder = Encoder::new(&mut write, stamp, 0x55667788);
-    let durable = Position { segment: SegmentId(2), offset: 8192 };
+    let durable = LogPosition { segment: SegmentId(2), offset: 8192 };
     let head = WriteHead { durable, bytes: 48 + 36 };
-    assert_eq!(encoder.frame(Kind::Write, 41, [&head.encode(), &[]]), 0);
-    assert_eq!(encoder.frame(Kind::Entry, 42, [b"ab", b"cd"]), 48);
+    assert_eq!(encoder.frame(FrameKind::Write, 41, [&head.encode(), &[]]), 0);
+    assert_eq!(encoder.frame(FrameKind::Entry, 42, [b"ab", b"cd"]), 48);
     let last = encoder.finish();
     let crc = |covered: &[u8]| {
         let mut hasher = crc32fast::Hasher::new_with_initial(header.salt);
@@ -152,8 +152,8 @@ fn a_frame_of_another_write_breaks_the_chain() {
     let payloads = [vec![1; 512 - 48 - 32], vec![2; 100]];
     for first in [1, 1] {
         let entries = [
-            Entry { index: first, payload: [&payloads[0], &[]] },
-            Entry { index: first + 1, payload: [&payloads[1], &[]] },
+            NewEntry { index: first, payload: [&payloads[0], &[]] },
+            NewEntry { index: first + 1, payload: [&payloads[1], &[]] },
         ];
         let write = log.append(None, &entries).expect("appends");
         finish(&mut log, write);

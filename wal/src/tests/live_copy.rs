@@ -5,14 +5,14 @@ use futures_lite::future::block_on;
 use super::{BLOCK, append, check, open, options};
 use crate::disk::memory::MemoryDisk;
 use crate::segment::segment_name;
-use crate::{KnownEnd, Log, OpenError, Position};
+use crate::{KnownEnd, Log, LogPosition, OpenError};
 
 /// A log's directory after entry 3 and after a roll into the next segment, and its end at both times.
 struct Moments {
     early: MemoryDisk,
-    early_end: Position,
+    early_end: LogPosition,
     late: MemoryDisk,
-    late_end: Position,
+    late_end: LogPosition,
 }
 
 fn moments() -> Moments {
@@ -31,7 +31,7 @@ fn moments() -> Moments {
 }
 
 /// The last index of a copy, which must open again afterwards.
-fn last(copy: &MemoryDisk, position: Position, is_of_live_copy: bool) -> Result<u64, OpenError> {
+fn last(copy: &MemoryDisk, position: LogPosition, is_of_live_copy: bool) -> Result<u64, OpenError> {
     let known_end = KnownEnd { position, is_of_live_copy };
     let copy = copy.copy();
     let (log, recovered) = block_on(Log::open_reaching(copy.clone(), options(), known_end))?;
@@ -43,7 +43,7 @@ fn last(copy: &MemoryDisk, position: Position, is_of_live_copy: bool) -> Result<
 #[test]
 fn the_known_end_may_have_been_copied_later() {
     let Moments { early, early_end, late_end, .. } = moments();
-    for known in [Position { offset: early_end.offset + BLOCK, ..early_end }, late_end] {
+    for known in [LogPosition { offset: early_end.offset + BLOCK, ..early_end }, late_end] {
         assert_eq!(last(&early, known, true).unwrap(), 3);
         assert!(matches!(last(&early, known, false), Err(OpenError::LostEnd(_))));
     }
@@ -63,7 +63,7 @@ fn the_next_segment_may_have_been_copied_later() {
 #[test]
 fn a_missing_file_and_a_flipped_bit_are_refused() {
     let Moments { early, early_end, late, late_end } = moments();
-    let without = |disk: &MemoryDisk, end: Position| {
+    let without = |disk: &MemoryDisk, end: LogPosition| {
         let rest = MemoryDisk::new(BLOCK);
         let kept = disk.names().into_iter().filter(|name| *name != segment_name(end.segment));
         for name in kept {

@@ -17,13 +17,13 @@ use futures_lite::future::block_on;
 use crate::disk::Disk;
 use crate::disk::memory::MemoryDisk;
 use crate::format;
-use crate::{Completed, Entry, Log, Options, Recovered, Write, WriteError};
+use crate::{AcceptedWrite, CompletedWrite, Log, LogOptions, NewEntry, Recovered, WriteError};
 
 pub(crate) const SEGMENT_BYTES: u32 = 16 << 10;
 pub(crate) const BLOCK: u32 = 512;
 
-pub(crate) fn options() -> Options {
-    Options { segment_bytes: SEGMENT_BYTES, ..Options::new(7) }
+pub(crate) fn options() -> LogOptions {
+    LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(7) }
 }
 
 pub(crate) fn open(disk: &MemoryDisk) -> (Log<MemoryDisk>, Recovered) {
@@ -37,9 +37,9 @@ pub(crate) fn payload(index: u64, version: u64, bytes: usize) -> Vec<u8> {
 }
 
 /// Runs a write and reports its completion to the log.
-pub(crate) fn finish<D: Disk, F>(log: &mut Log<D>, write: Write<F>)
+pub(crate) fn finish<D: Disk, F>(log: &mut Log<D>, write: AcceptedWrite<F>)
 where
-    F: Future<Output = Result<Completed, WriteError>>,
+    F: Future<Output = Result<CompletedWrite, WriteError>>,
 {
     let completed = block_on(write.done).expect("writes");
     log.completed(completed);
@@ -52,7 +52,7 @@ pub(crate) fn append(log: &mut Log<MemoryDisk>, from: u64, to: u64, version: u64
         .zip(&payloads)
         .map(|(index, payload)| {
             let (head, body) = payload.split_at(payload.len() / 3);
-            Entry { index, payload: [head, body] }
+            NewEntry { index, payload: [head, body] }
         })
         .collect();
     prepare(log);

@@ -4,15 +4,22 @@
 use super::*;
 use crate::HARD_STATE_BYTES_MAX;
 use crate::OpenError;
-use crate::disk::memory::Fault;
-use crate::format::{Encoder, Kind, Position, SegmentHeader, SegmentId, Stamp, Start, WriteHead};
-use crate::recover::{self, Case, Later, Next, TABLE, Verdict};
+use crate::disk::memory::InjectedFault;
+use crate::format::{
+    Encoder, FrameKind, LogPosition, SegmentHeader, SegmentId, StartFrame, WriteHead, WriteStamp,
+};
+use crate::recover::{self, Case, Later, NextSegmentLink, RecoveryVerdict, TABLE};
 use crate::scan::RunEnd;
 
 /// Up to the end of the segment.
 const WRITE_BYTES: usize = SEGMENT_BYTES as usize - END;
 const PLACES: [RunEnd; 4] = [RunEnd::Blank, RunEnd::Leftover, RunEnd::Torn, RunEnd::Contradiction];
-const NEXTS: [Next; 4] = [Next::Absent, Next::Headless, Next::Follows, Next::Astray];
+const NEXTS: [NextSegmentLink; 4] = [
+    NextSegmentLink::Absent,
+    NextSegmentLink::Headless,
+    NextSegmentLink::Follows,
+    NextSegmentLink::Astray,
+];
 const LATERS: [Later; 3] = [Later::Nothing, Later::Within, Later::Beyond];
 
 #[test]
@@ -33,12 +40,12 @@ fn every_case_has_exactly_one_row() {
 #[test]
 fn no_verdict_cuts_before_a_later_marker() {
     for row in TABLE {
-        let loses = matches!(row.verdict, Verdict::End | Verdict::Cut);
+        let loses = matches!(row.verdict, RecoveryVerdict::End | RecoveryVerdict::Cut);
         assert!(!loses || !row.later.contains(&Later::Beyond), "{}", row.why);
-        let silent = row.verdict == Verdict::End;
+        let silent = row.verdict == RecoveryVerdict::End;
         assert!(!silent || row.later == [Later::Nothing], "{}", row.why);
-        let continues = row.verdict == Verdict::Continue;
-        assert!(!continues || row.next == [Next::Follows], "{}", row.why);
+        let continues = row.verdict == RecoveryVerdict::Continue;
+        assert!(!continues || row.next == [NextSegmentLink::Follows], "{}", row.why);
     }
 }
 
@@ -72,8 +79,8 @@ fn the_table_is_the_one_in_format_md() {
 struct Scenario {
     name: &'static str,
     disk: MemoryDisk,
-    case: (RunEnd, Next, Later),
-    verdict: Verdict,
+    case: (RunEnd, NextSegmentLink, Later),
+    verdict: RecoveryVerdict,
     /// The last entry after the opening, if it succeeds.
     last: u64,
 }
@@ -96,12 +103,12 @@ fn in_flight(log: &mut Log<MemoryDisk>, disk: &MemoryDisk, bytes: &[usize], lost
     for bytes in bytes {
         let index = log.last_index() + 1;
         let payload = payload(index, 0, *bytes);
-        let write = log.append(None, &[Entry { index, payload: [&payload, &[]] }]);
+        let write = log.append(None, &[NewEntry { index, payload: [&payload, &[]] }]);
         writes.push(write.expect("accepted").done);
     }
     for (nth, write) in writes.into_iter().enumerate() {
         if lost.contains(&nth) {
-            disk.fail_at(disk.operations(), Fault::Drop);
+            disk.fail_at(disk.operations(), InjectedFault::Drop);
         }
         let _unacknowledged = block_on(write).expect("writes");
     }
@@ -118,13 +125,13 @@ fn scenarios() -> Vec<Scenario> {
         scenarios.push(Scenario { name, disk: disk.copy(), case, verdict, last });
     };
     let place = RunEnd::Blank;
-    let next = Next::Absent;
+    let next = NextSegmentLink::Absent;
     let later = Later::Nothing;
 
     let (disk, _log) = begun();
-    add("a process that died at rest", &disk, (place, next, later), Verdict::End, 5);
+    add("a process that died at rest", &disk, (place, next, later), RecoveryVerdict::End, 5);
     let empty = MemoryDisk::new(BLOCK);
-    add("an empty directory", &empty, (place, next, later), Verdict::End, 0);
+    add("an empty directory", &empty, (place, next, later), RecoveryVerdict::End, 0);
 
     let (disk, mut log) = begun();
     log.trim_prefix(5);
@@ -133,12 +140,12 @@ fn scenarios() -> Vec<Scenario> {
         log.trim_prefix(index);
     }
     let case = (RunEnd::Leftover, next, later);
-    add("the same in a recycled segment", &disk, case, Verdict::End, 39);
+    add("the same in a recycled segment", &disk, case, RecoveryVerdict::End, 39);
 
     let (disk, mut log) = begun();
     in_flight(&mut log, &disk, &[300, 300], &[0]);
     let case = (place, next, Later::Within);
-    add("the first of two in flight was lost", &disk, case, Verdict::Cut, 5);
+    add("the first of two in flight was lost", &disk, case, RecoveryVerdict::Cut, 5);
 
     let (disk, mut log) = begun();
     in_flight(&mut log, &disk, &[900, 100], &[]);
@@ -146,11 +153,11 @@ fn scenarios() -> Vec<Scenario> {
     bytes[END + 512..END + 1024].fill(0);
     disk.put(FIRST, bytes.clone());
     let case = (RunEnd::Torn, next, Later::Within);
-    add("the first of two in flight was torn", &disk, case, Verdict::Cut, 5);
+    add("the first of two in flight was torn", &disk, case, RecoveryVerdict::Cut, 5);
     bytes[END..END + 512].copy_from_slice(&[0; 512]);
     bytes[END + 16] = 1;
     disk.put(FIRST, bytes);
-    add("and its head is not a head", &disk, case, Verdict::Cut, 5);
+    add("and its head is not a head", &disk, case, RecoveryVerdict::Cut, 5);
 
     let (disk, mut log) = begun();
     in_flight(&mut log, &disk, &[900], &[]);
@@ -158,34 +165,46 @@ fn scenarios() -> Vec<Scenario> {
     bytes[END + 40] ^= 1;
     disk.put(FIRST, bytes);
     let case = (RunEnd::Torn, next, later);
-    add("a single write in flight was torn", &disk, case, Verdict::Cut, 5);
+    add("a single write in flight was torn", &disk, case, RecoveryVerdict::Cut, 5);
 
     let (disk, mut log) = begun();
     in_flight(&mut log, &disk, &[300, 4000], &[0]);
-    let case = (place, Next::Astray, Later::Within);
-    add("the last of a segment was lost, not the first of the next", &disk, case, Verdict::Cut, 5);
+    let case = (place, NextSegmentLink::Astray, Later::Within);
+    add(
+        "the last of a segment was lost, not the first of the next",
+        &disk,
+        case,
+        RecoveryVerdict::Cut,
+        5,
+    );
 
     let (disk, mut log) = begun();
     in_flight(&mut log, &disk, &[4000, 300], &[0]);
-    let case = (place, Next::Headless, Later::Within);
-    add("the first of a segment was lost, not the second", &disk, case, Verdict::Cut, 5);
+    let case = (place, NextSegmentLink::Headless, Later::Within);
+    add("the first of a segment was lost, not the second", &disk, case, RecoveryVerdict::Cut, 5);
 
     let (disk, mut log) = begun();
     append(&mut log, 6, 7, 0, 4000);
     append(&mut log, 7, 8, 0, 4000);
     let case = (place, next, later);
-    add("a segment that follows", &disk, case, Verdict::End, 7);
+    add("a segment that follows", &disk, case, RecoveryVerdict::End, 7);
     let copy = disk.copy();
     copy.take(FIRST);
-    add("and the first one was trimmed", &copy, case, Verdict::End, 7);
+    add("and the first one was trimmed", &copy, case, RecoveryVerdict::End, 7);
     let copy = disk.copy();
     copy.corrupt(FIRST, END - 2000, 1);
-    let case = (RunEnd::Torn, Next::Astray, Later::Beyond);
-    add("a bit flipped in an earlier segment", &copy, case, Verdict::Damaged, 0);
+    let case = (RunEnd::Torn, NextSegmentLink::Astray, Later::Beyond);
+    add("a bit flipped in an earlier segment", &copy, case, RecoveryVerdict::Damaged, 0);
     let copy = disk.copy();
     copy.corrupt(SECOND, 4096 + 60, 1);
-    let case = (place, Next::Headless, Later::Beyond);
-    add("a bit flipped in the first write of a later segment", &copy, case, Verdict::Damaged, 0);
+    let case = (place, NextSegmentLink::Headless, Later::Beyond);
+    add(
+        "a bit flipped in the first write of a later segment",
+        &copy,
+        case,
+        RecoveryVerdict::Damaged,
+        0,
+    );
     scenarios
 }
 
@@ -197,17 +216,22 @@ fn each_scenario_reaches_its_row() {
         assert_eq!(case, Case { place, next, later }, "{name}");
         assert_eq!(case.row().verdict, verdict, "{name}");
         match (verdict, block_on(Log::open(disk.clone(), options()))) {
-            (Verdict::End | Verdict::Cut, Ok((mut log, recovered))) => {
+            (RecoveryVerdict::End | RecoveryVerdict::Cut, Ok((mut log, recovered))) => {
                 assert_eq!(recovered.last, last, "{name}");
                 let warned = !recovered.warnings.is_empty();
-                assert_eq!(warned, verdict == Verdict::Cut, "{name}: {:?}", recovered.warnings);
+                assert_eq!(
+                    warned,
+                    verdict == RecoveryVerdict::Cut,
+                    "{name}: {:?}",
+                    recovered.warnings
+                );
                 // The lost entries are appended again, with the same bytes.
                 for index in last + 1..last + 4 {
                     append(&mut log, index, index + 1, 0, 300);
                 }
                 check(&log);
             }
-            (Verdict::Damaged, Err(OpenError::Damaged(_))) => {}
+            (RecoveryVerdict::Damaged, Err(OpenError::Damaged(_))) => {}
             (_, Err(error)) => panic!("{name}: {error}"),
             (_, Ok((_, recovered))) => panic!("{name}: opened {recovered:?}"),
         }
@@ -217,7 +241,7 @@ fn each_scenario_reaches_its_row() {
 /// No run reaches this row: a sound write with impossible contents.
 #[test]
 fn contradictions_are_refused() {
-    type Frames = Vec<(Kind, u64, Vec<u8>)>;
+    type Frames = Vec<(FrameKind, u64, Vec<u8>)>;
     let salt = |disk: &MemoryDisk| SegmentHeader::decode(&disk.bytes(FIRST)).expect("header").salt;
     let chain = |disk: &MemoryDisk| {
         let scan = block_on(recover::scan(disk)).expect("reads");
@@ -228,13 +252,13 @@ fn contradictions_are_refused() {
         let segment = SegmentId(1);
         let length = frames.iter().map(|(_, _, payload)| format::frame_bytes(payload.len()));
         let head = WriteHead {
-            durable: Position { segment, offset: durable },
+            durable: LogPosition { segment, offset: durable },
             bytes: length.sum::<usize>() as u32 + 48,
         };
         let mut write = vec![0; WRITE_BYTES];
-        let stamp = Stamp { segment, salt: salt(&disk) };
+        let stamp = WriteStamp { segment, salt: salt(&disk) };
         let mut encoder = Encoder::new(&mut write, stamp, chain(&disk) ^ previous);
-        encoder.frame(Kind::Write, last, [&head.encode(), &[]]);
+        encoder.frame(FrameKind::Write, last, [&head.encode(), &[]]);
         for (kind, index, payload) in frames {
             encoder.frame(kind, index, [&payload, &[]]);
         }
@@ -244,7 +268,7 @@ fn contradictions_are_refused() {
         disk.put(FIRST, bytes);
         let scan = block_on(recover::scan(&disk)).expect("reads");
         let (case, _) = recover::case(&scan);
-        assert_eq!(case.row().verdict, Verdict::Contradiction, "{expected}");
+        assert_eq!(case.row().verdict, RecoveryVerdict::Contradiction, "{expected}");
         match block_on(Log::open(disk, options())) {
             Err(OpenError::Damaged(damage)) => {
                 assert_eq!((damage.file.as_str(), damage.offset), (FIRST, END as u64));
@@ -259,21 +283,21 @@ fn contradictions_are_refused() {
     let refused = |frames, durable, previous, expected| {
         refused_after(5, frames, durable, previous, expected);
     };
-    let start = Start { after: Position::default() }.encode().to_vec();
-    refused(vec![(Kind::Entry, 7, vec![1])], end, 0, "index 7 after index 5");
-    refused(vec![(Kind::Entry, 0, vec![1])], end, 0, "index 0 after index 5");
-    let frames = vec![(Kind::Entry, 6, vec![1]), (Kind::Entry, 8, vec![1])];
+    let start = StartFrame { after: LogPosition::default() }.encode().to_vec();
+    refused(vec![(FrameKind::Entry, 7, vec![1])], end, 0, "index 7 after index 5");
+    refused(vec![(FrameKind::Entry, 0, vec![1])], end, 0, "index 0 after index 5");
+    let frames = vec![(FrameKind::Entry, 6, vec![1]), (FrameKind::Entry, 8, vec![1])];
     refused(frames, end, 0, "index 8 after index 6");
-    refused(vec![(Kind::Start, 5, start)], end, 0, "a second start frame");
-    refused(vec![(Kind::Write, 5, vec![0; 16])], end, 0, "a head inside a write");
+    refused(vec![(FrameKind::Start, 5, start)], end, 0, "a second start frame");
+    refused(vec![(FrameKind::Write, 5, vec![0; 16])], end, 0, "a head inside a write");
     for beyond in [u64::MAX, (1 << 62) + 1] {
         refused_after(beyond, vec![], end, 0, "an index out of range");
-        for kind in [Kind::Entry, Kind::Restart] {
+        for kind in [FrameKind::Entry, FrameKind::Restart] {
             refused(vec![(kind, beyond, vec![1])], end, 0, "an index out of range");
         }
     }
     let long = vec![0; HARD_STATE_BYTES_MAX + 1];
-    refused(vec![(Kind::HardState, 5, long)], end, 0, "a hard state that is too long");
+    refused(vec![(FrameKind::HardState, 5, long)], end, 0, "a hard state that is too long");
     refused(vec![], end + 512, 0, "sync marker is after it");
     refused(vec![], end, 1, "a frame that follows checksum");
 }

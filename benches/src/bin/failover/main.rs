@@ -23,7 +23,7 @@ use urd_benches::statistics::Sample;
 use urd_benches::table::Table;
 
 use self::fault::Fault;
-use self::round::{FAULT_MAX, Pauses, Setup};
+use self::round::{FAULT_MAX, Pauses, RoundSetup};
 
 /// Injects faults into clusters, and prints how long no request succeeded.
 ///
@@ -131,7 +131,7 @@ fn failover(cli: &Cli) -> io::Result<()> {
     let programs = cli.programs()?;
     let root = cli.data_root.clone().unwrap_or_else(|| cargo::target_directory().join("failover"));
     let flags = cli.flags();
-    let setup = Setup {
+    let setup = RoundSetup {
         root: &root,
         members: cli.members as usize,
         flags: flags.iter().map(String::as_str).collect(),
@@ -164,7 +164,7 @@ fn failover(cli: &Cli) -> io::Result<()> {
 
 /// Runs the rounds of one fault and server. Returns their cells of the table.
 fn cells(
-    setup: &Setup<'_>,
+    setup: &RoundSetup<'_>,
     program: &Program,
     fault: Fault,
     times: u32,

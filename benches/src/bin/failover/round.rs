@@ -7,10 +7,10 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use urd_benches::cluster::{Cluster, Program, Security};
-use urd_benches::prober::{Kind, Prober};
-use urd_tools::lab::disk::{Disk, Frozen};
+use urd_benches::prober::{ProbeKind, Prober};
+use urd_tools::lab::disk::{Frozen, LoopDisk};
 use urd_tools::lab::network::{Namespaces, Network};
-use urd_tools::member::Member;
+use urd_tools::member::MemberProcess;
 
 use crate::fault::Fault;
 
@@ -28,7 +28,7 @@ const STALLS: usize = 3;
 const DISK_BYTES: u64 = 2 << 30;
 
 /// The settings of the cluster and the clients, which are the same in each round.
-pub struct Setup<'a> {
+pub struct RoundSetup<'a> {
     pub root: &'a Path,
     pub members: usize,
     pub flags: Vec<&'a str>,
@@ -44,7 +44,7 @@ pub struct Pauses {
 }
 
 /// Measures one fault. It may move the calling thread into a network namespace.
-pub fn measure(setup: &Setup<'_>, program: &Program, fault: Fault) -> io::Result<Pauses> {
+pub fn measure(setup: &RoundSetup<'_>, program: &Program, fault: Fault) -> io::Result<Pauses> {
     let mut site = Site::start(setup, program, fault)?;
     let endpoints = site.cluster.endpoints();
     let members = Prober::start(&endpoints, setup.load)?;
@@ -69,14 +69,14 @@ pub fn measure(setup: &Setup<'_>, program: &Program, fault: Fault) -> io::Result
         sleep(RECENT / 2);
     }
     Ok(Pauses {
-        puts: prober.longest_pause(&clients, Kind::Put, begun),
-        gets: prober.longest_pause(&clients, Kind::Get, begun),
+        puts: prober.longest_pause(&clients, ProbeKind::Put, begun),
+        gets: prober.longest_pause(&clients, ProbeKind::Get, begun),
         failures: prober.failures(&clients, begun),
     })
 }
 
 /// The number of new terms after all members have stopped at once, and have started again.
-pub fn terms_of_a_restart(setup: &Setup<'_>, program: &Program) -> io::Result<u64> {
+pub fn terms_of_a_restart(setup: &RoundSetup<'_>, program: &Program) -> io::Result<u64> {
     let mut site = Site::start(setup, program, Fault::StopAll)?;
     let _clients = Prober::start(&site.cluster.endpoints(), setup.load)?;
     sleep(BEFORE);
@@ -88,21 +88,21 @@ pub fn terms_of_a_restart(setup: &Setup<'_>, program: &Program) -> io::Result<u6
 /// A cluster, with the disks and the network that its fault needs. The fields are dropped in this order.
 struct Site {
     cluster: Cluster,
-    disks: Vec<Disk>,
+    disks: Vec<LoopDisk>,
     namespaces: Option<Namespaces>,
     _images: tempfile::TempDir,
 }
 
 impl Site {
-    fn start(setup: &Setup<'_>, program: &Program, fault: Fault) -> io::Result<Self> {
-        let Setup { root, members, .. } = *setup;
+    fn start(setup: &RoundSetup<'_>, program: &Program, fault: Fault) -> io::Result<Self> {
+        let RoundSetup { root, members, .. } = *setup;
         fs::create_dir_all(root)?;
         let images =
             tempfile::Builder::new().prefix("disks-").tempdir_in(std::path::absolute(root)?)?;
         let mut disks = Vec::new();
         if fault.needs_disks() {
             for nth in 0..members {
-                let disk = Disk::mount(images.path(), &nth.to_string(), DISK_BYTES);
+                let disk = LoopDisk::mount(images.path(), &nth.to_string(), DISK_BYTES);
                 disks.push(disk.map_err(io::Error::other)?);
             }
         }
@@ -112,7 +112,7 @@ impl Site {
             created.network().enter_hub().map_err(io::Error::other)?;
             namespaces = Some(created);
         }
-        let place = |nth: usize, member: &mut Member| {
+        let place = |nth: usize, member: &mut MemberProcess| {
             if let Some(disk) = disks.get(nth) {
                 member.data = disk.path().join("data");
             }

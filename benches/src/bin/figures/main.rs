@@ -18,7 +18,7 @@ use clap::builder::PossibleValuesParser;
 use urd_benches::table::Table;
 use urd_benches::{cargo, page};
 
-use self::setup::Setup;
+use self::setup::FiguresSetup;
 
 /// Measures the tables of docs/performance.md and of the README, and writes them there.
 ///
@@ -40,11 +40,11 @@ struct Cli {
     only: Vec<String>,
 }
 
-type Measure = fn(&Setup) -> io::Result<String>;
+type Measure = fn(&FiguresSetup) -> io::Result<String>;
 
 /// The tables of the page, by the names in their markers.
 const TABLES: [(&str, Measure); 15] = [
-    ("machine", Setup::describe),
+    ("machine", FiguresSetup::describe),
     ("one-member", requests::one_member),
     ("three-members", requests::three_members),
     ("tls", requests::tls),
@@ -76,7 +76,7 @@ fn run(cli: &Cli) -> io::Result<()> {
         return Err(io::Error::other("faults and cgroups need root; --only prints other tables"));
     }
     let root = cli.data_root.clone().unwrap_or_else(|| cargo::target_directory().join("figures"));
-    let setup = Setup::new(&cli.etcd, cli.clientv3.clone(), root)?;
+    let setup = FiguresSetup::new(&cli.etcd, cli.clientv3.clone(), root)?;
     let mut tables = BTreeMap::new();
     let mut failures = Vec::new();
     for (name, measure) in TABLES {

@@ -8,7 +8,7 @@ use std::{fs, io, slice, thread};
 use urd_benches::cluster::Program;
 use urd_benches::page::first_table;
 
-use crate::setup::{Setup, columns, milliseconds, output};
+use crate::setup::{FiguresSetup, columns, milliseconds, output};
 
 const MEMORY_LIMIT_BYTES: u64 = 560_000_000;
 /// A million values of 1,000 bytes.
@@ -18,13 +18,13 @@ const GIGABYTE_FILL: &str = "--conns=4 --clients=16 txn-put --txn-ops=50 --total
 const STEADY_PUTS: &str =
     "--conns=4 --clients=64 put --rate=1000 --key-size=16 --val-size=256 --key-space-size=1000";
 
-pub fn lasting(setup: &Setup) -> io::Result<String> {
+pub fn lasting(setup: &FiguresSetup) -> io::Result<String> {
     let mut sustain = tool(setup, "sustain");
     sustain.arg("--benchmark").arg(setup.program("benchmark"));
     Ok(first_table(&output(sustain.args(["--servers=urd", "--minutes=5"]))?))
 }
 
-pub fn faults(setup: &Setup) -> io::Result<String> {
+pub fn faults(setup: &FiguresSetup) -> io::Result<String> {
     let mut failover = tool(setup, "failover");
     let mut faults = "--by=none,kill,freeze,deaf,gone,disk,stutter,cut,stop,removal".to_owned();
     if let Some(clientv3) = &setup.clientv3 {
@@ -34,13 +34,13 @@ pub fn faults(setup: &Setup) -> io::Result<String> {
     Ok(first_table(&output(failover.args([&faults, "--times=3"]))?))
 }
 
-pub fn faults_under_load(setup: &Setup) -> io::Result<String> {
+pub fn faults_under_load(setup: &FiguresSetup) -> io::Result<String> {
     let flags = ["--only=Urd", "--by=none,kill,freeze,disk", "--load=50", "--times=3"];
     Ok(first_table(&output(tool(setup, "failover").args(flags))?))
 }
 
 /// The command of another bench, with this run's programs and directory.
-fn tool(setup: &Setup, name: &str) -> Command {
+fn tool(setup: &FiguresSetup, name: &str) -> Command {
     let mut command = Command::new(setup.program(name));
     command.arg("--urd").arg(&setup.urd.path);
     command.arg("--etcd").arg(&setup.etcd.path);
@@ -48,7 +48,7 @@ fn tool(setup: &Setup, name: &str) -> Command {
     command
 }
 
-pub fn beyond_memory(setup: &Setup) -> io::Result<String> {
+pub fn beyond_memory(setup: &FiguresSetup) -> io::Result<String> {
     let group = MemoryGroup::create()?;
     let limited = |name: &str, io: &str| group.around(&setup.urd_with(name, io));
     let programs = [
@@ -101,7 +101,7 @@ impl Drop for MemoryGroup {
     }
 }
 
-pub fn snapshots(setup: &Setup) -> io::Result<String> {
+pub fn snapshots(setup: &FiguresSetup) -> io::Result<String> {
     let labels =
         ["`snapshot save`, s", "p99 of the puts in its first 3 s, ms", "`snapshot restore`, s"];
     columns(slice::from_ref(&setup.urd), labels, |program| {
@@ -129,7 +129,7 @@ fn seconds(command: &mut Command) -> io::Result<f64> {
     Ok(begin.elapsed().as_secs_f64())
 }
 
-pub fn repair(setup: &Setup) -> io::Result<String> {
+pub fn repair(setup: &FiguresSetup) -> io::Result<String> {
     let labels =
         ["from its start until it has caught up, s", "p99 of the puts in the first 30 s, ms"];
     columns(slice::from_ref(&setup.urd), labels, |program| {

@@ -4,11 +4,11 @@ use std::io;
 
 use urd_benches::cluster::Cluster;
 use urd_tools::process::proc_number;
-use urd_tools::report::Report;
+use urd_tools::report::BenchmarkReport;
 
-use crate::setup::{MEGABYTE, Setup, columns, counter, kind, milliseconds};
+use crate::setup::{FiguresSetup, MEGABYTE, columns, counter, kind, milliseconds};
 
-pub fn fairness(setup: &Setup) -> io::Result<String> {
+pub fn fairness(setup: &FiguresSetup) -> io::Result<String> {
     let labels = [
         "puts alone, p50, ms",
         "puts alone, p99, ms",
@@ -33,7 +33,7 @@ pub fn fairness(setup: &Setup) -> io::Result<String> {
     })
 }
 
-pub fn watches(setup: &Setup) -> io::Result<String> {
+pub fn watches(setup: &FiguresSetup) -> io::Result<String> {
     let labels = [
         "events a second, of 1,000,000",
         "from a put's response to its event, p50, ms",
@@ -53,7 +53,7 @@ pub fn watches(setup: &Setup) -> io::Result<String> {
     })
 }
 
-pub fn watchers(setup: &Setup) -> io::Result<String> {
+pub fn watchers(setup: &FiguresSetup) -> io::Result<String> {
     let labels = [
         "bytes of memory for each, if all watch one key",
         "bytes of memory for each, if each watches a separate key",
@@ -82,7 +82,7 @@ pub fn watchers(setup: &Setup) -> io::Result<String> {
     })
 }
 
-pub fn objects(setup: &Setup) -> io::Result<String> {
+pub fn objects(setup: &FiguresSetup) -> io::Result<String> {
     let labels = [
         "lists in pages of 500, MB a second",
         "CPU for such a list, ms",
@@ -115,7 +115,7 @@ pub fn objects(setup: &Setup) -> io::Result<String> {
 }
 
 /// Megabytes a second.
-fn received(report: &Report) -> f64 {
+fn received(report: &BenchmarkReport) -> f64 {
     report.message_bytes_received as f64 / MEGABYTE / report.seconds
 }
 

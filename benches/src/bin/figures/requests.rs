@@ -7,10 +7,10 @@ use urd_benches::cluster::{Program, Security};
 use urd_benches::comparison::{Comparison, sample};
 use urd_benches::loads;
 use urd_benches::table::{Table, rounded};
-use urd_benches::trial::{Generator, Trial};
+use urd_benches::trial::{LoadGenerator, Trial};
 use urd_benches::workload::{Extent, Operation, VALUE_BYTES, Workload};
 
-use crate::setup::{Setup, columns};
+use crate::setup::{FiguresSetup, columns};
 
 const TIME: Duration = Duration::from_secs(10);
 const ROUNDS: u32 = 2;
@@ -26,24 +26,24 @@ const CPU: Metric = ("CPU for a request, us", |it| it.server_cpu_us_per_request)
 const SHARE: Metric = ("% of a core", |it| it.server_cpu_percent);
 const WRITTEN: Metric = ("written for a request, KB", |it| it.written_bytes_per_request / 1e3);
 
-pub fn one_member(setup: &Setup) -> io::Result<String> {
+pub fn one_member(setup: &FiguresSetup) -> io::Result<String> {
     let mut workloads = loads::SINGLE.to_vec();
     workloads.retain(|it| it.operation != Operation::SerializableRange);
     table(setup, &with_epoll(setup), &workloads, 1, Security::Plain)
 }
 
-pub fn three_members(setup: &Setup) -> io::Result<String> {
+pub fn three_members(setup: &FiguresSetup) -> io::Result<String> {
     table(setup, &with_epoll(setup), loads::CLUSTER, 3, Security::Plain)
 }
 
-pub fn tls(setup: &Setup) -> io::Result<String> {
+pub fn tls(setup: &FiguresSetup) -> io::Result<String> {
     let mut workloads = loads::SINGLE.to_vec();
     workloads.retain(|it| it.operation == Operation::Put && it.conns == 100);
     workloads.extend(loads::CONNECTING);
     table(setup, &setup.both(), &workloads, 1, Security::Tls)
 }
 
-pub fn gateway(setup: &Setup) -> io::Result<String> {
+pub fn gateway(setup: &FiguresSetup) -> io::Result<String> {
     let labels = ["puts a second", "CPU for a put, us", "gets a second", "CPU for a get, us"];
     columns(&setup.both(), labels, |program| {
         let server = setup.start(program, 1)?;
@@ -60,7 +60,7 @@ pub fn gateway(setup: &Setup) -> io::Result<String> {
     })
 }
 
-fn with_epoll(setup: &Setup) -> [Program; 3] {
+fn with_epoll(setup: &FiguresSetup) -> [Program; 3] {
     [setup.etcd.clone(), setup.urd_with("Urd on epoll", "--io=epoll"), setup.urd.clone()]
 }
 
@@ -78,13 +78,13 @@ fn metrics(workload: &Workload) -> &'static [Metric] {
 
 /// `programs` begin with etcd, and end with Urd.
 fn table(
-    setup: &Setup,
+    setup: &FiguresSetup,
     programs: &[Program],
     workloads: &[Workload],
     members: usize,
     security: Security,
 ) -> io::Result<String> {
-    let generator = &Generator(setup.program("benchmark"));
+    let generator = &LoadGenerator(setup.program("benchmark"));
     let comparison =
         Comparison { programs, generator, root: &setup.root, rounds: ROUNDS, members, security };
     let has_floor = workloads.iter().any(Workload::has_floor);

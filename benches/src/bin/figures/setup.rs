@@ -9,12 +9,12 @@ use urd_benches::cargo;
 use urd_benches::cluster::{Cluster, Program, Security};
 use urd_benches::table::{Table, rounded};
 use urd_benches::trial::{QUOTA, generate, server_flags};
-use urd_tools::report::{Kind, Report};
+use urd_tools::report::{BenchmarkReport, RequestKindReport};
 
 const LOAD_TIMEOUT: Duration = Duration::from_secs(1200);
 pub const MEGABYTE: f64 = 1e6;
 
-pub struct Setup {
+pub struct FiguresSetup {
     pub etcd: Program,
     pub urd: Program,
     pub clientv3: Option<PathBuf>,
@@ -24,12 +24,12 @@ pub struct Setup {
     built: PathBuf,
 }
 
-impl Setup {
-    pub fn new(etcd: &Path, clientv3: Option<PathBuf>, root: PathBuf) -> io::Result<Setup> {
+impl FiguresSetup {
+    pub fn new(etcd: &Path, clientv3: Option<PathBuf>, root: PathBuf) -> io::Result<FiguresSetup> {
         let built = env::current_exe()?.with_file_name("");
         fs::create_dir_all(&root)?;
         let urd = Program::new("Urd", built.join("urd"));
-        Ok(Setup { etcd: cargo::etcd(etcd)?, urd, clientv3, root, built })
+        Ok(FiguresSetup { etcd: cargo::etcd(etcd)?, urd, clientv3, root, built })
     }
 
     /// The path of another binary of this build.
@@ -51,19 +51,23 @@ impl Setup {
     }
 
     /// Runs `benchmark` with the words of `line`.
-    pub fn load(&self, cluster: &Cluster, line: &str) -> io::Result<Report> {
+    pub fn load(&self, cluster: &Cluster, line: &str) -> io::Result<BenchmarkReport> {
         self.load_at(server_flags(cluster), line)
     }
 
     /// Runs `benchmark` with `flags` and the words of `line`.
-    pub fn load_at(&self, mut flags: Vec<String>, line: &str) -> io::Result<Report> {
+    pub fn load_at(&self, mut flags: Vec<String>, line: &str) -> io::Result<BenchmarkReport> {
         flags.extend(line.split_whitespace().map(String::from));
         flags.push("--output=json".into());
         generate(&self.program("benchmark"), &flags, LOAD_TIMEOUT)
     }
 
     /// Runs a load. Also returns the server's CPU time for it, in microseconds.
-    pub fn load_with_cpu(&self, cluster: &Cluster, line: &str) -> io::Result<(Report, f64)> {
+    pub fn load_with_cpu(
+        &self,
+        cluster: &Cluster,
+        line: &str,
+    ) -> io::Result<(BenchmarkReport, f64)> {
         let before = cluster.cpu_time()?;
         let report = self.load(cluster, line)?;
         Ok((report, (cluster.cpu_time()? - before).as_secs_f64() * 1e6))
@@ -125,12 +129,12 @@ pub fn output(command: &mut Command) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-pub fn kind<'a>(report: &'a Report, name: &str) -> io::Result<&'a Kind> {
+pub fn kind<'a>(report: &'a BenchmarkReport, name: &str) -> io::Result<&'a RequestKindReport> {
     let found = report.kinds.iter().find(|kind| kind.name == name);
     found.ok_or_else(|| io::Error::other(format!("the load has measured no {name}")))
 }
 
-pub fn counter(report: &Report, name: &str) -> io::Result<f64> {
+pub fn counter(report: &BenchmarkReport, name: &str) -> io::Result<f64> {
     let found = report.counters.get(name).map(|count| *count as f64);
     found.ok_or_else(|| io::Error::other(format!("the load has counted no {name}")))
 }

@@ -4,8 +4,8 @@ use super::*;
 
 type Owned = Vec<(String, String)>;
 
-fn decode_with(decoder: &mut Decoder, block: &[u8]) -> Result<Owned, HeaderError> {
-    let mut fields = Fields::new(64 * 1024);
+fn decode_with(decoder: &mut HeaderDecoder, block: &[u8]) -> Result<Owned, HeaderError> {
+    let mut fields = HeaderFields::new(64 * 1024);
     decoder.decode(block, &mut fields)?;
     assert!(!fields.overflowed());
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -13,7 +13,7 @@ fn decode_with(decoder: &mut Decoder, block: &[u8]) -> Result<Owned, HeaderError
 }
 
 fn decode(block: &[u8]) -> Result<Owned, HeaderError> {
-    decode_with(&mut Decoder::new(0), block)
+    decode_with(&mut HeaderDecoder::new(0), block)
 }
 
 fn list(fields: &[(&str, &str)]) -> Result<Owned, HeaderError> {
@@ -44,7 +44,7 @@ fn reads_every_representation() {
 /// RFC 7541, appendix C.4: three requests on one connection, Huffman-coded, with a dynamic table.
 #[test]
 fn the_table_is_kept_between_requests() {
-    let mut decoder = Decoder::new(TABLE_BYTES_DEFAULT);
+    let mut decoder = HeaderDecoder::new(TABLE_BYTES_DEFAULT);
     let first = bytes("8286 8441 8cf1 e3c2 e5f2 3a6b a0ab 90f4 ff");
     let common = [(":method", "GET"), (":scheme", "http"), (":path", "/")];
     let authority = (":authority", "www.example.com");
@@ -75,7 +75,7 @@ fn the_table_is_kept_between_requests() {
 /// RFC 7541, appendix C.5: responses whose entries do not all fit in a table of 256 bytes.
 #[test]
 fn evicts_the_oldest_entries() {
-    let mut decoder = Decoder::new(256);
+    let mut decoder = HeaderDecoder::new(256);
     let first = bytes(
         "4803 3330 3258 0770 7269 7661 7465 611d 4d6f 6e2c 2032 3120 4f63 7420 3230 3133
          2032 303a 3133 3a32 3120 474d 546e 1768 7474 7073 3a2f 2f77 7777 2e65 7861 6d70 6c65 2e63 6f6d",
@@ -96,7 +96,7 @@ fn evicts_the_oldest_entries() {
 
 #[test]
 fn a_smaller_table_drops_entries_and_a_larger_one_is_refused() {
-    let mut decoder = Decoder::new(100);
+    let mut decoder = HeaderDecoder::new(100);
     let mut block = Vec::new();
     put_literal(&mut block, 0x40, 6, 0, b"name", b"value");
     decode_with(&mut decoder, &block).unwrap();
@@ -161,12 +161,12 @@ fn malformed_blocks_are_refused() {
 /// entry, whose list would have megabytes.
 #[test]
 fn a_list_is_bounded() {
-    let mut decoder = Decoder::new(TABLE_BYTES_DEFAULT);
+    let mut decoder = HeaderDecoder::new(TABLE_BYTES_DEFAULT);
     let mut block = Vec::new();
     put_literal(&mut block, 0x40, 6, 0, b"name", &[b'v'; 3000]);
     block.extend([0x80 | 62; 4]);
     put_literal(&mut block, 0x40, 6, 0, b"last", b"one");
-    let mut fields = Fields::new(10_000);
+    let mut fields = HeaderFields::new(10_000);
     decoder.decode(&block, &mut fields).unwrap();
     assert!(fields.overflowed());
     assert_eq!(fields.iter().count(), 3);
@@ -180,8 +180,8 @@ fn a_list_is_bounded() {
 fn any_bytes_are_decoded_or_refused() {
     let seed = 7;
     let mut rng = fastrand::Rng::with_seed(seed);
-    let mut decoder = Decoder::new(TABLE_BYTES_DEFAULT);
-    let mut fields = Fields::new(64 * 1024);
+    let mut decoder = HeaderDecoder::new(TABLE_BYTES_DEFAULT);
+    let mut fields = HeaderFields::new(64 * 1024);
     for _ in 0..20_000 {
         let block: Vec<u8> = (0..rng.usize(..40)).map(|_| rng.u8(..)).collect();
         // The result does not matter: there must be no panic, no endless loop and no table above the limit.

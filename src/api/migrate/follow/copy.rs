@@ -14,12 +14,12 @@ use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::buckets::{self, ChangeKey, refused};
 use urd_formats::etcd::{Error, restore, snapshot};
 use urd_proto::etcdserverpb as pb;
-use urd_store::Record;
+use urd_store::KeyRecord;
 use urd_store::mirror::{Change, Clear, Copied, Lease, Leases, Mirror, Snapshot, Step, Users};
 use urd_store::watch::for_each_change;
 
-use super::entries::Entries;
-use super::{Follower, Interruption, Member, Proposals};
+use super::entries::ChangeEntries;
+use super::{Follower, Interruption, MigratingMember, Proposals};
 
 const FILE: &str = "etcd-snapshot.part";
 /// Approximate number of copied changes that one raft entry deletes when the copy starts again.
@@ -43,7 +43,7 @@ impl Drop for Temporary {
     }
 }
 
-impl<M: Member> Follower<M> {
+impl<M: MigratingMember> Follower<M> {
     /// Removes the downloaded snapshot that a killed process may have left.
     pub(super) fn remove_leftover(&self) {
         drop(Temporary(self.directory.join(FILE)));
@@ -109,7 +109,7 @@ impl<M: Member> Follower<M> {
             proposals.add(Step::Leases(Leases { set, gone })).await?;
         }
         if let Some(changes) = database.bucket(buckets::KEY.as_bytes())? {
-            let mut entries = Entries::new(Revision(after));
+            let mut entries = ChangeEntries::new(Revision(after));
             entries.raise_source_revision(position.revision);
             let mut first = Vec::new();
             ChangeKey { main: Revision(after + 1), sub: 0, is_deletion: false }.encode(&mut first);
@@ -174,7 +174,7 @@ fn change(key: &[u8], value: &[u8]) -> Result<Option<Change>, Error> {
     let deletion = Change { revision, sub, key: change.key.to_vec().into(), ..Change::default() };
     Ok(Some(match change.put {
         None => deletion,
-        Some(Record { create_revision: Revision(create_revision), version, lease, value }) => {
+        Some(KeyRecord { create_revision: Revision(create_revision), version, lease, value }) => {
             Change { value: value.to_bytes(), create_revision, version, lease: lease.0, ..deletion }
         }
     }))

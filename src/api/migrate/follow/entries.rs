@@ -19,7 +19,7 @@ const CHANGE_BYTES: usize = 48;
 const CHANGE_BYTES_MAX: usize = REQUEST_BYTES_MAX - 256;
 
 #[derive(Debug, Default)]
-pub struct Entries {
+pub struct ChangeEntries {
     after: Revision,
     /// etcd's revision of the newest key change that was added for copying.
     last: Revision,
@@ -34,7 +34,7 @@ pub struct Entries {
     ready: VecDeque<Changes>,
 }
 
-impl Entries {
+impl ChangeEntries {
     /// Creates an empty buffer that groups etcd's key changes after revision `after` into raft entries.
     pub fn new(after: Revision) -> Self {
         Self { after, last: after, source_revision: after, ..Self::default() }
@@ -127,7 +127,7 @@ mod tests {
     }
 
     fn entries(changes: &[(i64, u32, usize)]) -> Vec<(i64, usize, u32, bool)> {
-        let mut entries = Entries::new(Revision(4));
+        let mut entries = ChangeEntries::new(Revision(4));
         for &(revision, sub, bytes) in changes {
             entries.add(change(revision, sub, bytes));
         }

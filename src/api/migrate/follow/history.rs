@@ -3,15 +3,15 @@
 //! A source that was restored can have the same cluster id, and reach the copied revision again with other changes. The copy is
 //! then the only one of the changes after the backup, so it is neither continued nor replaced.
 
-use urd_base::history::History;
+use urd_base::history::ClusterHistory;
 use urd_base::ids::{Index, Revision};
 use urd_base::version::Feature;
 use urd_proto::etcdserverpb as pb;
 use urd_store::mirror::{Source, Step};
 
-use super::{Follower, Interruption, Member, Position};
+use super::{Follower, Interruption, MigratingMember, Position};
 
-impl<M: Member> Follower<M> {
+impl<M: MigratingMember> Follower<M> {
     /// Asks the source for its history, and records that. Fails if it does not have all changes that were copied.
     pub(super) async fn update_history(&self) -> Result<(), Interruption> {
         if !self.member.view().members().version().has(Feature::Histories) {
@@ -23,7 +23,7 @@ impl<M: Member> Follower<M> {
         if status.urd_is_standby {
             return Ok(());
         }
-        let Some(found) = History::decode(&status.urd_history) else { return Ok(()) };
+        let Some(found) = ClusterHistory::decode(&status.urd_history) else { return Ok(()) };
         let view = self.member.view();
         let copied = Revision(view.mirror().ok_or(Interruption::Phase)?.revision);
         let source = Source::read(view.snapshot()).unwrap_or_default();
@@ -65,7 +65,7 @@ impl<M: Member> Follower<M> {
 }
 
 /// Whether data with the history `found` have all changes of `recorded` up to `revision`.
-fn continues(found: &History, recorded: &History, revision: Revision) -> bool {
+fn continues(found: &ClusterHistory, recorded: &ClusterHistory, revision: Revision) -> bool {
     if found.origin != recorded.origin {
         return false;
     }
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn a_source_continues_the_copy_unless_it_has_branched_before_its_end() {
-        let first = History::new(Origin(1), Timeline(1));
+        let first = ClusterHistory::new(Origin(1), Timeline(1));
         let second = first.branch(Timeline(2), Index(20), Revision(10));
         assert!(continues(&first, &first, Revision(99)));
         assert!(continues(&second, &first, Revision(10)));
@@ -93,7 +93,7 @@ mod tests {
         assert!(!continues(&first, &second, Revision(11)), "an ancestor");
         let sibling = first.branch(Timeline(3), Index(20), Revision(10));
         assert!(!continues(&sibling, &second, Revision(11)));
-        assert!(!continues(&History::new(Origin(2), Timeline(1)), &first, Revision(1)));
+        assert!(!continues(&ClusterHistory::new(Origin(2), Timeline(1)), &first, Revision(1)));
         let third = second.branch(Timeline(3), Index(40), Revision(30));
         assert!(continues(&third, &second, Revision(30)));
         assert!(!continues(&third, &first, Revision(30)));

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use urd_base::ids::LeaseId;
 use urd_store::mirror::{Release, Step};
 
-use super::{Follower, Interruption, LOOK_INTERVAL, Member, NEWEST};
+use super::{Follower, Interruption, LOOK_INTERVAL, MigratingMember, NEWEST};
 use crate::migrate::watchers;
 
 /// Shortest pause between two checks whether the leases copied from etcd have expired there.
@@ -27,7 +27,7 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 /// Shortest time between two equal warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-impl<M: Member> Follower<M> {
+impl<M: MigratingMember> Follower<M> {
     /// Lets each lease that was copied from etcd expire in this cluster once it has expired at etcd. Only the leader acts.
     /// Returns when the lease expiry of this cluster no longer depends on etcd, or when the member stops.
     pub(super) async fn release_leases(&self) {

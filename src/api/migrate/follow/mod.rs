@@ -2,9 +2,8 @@
 //!
 //! ```text
 //! etcd ── Snapshot ──> temporary file ──> `copy`  ──┐
-//! etcd ── Watch ────────────────────────> `watch` ──┼─> `entries` ──> `Member::propose` ──> raft log ──> `store::mirror`
-//! etcd ── leases, users, compactions ───> `rest`  ──┘
-//! ```
+//! etcd ── Watch ────────────────────────> `watch` ──┼─> `entries` ──> `MigratingMember::propose` ──> raft log ──>
+//! `store::mirror` etcd ── leases, users, compactions ───> `rest`  ──┘ ```
 //!
 //! [`run`] has a thread on each member, and works only on the leader. The progress is replicated
 //! ([`Mirror`](urd_store::mirror::Mirror)), so that a new leader continues where the log ends. After an error the copying
@@ -31,7 +30,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
-use urd_base::history::{History, Timeline};
+use urd_base::history::{ClusterHistory, Timeline};
 use urd_base::ids::{Index, LeaseId, Revision};
 use urd_base::version::Feature;
 use urd_client::Client;
@@ -53,7 +52,7 @@ const VERSION_WAITS: u32 = 300;
 /// The pause before a migration retries after an error: its first length, and the limit up to which it doubles.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
-pub trait Member: Send + Sync + 'static {
+pub trait MigratingMember: Send + Sync + 'static {
     fn view(&self) -> View;
 
     /// Whether this member is the leader and has applied all entries of earlier leaders.
@@ -102,7 +101,7 @@ enum Interruption {
          cluster keeps its copy. Stop the source and run `urdctl migrate finish --source-lost`, or start a new standby with \
          empty data directories"
     )]
-    OtherHistory { found: Box<History>, recorded: Box<History>, copied: Revision },
+    OtherHistory { found: Box<ClusterHistory>, recorded: Box<ClusterHistory>, copied: Revision },
     #[error("etcd has newer revisions, but its watch does not report them")]
     Silent,
     #[error(
@@ -120,7 +119,7 @@ enum Interruption {
 
 /// Copies from etcd until the migration has ended, then lets each migrated lease expire once it has expired at etcd. Returns
 /// early if the member stops. etcd's snapshot is downloaded to a temporary file in `directory`.
-pub async fn run(member: impl Member, client: Client, directory: PathBuf) {
+pub async fn run(member: impl MigratingMember, client: Client, directory: PathBuf) {
     let follower = Follower {
         member,
         client,
@@ -196,7 +195,7 @@ struct Position {
 /// Return type of the migration's loops, which never succeed: they run until an `Interruption`.
 type Endless = Result<std::convert::Infallible, Interruption>;
 
-impl<M: Member> Follower<M> {
+impl<M: MigratingMember> Follower<M> {
     /// Depending on the migration's phase, begins the migration, copies etcd's snapshot, or follows etcd's changes.
     async fn work(&self) -> Endless {
         let view = self.member.view();
@@ -267,7 +266,7 @@ struct Proposals<'a, M> {
     under_way: VecDeque<oneshot::Receiver<Result<(), String>>>,
 }
 
-impl<'a, M: Member> Proposals<'a, M> {
+impl<'a, M: MigratingMember> Proposals<'a, M> {
     fn new(member: &'a M) -> Self {
         Self { member, under_way: VecDeque::new() }
     }

@@ -22,7 +22,7 @@ use urd_store::View;
 use urd_store::auth::ROOT;
 use urd_store::mirror::{Compaction, Lease, Leases, Phase, Settled, Step};
 
-use super::{Endless, Follower, Interruption, LOOK_INTERVAL, Member};
+use super::{Endless, Follower, Interruption, LOOK_INTERVAL, MigratingMember};
 
 /// Shortest interval at which a migration polls the source etcd for changed compactions, leases and users.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ const TTLS_COMPARED: usize = 64;
 const TTLS_COMPARED_LAST: usize = 512;
 const LEASES_PER_ENTRY: usize = 10_000;
 
-impl<M: Member> Follower<M> {
+impl<M: MigratingMember> Follower<M> {
     /// Regularly compares compactions, leases and users with etcd's, and copies the differences. The last comparison is made
     /// after etcd's writes are stopped.
     pub(super) async fn copy_rest(&self) -> Endless {

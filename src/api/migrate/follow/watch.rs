@@ -17,15 +17,15 @@ use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
 use urd_store::mirror::{Change, Changes, Phase, Step};
 
-use super::entries::Entries;
-use super::{Endless, Follower, Interruption, LOOK_INTERVAL, Member, NEWEST, Proposals};
+use super::entries::ChangeEntries;
+use super::{Endless, Follower, Interruption, LOOK_INTERVAL, MigratingMember, NEWEST, Proposals};
 
 /// The key `\0`. As both the key and the range end of a request, it selects all keys.
 const ALL_KEYS: &[u8] = &[0];
 /// Once the changes received from etcd reach this size, no further watch responses are batched with them.
 const GATHERED_BYTES: usize = 1 << 20;
 
-impl<M: Member> Follower<M> {
+impl<M: MigratingMember> Follower<M> {
     /// Keeps copying etcd's changes into this cluster. Returns only with the reason why it cannot continue.
     pub(super) async fn copy_until_interrupted(&self) -> Endless {
         or(self.copy_changes(), self.copy_rest()).await
@@ -159,7 +159,7 @@ struct Gathering {
     /// database, where a compaction may have removed changes.
     may_lack_changes: bool,
     bytes: usize,
-    entries: Entries,
+    entries: ChangeEntries,
 }
 
 impl Gathering {
@@ -172,7 +172,7 @@ impl Gathering {
             revisions: 0,
             may_lack_changes: true,
             bytes: 0,
-            entries: Entries::new(last),
+            entries: ChangeEntries::new(last),
         }
     }
 

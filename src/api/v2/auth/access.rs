@@ -6,24 +6,24 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, header};
 
-use super::model::{GUEST, ROOT, User};
+use super::model::{GUEST, ROOT, V2User};
 use super::records;
 use crate::http::user::basic;
 use crate::node::Tasks;
-use crate::v2::refusal::Refusal;
+use crate::v2::refusal::V2Refusal;
 
 /// Hashes a v2 user's password with bcrypt, on another thread.
-pub(super) async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, Refusal> {
-    let _place = node.state().v2_logins.passwords.enter().ok_or_else(Refusal::internal)?;
+pub(super) async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, V2Refusal> {
+    let _place = node.state().v2_logins.passwords.enter().ok_or_else(V2Refusal::internal)?;
     let cost = node.state().v2_logins.cost;
     let hashed = node.compute(move || bcrypt::hash(password, cost)).await;
     hashed.map_err(|error| {
         tracing::warn!(%error, "cannot hash a password");
-        Refusal::internal()
+        V2Refusal::internal()
     })
 }
 
-async fn is_password<N: Tasks>(node: &Rc<N>, user: &User, password: Vec<u8>) -> bool {
+async fn is_password<N: Tasks>(node: &Rc<N>, user: &V2User, password: Vec<u8>) -> bool {
     let known = &node.state().v2_logins.passwords;
     let given = password.clone();
     let expected = user.password.clone();
@@ -68,7 +68,7 @@ async fn user<N: Tasks>(
     request: &Request<Bytes>,
     name: String,
     password: Vec<u8>,
-) -> Option<User> {
+) -> Option<V2User> {
     let view = node.published().view.clone();
     let user = node.aside(move || records::user(&view, &name)).await?.0;
     if !is_password(node, &user, password).await {

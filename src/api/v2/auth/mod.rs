@@ -10,21 +10,21 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
-use model::{GUEST, Malformed, ROOT, Role, User, conflict};
+use model::{GUEST, MalformedAuthJson, ROOT, V2Role, V2User, conflict};
 use urd_rpc::responses;
 use urd_store::View;
 use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, Error, ErrorCode};
 
-use super::refusal::{Outcome, Refusal, finish, refusal};
+use super::refusal::{V2Refusal, V2Result, finish, refusal};
 use super::{guard, json};
 use crate::http::paths::below;
-use crate::node::{Log, linearizable};
+use crate::node::{LogAccess, linearizable};
 
 /// Most attempts to update a user or a role. An attempt fails if another request has changed the same one meanwhile.
 const ATTEMPTS: usize = 16;
 
 /// Answers a request to `/v2/auth`. `rest` is the path after that prefix.
-pub(super) async fn serve<N: Log>(
+pub(super) async fn serve<N: LogAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
     rest: &str,
@@ -36,7 +36,7 @@ pub(super) async fn serve<N: Log>(
             return responses::method_not_allowed("GET,PUT,DELETE");
         }
         if *method != Method::GET && !access::is_root(node, request).await {
-            return Refusal::unauthorized().into_response();
+            return V2Refusal::unauthorized().into_response();
         }
         return finish(node.state().identity.cluster, enable(node, method).await);
     }
@@ -57,7 +57,7 @@ pub(super) async fn serve<N: Log>(
         return responses::method_not_allowed("GET,PUT,DELETE");
     }
     if !access::is_root(node, request).await {
-        return Refusal::unauthorized().into_response();
+        return V2Refusal::unauthorized().into_response();
     }
     let outcome = match (are_users, name, method) {
         (true, "", _) => users(node).await,
@@ -72,30 +72,30 @@ pub(super) async fn serve<N: Log>(
     finish(node.state().identity.cluster, outcome)
 }
 
-fn done() -> Outcome {
+fn done() -> V2Result {
     Ok(responses::json(StatusCode::OK, String::new()))
 }
 
-fn found(text: String) -> Outcome {
+fn found(text: String) -> V2Result {
     Ok(responses::json(StatusCode::OK, text + "\n"))
 }
 
 /// Makes a linearizable read, and returns the resulting view of the store.
-async fn newest<N: Log>(node: &Rc<N>) -> Result<View, Refusal> {
-    linearizable(node).await.map_err(|_| Refusal::internal())?;
+async fn newest<N: LogAccess>(node: &Rc<N>) -> Result<View, V2Refusal> {
+    linearizable(node).await.map_err(|_| V2Refusal::internal())?;
     Ok(node.published().view.clone())
 }
 
 /// Runs `work` on the store after a linearizable read: on another thread, if it may wait for the disk.
-async fn read<N: Log, T: Send + 'static>(
+async fn read<N: LogAccess, T: Send + 'static>(
     node: &Rc<N>,
     work: impl FnOnce(&View) -> T + Send + 'static,
-) -> Result<T, Refusal> {
+) -> Result<T, V2Refusal> {
     let view = newest(node).await?;
     Ok(node.aside(move || work(&view)).await)
 }
 
-async fn enable<N: Log>(node: &Rc<N>, method: &Method) -> Outcome {
+async fn enable<N: LogAccess>(node: &Rc<N>, method: &Method) -> V2Result {
     let view = newest(node).await?;
     let is_enabled = view.v2_auth_enabled();
     let text = match *method {
@@ -110,8 +110,8 @@ async fn enable<N: Log>(node: &Rc<N>, method: &Method) -> Outcome {
                 // If the v2 API has so far required a v3 user with the role `root`, create v2's guest role without permissions.
                 // etcd's default guest role would open all v2 keys to unauthenticated clients.
                 let guest = match guard::is_guarded(&node.state().limits, &view) {
-                    true => Role::guest_without_permissions(),
-                    false => Role::guest(),
+                    true => V2Role::guest_without_permissions(),
+                    false => V2Role::guest(),
                 };
                 // Another request may have created the guest role meanwhile, which is no error.
                 create(node, records::ROLES, GUEST, guest.write()).await?;
@@ -123,73 +123,83 @@ async fn enable<N: Log>(node: &Rc<N>, method: &Method) -> Outcome {
     let path = AUTH_ENABLED.to_owned();
     let text = text.to_owned();
     let set = records::change(node, Action::Set, path, text, 0).await?;
-    set.map_err(|_| Refusal::internal())?;
+    set.map_err(|_| V2Refusal::internal())?;
     done()
 }
 
-async fn find_user<N: Log>(node: &Rc<N>, name: &str) -> Result<Option<(User, u64)>, Refusal> {
+async fn find_user<N: LogAccess>(
+    node: &Rc<N>,
+    name: &str,
+) -> Result<Option<(V2User, u64)>, V2Refusal> {
     let name = name.to_owned();
     read(node, move |view| records::user(view, &name)).await
 }
 
-async fn find_role<N: Log>(node: &Rc<N>, name: &str) -> Result<Option<(Role, u64)>, Refusal> {
+async fn find_role<N: LogAccess>(
+    node: &Rc<N>,
+    name: &str,
+) -> Result<Option<(V2Role, u64)>, V2Refusal> {
     let name = name.to_owned();
     read(node, move |view| records::role(view, &name)).await
 }
 
 /// Stores a new user or role. False if one of this name exists.
-async fn create<N: Log>(
+async fn create<N: LogAccess>(
     node: &Rc<N>,
     directory: &str,
     name: &str,
     record: String,
-) -> Result<bool, Refusal> {
-    let path = records::path(directory, name).ok_or_else(Refusal::internal)?;
+) -> Result<bool, V2Refusal> {
+    let path = records::path(directory, name).ok_or_else(V2Refusal::internal)?;
     is_done(records::change(node, Action::Create, path, record, 0).await?, &[ErrorCode::NodeExist])
 }
 
 /// Replaces a stored user or role. False if its modified index is no longer `index`.
-async fn replace<N: Log>(
+async fn replace<N: LogAccess>(
     node: &Rc<N>,
     directory: &str,
     name: &str,
     record: String,
     index: u64,
-) -> Result<bool, Refusal> {
-    let path = records::path(directory, name).ok_or_else(Refusal::internal)?;
+) -> Result<bool, V2Refusal> {
+    let path = records::path(directory, name).ok_or_else(V2Refusal::internal)?;
     let swapped = records::change(node, Action::CompareAndSwap, path, record, index).await?;
     is_done(swapped, &[ErrorCode::TestFailed, ErrorCode::KeyNotFound])
 }
 
 /// Removes a stored user or role. False if it does not exist.
-async fn remove<N: Log>(node: &Rc<N>, directory: &str, name: &str) -> Result<bool, Refusal> {
+async fn remove<N: LogAccess>(
+    node: &Rc<N>,
+    directory: &str,
+    name: &str,
+) -> Result<bool, V2Refusal> {
     let Some(path) = records::path(directory, name) else { return Ok(false) };
     let deleted = records::change(node, Action::Delete, path, String::new(), 0).await?;
     is_done(deleted, &[ErrorCode::KeyNotFound])
 }
 
 /// Whether the write of a user or role has succeeded. An `expected` error code gives false, any other an internal error.
-fn is_done(outcome: Result<(), Error>, expected: &[ErrorCode]) -> Result<bool, Refusal> {
+fn is_done(outcome: Result<(), Error>, expected: &[ErrorCode]) -> Result<bool, V2Refusal> {
     match outcome {
-        Err(error) if !expected.contains(&error.code) => Err(Refusal::internal()),
+        Err(error) if !expected.contains(&error.code) => Err(V2Refusal::internal()),
         outcome => Ok(outcome.is_ok()),
     }
 }
 
-fn unknown(kind: &str, name: &str) -> Refusal {
+fn unknown(kind: &str, name: &str) -> V2Refusal {
     refusal(StatusCode::NOT_FOUND, format!("auth: {kind} {name} does not exist."))
 }
 
-fn malformed(_: Malformed) -> Refusal {
+fn malformed(_: MalformedAuthJson) -> V2Refusal {
     refusal(StatusCode::BAD_REQUEST, "Invalid JSON in request body.")
 }
 
-fn wrong_name(kind: &str) -> Refusal {
+fn wrong_name(kind: &str) -> V2Refusal {
     let text = format!("{kind} JSON name does not match the name in the URL");
     refusal(StatusCode::BAD_REQUEST, text)
 }
 
-async fn users<N: Log>(node: &Rc<N>) -> Outcome {
+async fn users<N: LogAccess>(node: &Rc<N>) -> V2Result {
     let list = |view: &View| {
         let names = records::names(view, records::USERS);
         let users = names.iter().filter_map(|name| records::user(view, name));
@@ -203,7 +213,7 @@ async fn users<N: Log>(node: &Rc<N>) -> Outcome {
     })
 }
 
-async fn user<N: Log>(node: &Rc<N>, name: &str) -> Outcome {
+async fn user<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
     let asked = name.to_owned();
     let read = read(node, move |view| {
         records::user(view, &asked).map(|(user, _)| with_roles(view, &user))
@@ -216,7 +226,7 @@ async fn user<N: Log>(node: &Rc<N>, name: &str) -> Outcome {
 }
 
 /// The JSON of a user with its existing roles, and the name of its first role that does not exist, if there is one.
-fn with_roles(view: &View, user: &User) -> (String, Option<String>) {
+fn with_roles(view: &View, user: &V2User) -> (String, Option<String>) {
     let mut roles = Vec::new();
     let mut missing = None;
     for name in user.roles.iter().flatten() {
@@ -234,7 +244,7 @@ fn with_roles(view: &View, user: &User) -> (String, Option<String>) {
     (text, missing)
 }
 
-async fn roles<N: Log>(node: &Rc<N>) -> Outcome {
+async fn roles<N: LogAccess>(node: &Rc<N>) -> V2Result {
     let list = |view: &View| {
         let mut names = records::names(view, records::ROLES);
         names.push(ROOT.to_owned());
@@ -246,13 +256,13 @@ async fn roles<N: Log>(node: &Rc<N>) -> Outcome {
     found(format!("{{\"roles\":[{}]}}", roles.join(",")))
 }
 
-async fn role<N: Log>(node: &Rc<N>, name: &str) -> Outcome {
+async fn role<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
     let (role, _) = find_role(node, name).await?.ok_or_else(|| unknown("Role", name))?;
     found(role.write())
 }
 
-async fn put_user<N: Log>(node: &Rc<N>, name: &str, body: &[u8]) -> Outcome {
-    let asked = User::parse(body).map_err(malformed)?;
+async fn put_user<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Result {
+    let asked = V2User::parse(body).map_err(malformed)?;
     if asked.name != name {
         return Err(wrong_name("User"));
     }
@@ -272,7 +282,7 @@ async fn put_user<N: Log>(node: &Rc<N>, name: &str, body: &[u8]) -> Outcome {
     }
 }
 
-async fn create_user<N: Log>(node: &Rc<N>, user: User, status: StatusCode) -> Outcome {
+async fn create_user<N: LogAccess>(node: &Rc<N>, user: V2User, status: StatusCode) -> V2Result {
     if user.password.is_empty() {
         let text = format!("auth: Cannot create user {} with an empty password", user.name);
         return Err(refusal(StatusCode::BAD_REQUEST, text));
@@ -285,7 +295,7 @@ async fn create_user<N: Log>(node: &Rc<N>, user: User, status: StatusCode) -> Ou
     Ok(responses::json(status, user.write(false) + "\n"))
 }
 
-async fn update_user<N: Log>(node: &Rc<N>, asked: User) -> Outcome {
+async fn update_user<N: LogAccess>(node: &Rc<N>, asked: V2User) -> V2Result {
     let mut hash = None;
     for _ in 0..ATTEMPTS {
         let known = find_user(node, &asked.name).await?;
@@ -305,10 +315,10 @@ async fn update_user<N: Log>(node: &Rc<N>, asked: User) -> Outcome {
             return found(changed.write(false));
         }
     }
-    Err(Refusal::internal())
+    Err(V2Refusal::internal())
 }
 
-async fn delete_user<N: Log>(node: &Rc<N>, name: &str) -> Outcome {
+async fn delete_user<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
     if name == ROOT && newest(node).await?.v2_auth_enabled() {
         let text = "auth: Cannot delete root user while auth is enabled.";
         return Err(refusal(StatusCode::FORBIDDEN, text));
@@ -320,7 +330,7 @@ async fn delete_user<N: Log>(node: &Rc<N>, name: &str) -> Outcome {
     done()
 }
 
-fn check_not_root(name: &str) -> Result<(), Refusal> {
+fn check_not_root(name: &str) -> Result<(), V2Refusal> {
     if name == ROOT {
         let text = format!("auth: Cannot modify role {name}: is root role.");
         return Err(refusal(StatusCode::FORBIDDEN, text));
@@ -328,8 +338,8 @@ fn check_not_root(name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-async fn put_role<N: Log>(node: &Rc<N>, name: &str, body: &[u8]) -> Outcome {
-    let asked = Role::parse(body).map_err(malformed)?;
+async fn put_role<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Result {
+    let asked = V2Role::parse(body).map_err(malformed)?;
     if asked.name != name {
         return Err(wrong_name("Role"));
     }
@@ -347,7 +357,7 @@ async fn put_role<N: Log>(node: &Rc<N>, name: &str, body: &[u8]) -> Outcome {
     Ok(responses::json(StatusCode::CREATED, asked.write() + "\n"))
 }
 
-async fn update_role<N: Log>(node: &Rc<N>, asked: Role) -> Outcome {
+async fn update_role<N: LogAccess>(node: &Rc<N>, asked: V2Role) -> V2Result {
     for _ in 0..ATTEMPTS {
         let known = find_role(node, &asked.name).await?;
         let (known, index) = known.ok_or_else(|| unknown("Role", &asked.name))?;
@@ -360,10 +370,10 @@ async fn update_role<N: Log>(node: &Rc<N>, asked: Role) -> Outcome {
             return found(changed.write());
         }
     }
-    Err(Refusal::internal())
+    Err(V2Refusal::internal())
 }
 
-async fn delete_role<N: Log>(node: &Rc<N>, name: &str) -> Outcome {
+async fn delete_role<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
     check_not_root(name)?;
     if !remove(node, records::ROLES, name).await? {
         let text = format!("auth: Role {name} doesn't exist.");

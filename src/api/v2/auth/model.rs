@@ -6,7 +6,7 @@ use http::StatusCode;
 use serde_json::Value;
 
 use crate::v2::json;
-use crate::v2::refusal::{Refusal, refusal};
+use crate::v2::refusal::{V2Refusal, refusal};
 
 /// The name of the root user, and of the role with all permissions. The role has no record and cannot be changed.
 pub(super) const ROOT: &str = "root";
@@ -17,7 +17,7 @@ type Names = Option<Vec<String>>;
 
 /// A v2 user, or a request to change one, in which `grant` and `revoke` list the roles to add and to remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct User {
+pub(super) struct V2User {
     pub name: String,
     /// The password: hashed in a stored record, in plain text in a request.
     pub password: String,
@@ -29,26 +29,26 @@ pub(super) struct User {
 
 /// The patterns of the keys that a role may read and write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Access {
+pub(super) struct KeyPatterns {
     pub read: Names,
     pub write: Names,
 }
 
 /// A v2 role, or a request to change one, in which `grant` and `revoke` list the permissions to add and to remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Role {
+pub(super) struct V2Role {
     pub name: String,
-    pub access: Access,
-    pub grant: Option<Access>,
-    pub revoke: Option<Access>,
+    pub access: KeyPatterns,
+    pub grant: Option<KeyPatterns>,
+    pub revoke: Option<KeyPatterns>,
 }
 
 /// Error from parsing a user or a role: the text is not JSON, or a field has the wrong type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Malformed;
+pub(super) struct MalformedAuthJson;
 
-impl User {
-    pub(super) fn parse(body: &[u8]) -> Result<Self, Malformed> {
+impl V2User {
+    pub(super) fn parse(body: &[u8]) -> Result<Self, MalformedAuthJson> {
         let object = first_value(body)?;
         Ok(Self {
             name: text(field(&object, "user")?)?,
@@ -86,7 +86,7 @@ impl User {
     }
 
     /// A copy of this user with the roles granted and revoked that the request `asked` lists. The password stays the same.
-    pub(super) fn changed(&self, asked: &Self) -> Result<Self, Refusal> {
+    pub(super) fn changed(&self, asked: &Self) -> Result<Self, V2Refusal> {
         let name = &self.name;
         let mut roles = set(&self.roles);
         for role in &asked.grant {
@@ -103,22 +103,22 @@ impl User {
     }
 }
 
-impl Role {
+impl V2Role {
     pub(super) fn root() -> Self {
-        Self { name: ROOT.to_owned(), access: Access::everything(), ..Self::default() }
+        Self { name: ROOT.to_owned(), access: KeyPatterns::everything(), ..Self::default() }
     }
 
     /// The default role of requests without credentials, which may read and write all keys.
     pub(super) fn guest() -> Self {
-        Self { name: GUEST.to_owned(), access: Access::everything(), ..Self::default() }
+        Self { name: GUEST.to_owned(), access: KeyPatterns::everything(), ..Self::default() }
     }
 
     pub(super) fn guest_without_permissions() -> Self {
-        let access = Access { read: Some(Vec::new()), write: Some(Vec::new()) };
+        let access = KeyPatterns { read: Some(Vec::new()), write: Some(Vec::new()) };
         Self { access, ..Self::guest() }
     }
 
-    pub(super) fn parse(body: &[u8]) -> Result<Self, Malformed> {
+    pub(super) fn parse(body: &[u8]) -> Result<Self, MalformedAuthJson> {
         let object = first_value(body)?;
         Ok(Self {
             name: text(field(&object, "role")?)?,
@@ -145,7 +145,7 @@ impl Role {
     }
 
     /// The role after the grants and revocations of `asked`. As in etcd, revoking a permission that the role lacks is no error.
-    pub(super) fn changed(&self, asked: &Self) -> Result<Self, Refusal> {
+    pub(super) fn changed(&self, asked: &Self) -> Result<Self, V2Refusal> {
         let mut access = self.access.clone();
         if let Some(grant) = &asked.grant {
             access.read = Some(granted(&access.read, &grant.read, "read")?);
@@ -174,7 +174,7 @@ fn matches(pattern: &str, key: &str, recursive: bool) -> bool {
     }
 }
 
-impl Access {
+impl KeyPatterns {
     fn everything() -> Self {
         let all = || Some(vec!["/*".to_owned()]);
         Self { read: all(), write: all() }
@@ -189,7 +189,7 @@ fn set(names: &Names) -> BTreeSet<String> {
     names.iter().flatten().cloned().collect()
 }
 
-fn granted(has: &Names, grant: &Names, what: &str) -> Result<Vec<String>, Refusal> {
+fn granted(has: &Names, grant: &Names, what: &str) -> Result<Vec<String>, V2Refusal> {
     let mut has = set(has);
     for pattern in grant.iter().flatten() {
         if !has.insert(pattern.clone()) {
@@ -203,7 +203,7 @@ fn without(has: &Names, revoke: &Names) -> Vec<String> {
     set(has).difference(&set(revoke)).cloned().collect()
 }
 
-pub(super) fn conflict(text: impl std::fmt::Display) -> Refusal {
+pub(super) fn conflict(text: impl std::fmt::Display) -> V2Refusal {
     refusal(StatusCode::CONFLICT, format!("auth: {text}"))
 }
 
@@ -213,44 +213,44 @@ fn push_names(text: &mut String, names: &Names) {
 }
 
 /// Parses the first JSON value of a body and ignores the rest, as Go's decoder does.
-fn first_value(body: &[u8]) -> Result<Value, Malformed> {
-    urd_rpc::body::check_json_values(body).map_err(|_| Malformed)?;
+fn first_value(body: &[u8]) -> Result<Value, MalformedAuthJson> {
+    urd_rpc::body::check_json_values(body).map_err(|_| MalformedAuthJson)?;
     let mut values = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
-    values.next().and_then(Result::ok).ok_or(Malformed)
+    values.next().and_then(Result::ok).ok_or(MalformedAuthJson)
 }
 
 /// The field `name` of `object`, or `null` if it is missing. As in Go, case is ignored, and a `null` object counts as `{}`.
-fn field<'a>(object: &'a Value, name: &str) -> Result<&'a Value, Malformed> {
+fn field<'a>(object: &'a Value, name: &str) -> Result<&'a Value, MalformedAuthJson> {
     let found = match object {
         Value::Object(fields) => fields.iter().rfind(|(field, _)| field.eq_ignore_ascii_case(name)),
         Value::Null => None,
-        _ => return Err(Malformed),
+        _ => return Err(MalformedAuthJson),
     };
     Ok(found.map_or(&Value::Null, |(_, value)| value))
 }
 
-fn text(value: &Value) -> Result<String, Malformed> {
+fn text(value: &Value) -> Result<String, MalformedAuthJson> {
     match value {
         Value::Null => Ok(String::new()),
         Value::String(text) => Ok(text.clone()),
-        _ => Err(Malformed),
+        _ => Err(MalformedAuthJson),
     }
 }
 
-fn names(object: &Value, name: &str) -> Result<Names, Malformed> {
+fn names(object: &Value, name: &str) -> Result<Names, MalformedAuthJson> {
     match field(object, name)? {
         Value::Null => Ok(None),
         Value::Array(names) => names.iter().map(text).collect::<Result<_, _>>().map(Some),
-        _ => Err(Malformed),
+        _ => Err(MalformedAuthJson),
     }
 }
 
-fn access(object: &Value, name: &str) -> Result<Option<Access>, Malformed> {
+fn access(object: &Value, name: &str) -> Result<Option<KeyPatterns>, MalformedAuthJson> {
     let kv = match field(object, name)? {
         Value::Null => return Ok(None),
         value => field(value, "kv")?,
     };
-    Ok(Some(Access { read: names(kv, "read")?, write: names(kv, "write")? }))
+    Ok(Some(KeyPatterns { read: names(kv, "read")?, write: names(kv, "write")? }))
 }
 
 #[cfg(test)]
@@ -281,26 +281,26 @@ mod tests {
     #[test]
     fn read_and_write_permissions_are_separate() {
         let role =
-            Role::parse(br#"{"role":"r","permissions":{"kv":{"read":["/a"],"write":["/b"]}}}"#);
+            V2Role::parse(br#"{"role":"r","permissions":{"kv":{"read":["/a"],"write":["/b"]}}}"#);
         let role = role.unwrap();
         assert!(role.permits("/a", false, false) && !role.permits("/a", true, false));
         assert!(role.permits("/b", true, false) && !role.permits("/b", false, false));
-        assert!(Role::root().permits("/c", true, true));
-        let nobody = Role { name: "r".to_owned(), ..Role::default() };
+        assert!(V2Role::root().permits("/c", true, true));
+        let nobody = V2Role { name: "r".to_owned(), ..V2Role::default() };
         assert!(!nobody.permits("/a", false, false));
     }
 
     #[test]
     fn reads_bodies_as_go_does() {
-        let user = User::parse(br#"{"USER":"a","roles":null,"grant":["x",null],"more":1} rest"#);
+        let user = V2User::parse(br#"{"USER":"a","roles":null,"grant":["x",null],"more":1} rest"#);
         let grant = vec!["x".to_owned(), String::new()];
-        assert_eq!(user, Ok(User { name: "a".to_owned(), grant, ..User::default() }));
-        assert_eq!(User::parse(b"null"), Ok(User::default()));
+        assert_eq!(user, Ok(V2User { name: "a".to_owned(), grant, ..V2User::default() }));
+        assert_eq!(V2User::parse(b"null"), Ok(V2User::default()));
         for body in ["", "x", "[]", r#"{"user":1}"#, r#"{"grant":"x"}"#, r#"{"grant":[1]}"#] {
-            assert_eq!(User::parse(body.as_bytes()), Err(Malformed), "{body}");
+            assert_eq!(V2User::parse(body.as_bytes()), Err(MalformedAuthJson), "{body}");
         }
-        let user = User { name: "a".to_owned(), password: "h".to_owned(), ..User::default() };
-        assert_eq!(User::parse(user.write(true).as_bytes()), Ok(user.clone()));
+        let user = V2User { name: "a".to_owned(), password: "h".to_owned(), ..V2User::default() };
+        assert_eq!(V2User::parse(user.write(true).as_bytes()), Ok(user.clone()));
         assert_eq!(user.write(false), r#"{"user":"a","roles":null}"#);
     }
 }

@@ -6,11 +6,11 @@
 use std::rc::Rc;
 
 use urd_store::View;
-use urd_store::v2::{self, Action, Error, Path};
+use urd_store::v2::{self, Action, Error, V2Path};
 
-use super::model::{ROOT, Role, User};
-use crate::node::Log;
-use crate::v2::refusal::{Refusal, refusal};
+use super::model::{ROOT, V2Role, V2User};
+use crate::node::LogAccess;
+use crate::v2::refusal::{V2Refusal, refusal};
 
 pub(super) const USERS: &str = "/users";
 pub(super) const ROLES: &str = "/roles";
@@ -23,41 +23,41 @@ pub(super) fn path(directory: &str, name: &str) -> Option<String> {
 
 /// The JSON of a stored user or role, and its modified index. `None` if it does not exist.
 fn find(view: &View, directory: &str, name: &str) -> Option<(bytes::Bytes, u64)> {
-    let path = Path::auth(&path(directory, name)?);
+    let path = V2Path::auth(&path(directory, name)?);
     let node = view.v2_get(&path, false, 0).ok()?.node;
     Some((node.value?, node.modified_index))
 }
 
 /// Reads a stored user, with the modified index of its v2 node. `None` if the record is missing or malformed.
-pub(super) fn user(view: &View, name: &str) -> Option<(User, u64)> {
+pub(super) fn user(view: &View, name: &str) -> Option<(V2User, u64)> {
     let (text, index) = find(view, USERS, name)?;
-    Some((User::parse(&text).ok()?.with_own_role(), index))
+    Some((V2User::parse(&text).ok()?.with_own_role(), index))
 }
 
 /// Reads a stored role, with the modified index of its v2 node (0 for `root`). `None` if the record is missing or malformed.
-pub(super) fn role(view: &View, name: &str) -> Option<(Role, u64)> {
+pub(super) fn role(view: &View, name: &str) -> Option<(V2Role, u64)> {
     if name == ROOT {
-        return Some((Role::root(), 0));
+        return Some((V2Role::root(), 0));
     }
     let (text, index) = find(view, ROLES, name)?;
-    Some((Role::parse(&text).ok()?, index))
+    Some((V2Role::parse(&text).ok()?, index))
 }
 
 /// The sorted names of all users or of all roles, depending on `directory`.
 pub(super) fn names(view: &View, directory: &str) -> Vec<String> {
-    let found = view.v2_get(&Path::auth(directory), false, 0);
+    let found = view.v2_get(&V2Path::auth(directory), false, 0);
     let nodes = found.map(|found| found.node.nodes).unwrap_or_default();
     let name = |key: &str| key.rsplit('/').next().unwrap_or_default().to_owned();
     nodes.iter().map(|node| name(&node.key)).collect()
 }
 
-pub(super) async fn change<N: Log>(
+pub(super) async fn change<N: LogAccess>(
     node: &Rc<N>,
     action: Action,
     path: String,
     value: String,
     prev_index: u64,
-) -> Result<Result<(), Error>, Refusal> {
+) -> Result<Result<(), Error>, V2Refusal> {
     if path.len() + value.len() > node.state().limits.request_bytes {
         return Err(refusal(http::StatusCode::BAD_REQUEST, "etcdserver: request is too large"));
     }
@@ -72,6 +72,6 @@ pub(super) async fn change<N: Log>(
     };
     match node.propose_v2(request).await {
         Ok(Ok(outcome)) => Ok(outcome.map(|_| ())),
-        Ok(Err(_)) | Err(_) => Err(Refusal::internal()),
+        Ok(Err(_)) | Err(_) => Err(V2Refusal::internal()),
     }
 }

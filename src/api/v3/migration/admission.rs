@@ -18,18 +18,18 @@ use urd_rpc::status::{AUTH_NOT_ENABLED, Code, Status};
 
 use super::common::{ASK_TIMEOUT, NO_CLIENT, within};
 use super::status;
-use crate::node::{Node, Serve, State, Tasks};
+use crate::node::{ApiNode, Serve, StateAccess, Tasks};
 
 /// Whether callers may need credentials although authentication is disabled here: a migration has not copied etcd's users yet.
 #[inline]
-pub(crate) fn is_closed<N: State>(node: &N) -> bool {
+pub(crate) fn is_closed<N: StateAccess>(node: &N) -> bool {
     let migration = &node.state().migration;
     migration.is_incomplete() && !migration.has_users() && !node.is_auth_enabled()
 }
 
 /// Handles a call while a migration has not copied etcd's users yet. Serves health checks, forwards logins to etcd, serves
 /// administrative calls if etcd authorizes the caller, and refuses all others.
-pub(in crate::v3) fn admit<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
+pub(in crate::v3) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     match call.method {
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => return serve(node, call),
         Method::Authenticate

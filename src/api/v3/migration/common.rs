@@ -6,7 +6,7 @@ use futures_lite::future::or;
 use urd_rpc::status::{Code, Status};
 use urd_store::mirror::Phase;
 
-use crate::node::{State, Tasks};
+use crate::node::{StateAccess, Tasks};
 
 /// Timeout of the requests that a member sends to the source etcd for `urdctl migrate`: long enough to skip one unresponsive
 /// endpoint. urdctl's own timeout allows for this time, and for the member's check whether etcd has authentication enabled.
@@ -16,7 +16,7 @@ pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 const REASONS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The error text for reads while a migration's copy of etcd is incomplete or aborted. `None` in any other state.
-pub(crate) fn why_incomplete<N: State>(node: &N) -> Option<&'static str> {
+pub(crate) fn why_incomplete<N: StateAccess>(node: &N) -> Option<&'static str> {
     match node.state().migration.progress().phase? {
         Phase::Copying => Some("the copy of etcd is not complete yet: see `urdctl migrate status`"),
         Phase::Aborted => {

@@ -9,7 +9,7 @@ use urd_store::mirror::Phase;
 
 use super::alarms;
 use super::switch::{SWITCH_TIMEOUT, go_back};
-use crate::node::Log;
+use crate::node::LogAccess;
 
 /// Interval at which the leader checks the alarms with which a migration stops the writes of the source etcd.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -18,7 +18,7 @@ const PATIENCE: Duration = SWITCH_TIMEOUT.saturating_add(Duration::from_secs(3))
 
 /// Undoes abandoned switches from etcd, and keeps etcd read-only after a finished one. Runs on each member until the migration
 /// has ended and etcd's leases are released. Only the leader acts.
-pub async fn guard<N: Log>(node: Rc<N>) {
+pub async fn guard<N: LogAccess>(node: Rc<N>) {
     let Some(client) = node.state().migration.client().cloned() else { return };
     let mut has_warned = false;
     while !node.is_draining() {
@@ -51,7 +51,7 @@ pub async fn guard<N: Log>(node: Rc<N>) {
     }
 }
 
-async fn undo_abandoned<N: Log>(node: &Rc<N>, client: &Client, phase: Phase) {
+async fn undo_abandoned<N: LogAccess>(node: &Rc<N>, client: &Client, phase: Phase) {
     let Ok(mut raised) = alarms::own_ids(client).await else { return };
     let count = raised.len();
     raised.retain(|id| alarms::age(&**node, *id) > PATIENCE);

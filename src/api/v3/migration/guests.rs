@@ -18,7 +18,7 @@ use urd_store::mirror::Phase;
 
 use super::super::access;
 use super::passing::is_for_etcd;
-use crate::node::{Node, Serve, after};
+use crate::node::{ApiNode, Serve, after};
 use crate::v3::requests::decode;
 
 /// How long a call that is not forwarded to etcd waits to learn whether etcd has authentication enabled.
@@ -28,7 +28,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Serves a call while this cluster has authentication disabled. If the migration's source etcd has enabled it, the call waits
 /// until etcd's users are copied, and is then authenticated. Calls that may see stale data do not wait.
-pub(in crate::v3) fn admit_guest<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
+pub(in crate::v3) fn admit_guest<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     let migration = &node.state().migration;
     let is_followed = migration.progress().phase != Some(Phase::Aborted);
     let client = match migration.client() {
@@ -74,7 +74,7 @@ fn may_lag(call: &Call) -> bool {
 
 /// Waits while authentication is enabled at the source etcd but not yet in this cluster. An unreachable etcd is an error only for
 /// calls that are forwarded to it (`needs_etcd`), so that operators can still manage this cluster.
-async fn wait_for_users<N: Node>(
+async fn wait_for_users<N: ApiNode>(
     node: &N,
     client: &Client,
     needs_etcd: bool,

@@ -17,12 +17,12 @@ use urd_proto::urdpb::Remains;
 use urd_rpc::method::Method;
 use urd_rpc::reply::Reply;
 use urd_rpc::status::Status;
-use urd_store::command::Kind;
+use urd_store::command::CommandKind;
 use urd_store::mirror::{Release, Step};
 
 use super::common::{ASK_TIMEOUT, within};
 use super::switch::{newest, propose, refused};
-use crate::node::{Leader, Log, Tasks, after};
+use crate::node::{LeaderAccess, LogAccess, Tasks, after};
 
 /// How long a client's request about a migrated lease waits for etcd to report the lease's TTL.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const LEASES_AT_ONCE: usize = 256;
 
 /// Revokes a migrated lease, unless its holder still renews it at etcd: that holder would never learn of the revocation.
-pub(in crate::v3) fn revoke<N: Leader>(
+pub(in crate::v3) fn revoke<N: LeaderAccess>(
     node: &Rc<N>,
     id: LeaseId,
     message: Bytes,
@@ -45,7 +45,7 @@ pub(in crate::v3) fn revoke<N: Leader>(
                  cluster first, or stop etcd and run `urdctl migrate release`",
                 id.0
             ))),
-            Ok(_) => working.propose(Kind::LeaseRevoke, &message, reply),
+            Ok(_) => working.propose(CommandKind::LeaseRevoke, &message, reply),
         }
     });
 }
@@ -70,7 +70,7 @@ pub(in crate::v3) async fn remaining<N: Tasks>(
 }
 
 /// Asks this cluster's leader how long a lease has left. The request is sent at once, not when the future is polled.
-fn remaining_here<N: Leader>(node: &N, id: LeaseId) -> impl Future<Output = LeaseResponse> {
+fn remaining_here<N: LeaderAccess>(node: &N, id: LeaseId) -> impl Future<Output = LeaseResponse> {
     let response = node.request_lease(LeaseRequest::Remaining(id));
     async { response.await.unwrap_or(Err(Unavailable::Stopped)) }
 }
@@ -83,7 +83,7 @@ pub(super) async fn count<N: Tasks>(node: &N) -> i64 {
 
 /// Adds to `remains` the leases that clients still renew at etcd, and those that live at etcd but not in this cluster. If the
 /// future is dropped, `remains` has those found so far.
-pub(super) async fn examine<N: Leader>(
+pub(super) async fn examine<N: LeaderAccess>(
     node: &N,
     client: &Client,
     remains: &mut Remains,
@@ -114,7 +114,7 @@ pub(super) async fn examine<N: Leader>(
 }
 
 /// Lets migrated leases expire in this cluster, and returns their number. Fails if etcd still responds and could renew them.
-pub(super) async fn release<N: Log>(node: &Rc<N>) -> Result<i64, Status> {
+pub(super) async fn release<N: LogAccess>(node: &Rc<N>) -> Result<i64, Status> {
     if node.published().view.hold().is_none() {
         return Err(refused(match node.state().migration.is_on() {
             true => "the migration is not finished: see `urdctl migrate status`",

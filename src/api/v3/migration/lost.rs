@@ -14,9 +14,9 @@ use urd_store::mirror::{End, Failover};
 
 use super::common::{ASK_TIMEOUT, NO_CLIENT, why_incomplete, within};
 use super::switch::{newest, refused, take_over};
-use crate::node::{Log, linearizable};
+use crate::node::{LogAccess, linearizable};
 
-pub(super) async fn finish<N: Log>(
+pub(super) async fn finish<N: LogAccess>(
     node: &Rc<N>,
     request: FinishRequest,
 ) -> Result<FinishResponse, Status> {
@@ -47,7 +47,7 @@ pub(super) async fn finish<N: Log>(
 }
 
 /// The last revision copied from etcd. Fails without a migration, with an incomplete copy, or with too old a cluster version.
-async fn copied_revision<N: Log>(node: &Rc<N>) -> Result<Revision, Status> {
+async fn copied_revision<N: LogAccess>(node: &Rc<N>) -> Result<Revision, Status> {
     linearizable(node).await?;
     if let Some(reason) = why_incomplete(&**node) {
         return Err(refused(&format!("{reason}; without the source, restore a backup")));
@@ -63,7 +63,7 @@ async fn copied_revision<N: Log>(node: &Rc<N>) -> Result<Revision, Status> {
 }
 
 /// Verifies that the migration's source is unreachable, and returns the reason. Fails if the source serves or refuses a read.
-async fn ask_source<N: Log>(node: &Rc<N>) -> Result<String, Status> {
+async fn ask_source<N: LogAccess>(node: &Rc<N>) -> Result<String, Status> {
     let Some(client) = node.state().migration.client() else { return Ok(NO_CLIENT.to_owned()) };
     match within(&**node, newest(client, ASK_TIMEOUT)).await {
         Err(status) if matches!(status.code, Code::Unavailable | Code::DeadlineExceeded) => {

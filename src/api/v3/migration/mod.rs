@@ -45,10 +45,10 @@ pub(super) use self::guests::admit_guest;
 pub use self::passing::catch_up;
 pub(super) use self::passing::{is_for_etcd, pass_on};
 use super::requests::decode;
-use crate::node::{Leader, Log, Node, State, Upkeep};
+use crate::node::{ApiNode, LeaderAccess, LogAccess, StateAccess, Upkeep};
 
 /// Whether a call must fail during a migration, because the data that it needs are incomplete.
-pub(super) fn lacks_data<N: State>(node: &N, method: Method) -> bool {
+pub(super) fn lacks_data<N: StateAccess>(node: &N, method: Method) -> bool {
     let migration = &node.state().migration;
     match method {
         Method::Range
@@ -66,7 +66,7 @@ pub(super) fn lacks_data<N: State>(node: &N, method: Method) -> bool {
 }
 
 /// For health checks: why a migration blocks linearizable reads on this member, if it does. Never reveals etcd's address.
-pub(crate) async fn find_obstacle<N: Log>(node: &Rc<N>) -> Option<&'static str> {
+pub(crate) async fn find_obstacle<N: LogAccess>(node: &Rc<N>) -> Option<&'static str> {
     let migration = &node.state().migration;
     if !migration.is_on() || migration.is_incomplete() {
         return why_incomplete(&**node);
@@ -81,7 +81,12 @@ pub(crate) async fn find_obstacle<N: Log>(node: &Rc<N>) -> Option<&'static str> 
 }
 
 /// Serves all methods of the Migration service.
-pub(super) fn call<N: Node>(node: &Rc<N>, method: Method, message: Bytes, reply: Box<dyn Reply>) {
+pub(super) fn call<N: ApiNode>(
+    node: &Rc<N>,
+    method: Method,
+    message: Bytes,
+    reply: Box<dyn Reply>,
+) {
     let working = Rc::clone(node);
     // Use a task that outlives a cancelled call, so that the switch from etcd to this cluster is never left half done.
     node.spawn(async move {
@@ -95,12 +100,12 @@ pub(super) fn call<N: Node>(node: &Rc<N>, method: Method, message: Bytes, reply:
     });
 }
 
-async fn status<N: Leader>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
+async fn status<N: LeaderAccess>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     let urdpb::StatusRequest {} = decode(message)?;
     Ok(Encoded::new(&status::status(node).await))
 }
 
-async fn finish<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
+async fn finish<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
     let request: urdpb::FinishRequest = decode(message)?;
     let answer = match request.source_lost {
         true => lost::finish(node, request).await?,
@@ -111,7 +116,7 @@ async fn finish<N: Log + Upkeep>(node: &Rc<N>, message: &Bytes) -> Result<Encode
     Ok(Encoded::new(&urdpb::FinishResponse { header, held_leases, ..answer }))
 }
 
-async fn release<N: Log>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
+async fn release<N: LogAccess>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
     let urdpb::ReleaseRequest {} = decode(message)?;
     let leases = hold::release(node).await?;
     Ok(Encoded::new(&urdpb::ReleaseResponse {
@@ -121,7 +126,7 @@ async fn release<N: Log>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Statu
 }
 
 /// Aborts the migration. If a switch was in progress, etcd accepts writes again.
-async fn abort<N: Log>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
+async fn abort<N: LogAccess>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
     let urdpb::AbortRequest {} = decode(message)?;
     // Propose no abort without a migration: the cluster may have members that are too old to apply its entry.
     if node.published().view.mirror().is_none() {

@@ -28,7 +28,7 @@ use urd_store::{self as store, View};
 use super::super::lease;
 use super::common::NO_CLIENT;
 use super::{alarms, switch};
-use crate::node::{Log, Node, Serve, State, Tasks, after, linearizable};
+use crate::node::{ApiNode, LogAccess, Serve, StateAccess, Tasks, after, linearizable};
 use crate::v3::requests::{decode, decode_txn};
 
 /// Pause before a forwarded write is retried, if etcd has rejected it because `urdctl migrate finish` has stopped etcd's writes.
@@ -63,7 +63,7 @@ pub(in crate::v3) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
 }
 
 /// Forwards a call to etcd, and sends etcd's response. If the migration ends meanwhile, the call goes to `serve`.
-pub(in crate::v3) fn pass_on<N: Node>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
+pub(in crate::v3) fn pass_on<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     // Forward nothing until etcd's data, with its users, are copied. This member must check the caller's permissions itself,
     // because etcd sees only the user of `--migrate-from-user`.
     if !node.state().migration.has_copied() {
@@ -171,7 +171,7 @@ async fn is_stopped(client: &Client, status: &Status) -> bool {
 }
 
 /// Waits until this member has copied etcd's changes up to the revision in `answer`. Returns `answer` with this member's header.
-async fn answered<N: State>(node: &N, answer: Bytes) -> Result<Encoded, Status> {
+async fn answered<N: StateAccess>(node: &N, answer: Bytes) -> Result<Encoded, Status> {
     let revision = Headed::decode(answer.clone()).ok().and_then(|headed| headed.header);
     let revision = Revision(revision.map_or(0, |header| header.revision));
     let is_following = |phase| matches!(phase, Some(Phase::Following | Phase::Switching));
@@ -192,7 +192,7 @@ async fn answered<N: State>(node: &N, answer: Bytes) -> Result<Encoded, Status> 
 }
 
 /// Waits until this member has applied everything that etcd or this cluster acknowledged before the call.
-pub async fn catch_up<N: Log>(node: &Rc<N>) -> Result<(), Unavailable> {
+pub async fn catch_up<N: LogAccess>(node: &Rc<N>) -> Result<(), Unavailable> {
     let work = async {
         let (own, etcd) = zip(linearizable(node), newest(&**node)).await;
         own?;
@@ -213,7 +213,7 @@ pub async fn catch_up<N: Log>(node: &Rc<N>) -> Result<(), Unavailable> {
 }
 
 /// Asks the etcd that this cluster follows for its newest revision.
-async fn newest<N: State>(node: &N) -> Result<Revision, Unavailable> {
+async fn newest<N: StateAccess>(node: &N) -> Result<Revision, Unavailable> {
     let client = node.state().migration.client().ok_or(Unavailable::Incomplete)?;
     switch::newest(client, CALL_TIMEOUT).await.map_err(|status| {
         tracing::debug!(reason = &*status.message, "cannot ask etcd for its newest revision");

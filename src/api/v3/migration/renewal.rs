@@ -9,10 +9,10 @@ use urd_base::ids::LeaseId;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_store::mirror::Phase;
 
-use crate::node::{Leader, Tasks};
+use crate::node::{LeaderAccess, Tasks};
 
 /// Renews a lease: at etcd while this cluster follows it, otherwise at this cluster's leader.
-pub fn renew<N: Leader>(node: &Rc<N>, id: LeaseId) -> oneshot::Receiver<LeaseResponse> {
+pub fn renew<N: LeaderAccess>(node: &Rc<N>, id: LeaseId) -> oneshot::Receiver<LeaseResponse> {
     if !node.state().migration.is_on() {
         return node.request_lease(LeaseRequest::Renew(id));
     }

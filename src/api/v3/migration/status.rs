@@ -13,9 +13,9 @@ use super::common::{ASK_TIMEOUT, NO_CLIENT, within};
 use super::switch::newest;
 use super::{alarms, hold};
 use crate::migrate::watchers;
-use crate::node::{Leader, State};
+use crate::node::{LeaderAccess, StateAccess};
 
-pub(super) async fn status<N: Leader>(node: &N) -> StatusResponse {
+pub(super) async fn status<N: LeaderAccess>(node: &N) -> StatusResponse {
     let migration = &node.state().migration;
     let is_holding = node.published().view.hold().is_some();
     if !is_holding && matches!(migration.progress().phase, None | Some(Phase::Aborted)) {
@@ -40,7 +40,7 @@ pub(super) async fn status<N: Leader>(node: &N) -> StatusResponse {
 }
 
 /// The migration's status without a request to etcd: only this member's phase and revision, and `problem`.
-pub(super) fn without_etcd<N: State>(node: &N, problem: String) -> StatusResponse {
+pub(super) fn without_etcd<N: StateAccess>(node: &N, problem: String) -> StatusResponse {
     let phase = match node.state().migration.progress().phase {
         None => urdpb::Phase::None,
         Some(Phase::Copying) => urdpb::Phase::Copying,
@@ -63,7 +63,7 @@ async fn etcd_state(client: &Client) -> Result<(Revision, String), Status> {
     Ok((revision, version))
 }
 
-async fn remains<N: Leader>(node: &N, client: &Client) -> Remains {
+async fn remains<N: LeaderAccess>(node: &N, client: &Client) -> Remains {
     let mut remains = Remains::default();
     // Ignore errors from etcd here: the status response reports an unreachable etcd, and unchecked leases, in other fields.
     let leases = zip(hold::count(node), within(node, hold::examine(node, client, &mut remains)));

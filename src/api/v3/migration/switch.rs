@@ -31,14 +31,14 @@ use urd_rpc::fair::Share;
 use urd_rpc::method::Method;
 use urd_rpc::reply::response_to;
 use urd_rpc::status::{Code, Status};
-use urd_store::command::Kind;
+use urd_store::command::CommandKind;
 use urd_store::mirror::{End, Finish, MirrorRequest, Phase, SetPhase, Step, TakeOver};
 
 use super::super::maintenance;
 use super::alarms;
 use super::common::{NO_CLIENT, why_incomplete};
 use crate::migrate::watchers;
-use crate::node::{Log, State, Tasks, Upkeep, after};
+use crate::node::{LogAccess, StateAccess, Tasks, Upkeep, after};
 use crate::quota;
 
 /// Timeout of switching writes from etcd to this cluster. If the switching member stops midway, the leader undoes the switch.
@@ -55,7 +55,7 @@ const HASH_PAUSE_MAX: Duration = Duration::from_millis(300);
 /// Pause before another attempt to undo a failed switch from etcd to this cluster, or to compare their `HashKV`.
 const PAUSE: Duration = Duration::from_millis(100);
 
-pub(super) async fn finish<N: Log + Upkeep>(
+pub(super) async fn finish<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     is_dry_run: bool,
 ) -> Result<FinishResponse, Status> {
@@ -138,7 +138,7 @@ async fn compare_after<N: Upkeep>(
     (hash, Check { name: "HashKV after the switch".to_owned(), passed, text })
 }
 
-async fn switch<N: Log + Upkeep>(
+async fn switch<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     client: &Client,
     alarm: u64,
@@ -196,7 +196,7 @@ fn pause(begun: Instant) -> i64 {
 ///
 /// # Errors
 /// etcd does not respond, so the alarms may still be raised.
-pub(super) async fn go_back<N: Log>(
+pub(super) async fn go_back<N: LogAccess>(
     node: &Rc<N>,
     client: &Client,
     ids: &[u64],
@@ -220,12 +220,12 @@ pub(super) async fn go_back<N: Log>(
     Ok(false)
 }
 
-pub(super) async fn set_phase<N: Log>(node: &Rc<N>, phase: Phase) -> Result<(), Status> {
+pub(super) async fn set_phase<N: LogAccess>(node: &Rc<N>, phase: Phase) -> Result<(), Status> {
     propose(node, Step::SetPhase(SetPhase { phase: phase.into() })).await
 }
 
 /// Ends the migration. The same entry begins a new timeline, if the cluster version has histories.
-pub(super) async fn take_over<N: Log>(node: &Rc<N>, end: End) -> Result<(), Status> {
+pub(super) async fn take_over<N: LogAccess>(node: &Rc<N>, end: End) -> Result<(), Status> {
     if !node.published().view.members().version().has(Feature::Histories) {
         return propose(node, end.into()).await;
     }
@@ -236,9 +236,9 @@ pub(super) async fn take_over<N: Log>(node: &Rc<N>, end: End) -> Result<(), Stat
     propose(node, Step::TakeOver(TakeOver { timeline, end: Some(end) })).await
 }
 
-pub(super) async fn propose<N: Log>(node: &Rc<N>, step: Step) -> Result<(), Status> {
+pub(super) async fn propose<N: LogAccess>(node: &Rc<N>, step: Step) -> Result<(), Status> {
     let message = Bytes::from(MirrorRequest { step: Some(step) }.encode_to_vec());
-    response_to(|reply| node.propose(Kind::Mirror, &message, reply)).await.map(drop)
+    response_to(|reply| node.propose(CommandKind::Mirror, &message, reply)).await.map(drop)
 }
 
 /// etcd's newest revision.
@@ -367,7 +367,7 @@ async fn members_of_etcd(client: &Client) -> Result<String, String> {
 
 /// Whether all members support `Feature::MigrationHold`: they can keep leases copied from etcd from expiring, and can disarm the
 /// `NOSPACE` alarm that `urdctl migrate finish` raises at etcd.
-fn can_hold<N: State>(node: &N) -> bool {
+fn can_hold<N: StateAccess>(node: &N) -> bool {
     node.published().view.members().version().has(Feature::MigrationHold)
 }
 
@@ -389,7 +389,7 @@ async fn alarms_of_etcd(client: &Client, can_hold: bool) -> Result<String, Strin
     }
 }
 
-async fn clients_of_etcd<N: State>(node: &N, client: &Client) -> Result<String, String> {
+async fn clients_of_etcd<N: StateAccess>(node: &N, client: &Client) -> Result<String, String> {
     if !can_hold(node) && has_leases(node) {
         return Err(needs_upgrade("etcd has leases, and goes on renewing them after the switch"));
     }
@@ -404,7 +404,7 @@ async fn clients_of_etcd<N: State>(node: &N, client: &Client) -> Result<String, 
     })
 }
 
-fn has_leases<N: State>(node: &N) -> bool {
+fn has_leases<N: StateAccess>(node: &N) -> bool {
     node.published().view.for_each_lease(LeaseId(i64::MIN), 0, |_, _| {}).is_some()
 }
 
@@ -424,7 +424,7 @@ fn own_members<N: Upkeep>(node: &N) -> Result<String, String> {
     }
 }
 
-fn quota_left<N: State>(node: &Rc<N>) -> Result<String, String> {
+fn quota_left<N: StateAccess>(node: &Rc<N>) -> Result<String, String> {
     let quota = node.state().limits.quota_bytes;
     let used = node.bytes_in_use();
     let text = format!("{used} bytes are in use, --quota-backend-bytes is {quota}");

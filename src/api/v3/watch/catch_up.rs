@@ -5,15 +5,15 @@ use std::ops::ControlFlow;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchResponse;
 use urd_store::View;
-use urd_store::watch::{CHANGE_COST_BYTES, Position, walk_changes};
+use urd_store::watch::{CHANGE_COST_BYTES, WatchPosition, walk_changes};
 
 use super::events::Events;
-use super::groups::Member;
-use super::hub::Hub;
-use super::large::Large;
-use super::range::{Options, Range};
-use super::sizes::{STEP_BYTES, Sizes};
-use super::stream::Progress;
+use super::groups::WatcherId;
+use super::hub::WatchHub;
+use super::large::LargeRevision;
+use super::range::{EventOptions, WatchedRange};
+use super::sizes::{STEP_BYTES, WatchSizes};
+use super::stream::ProgressNotification;
 
 /// Most lagging watchers of a stream that catch up in one step. The shard does other work between two steps.
 const STEP_WORK: usize = 256;
@@ -25,16 +25,16 @@ const LONG_READ_WORK: usize = 32;
 fn read(
     view: &View,
     revisions: std::ops::Range<Revision>,
-    range: &Range,
-    options: Options,
-    sizes: Sizes,
+    range: &WatchedRange,
+    options: EventOptions,
+    sizes: WatchSizes,
 ) -> (Events, Revision) {
     let mut events = Events::default();
     let mut work = 0;
     // `last` is the revision that is being read. `before` counts the events collected from earlier revisions.
     let mut last = revisions.start;
     let mut before = 0;
-    let stop = walk_changes(view, Position::first_of(last), revisions.end, |change| {
+    let stop = walk_changes(view, WatchPosition::first_of(last), revisions.end, |change| {
         if change.revision() != last {
             debug_assert!(change.revision() > last, "invariant: a watcher gets revisions in order");
             last = change.revision();
@@ -54,11 +54,12 @@ fn read(
     if stop.is_some() {
         events.truncate(before);
     }
-    (events, stop.map_or(view.revision().next().min(revisions.end), Position::revision))
+    (events, stop.map_or(view.revision().next().min(revisions.end), WatchPosition::revision))
 }
 
-impl Hub {
-    /// A job that prefetches events for the stream's next [`Hub::catch_up`]. `None` if no watcher lags, or the outbox is full.
+impl WatchHub {
+    /// A job that prefetches events for the stream's next [`WatchHub::catch_up`]. `None` if no watcher lags, or the outbox is
+    /// full.
     pub fn reader(&self, stream: usize) -> Option<impl FnOnce(&View) + Send + 'static> {
         let watching = &self.streams[stream];
         if watching.behind.is_empty() || self.is_full(stream) {
@@ -73,7 +74,7 @@ impl Hub {
             let group = self.groups.get(watcher.group)?;
             Some((watcher.next, group.options, group.range.clone()))
         };
-        let wanted: Vec<(Revision, Options, Range)> =
+        let wanted: Vec<(Revision, EventOptions, WatchedRange)> =
             ids.take(STEP_WORK).filter_map(wanted).collect();
         Some(move |view: &View| {
             for (next, options, range) in
@@ -94,15 +95,15 @@ impl Hub {
             let next = watching.behind.range(watching.read_next..).next();
             let Some(&id) = next.or_else(|| watching.behind.first()) else { return false };
             watching.read_next = id.wrapping_add(1);
-            let is_done = self.read_on(Member { stream, id }, view);
+            let is_done = self.read_on(WatcherId { stream, id }, view);
             work += if is_done { 1 } else { LONG_READ_WORK };
         }
         !self.streams[stream].behind.is_empty()
     }
 
     /// Reads some events from the history for one lagging watcher. True if it has caught up, or has ended.
-    fn read_on(&mut self, member: Member, view: &View) -> bool {
-        let Member { stream, id } = member;
+    fn read_on(&mut self, member: WatcherId, view: &View) -> bool {
+        let WatcherId { stream, id } = member;
         let sizes = self.sizes();
         let Some(watcher) = self.streams[stream].watchers.get(&id) else { return true };
         let next = watcher.next;
@@ -130,16 +131,16 @@ impl Hub {
             let head = WatchResponse { watch_id: id, ..self.response(next) };
             let fragment_bytes = if fragment { Some(self.fragment_bytes) } else { None };
             let range = group.range.clone();
-            let large = Large::new(view, next, range, group.options, head, fragment_bytes);
+            let large = LargeRevision::new(view, next, range, group.options, head, fragment_bytes);
             self.streams[stream].outbox.push_large(large);
             self.streams[stream].wake();
             read = next.next();
         }
         if !events.ends.is_empty() {
             if let Some(watcher) = self.streams[stream].watchers.get_mut(&id)
-                && watcher.progress == Progress::Quiet
+                && watcher.progress == ProgressNotification::Quiet
             {
-                watcher.progress = Progress::Busy;
+                watcher.progress = ProgressNotification::Busy;
             }
             let events = events.encoded(&self.memory);
             let parts = match fragment {

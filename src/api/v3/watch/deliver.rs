@@ -12,13 +12,13 @@ use std::ops::ControlFlow;
 
 use urd_base::ids::Revision;
 use urd_store::View;
-use urd_store::watch::{CHANGE_COST_BYTES, Change, Position, walk_changes};
+use urd_store::watch::{CHANGE_COST_BYTES, WatchPosition, WatchedChange, walk_changes};
 
 use super::events::{EncodedEvents, Events};
-use super::groups::{Groups, Member};
-use super::hub::Hub;
+use super::groups::{WatcherGroups, WatcherId};
+use super::hub::WatchHub;
 use super::sizes::STEP_BYTES;
-use super::stream::{Progress, State};
+use super::stream::{ProgressNotification, WatcherState};
 
 /// Bytes of events that each watcher group may buffer even after the limit for all groups together is reached. Otherwise, at a
 /// large revision, even single-key watchers would become unsynced, and each would scan the revision again.
@@ -32,11 +32,11 @@ pub(super) struct Delivery {
     /// The first revision of the events that are being delivered.
     pub(super) begin: Revision,
     /// Set while a large revision is read in several steps: the scan's state, the next change, and the view to read it from.
-    unread: Option<(Reading, Position, View)>,
+    unread: Option<(Reading, WatchPosition, View)>,
     /// The watcher groups that still wait for new events: each one's id and its events (`None` if too large to buffer).
     groups: VecDeque<(u32, Option<EncodedEvents>)>,
     /// The last watcher that has got its events, in the first of `groups`. Delivery resumes after it.
-    last: Option<Member>,
+    last: Option<WatcherId>,
 }
 
 /// The state of a scan that encodes new events into the watcher groups that they match.
@@ -52,7 +52,7 @@ struct Reading {
 
 impl Reading {
     /// Encodes a change as an event for each watcher group that it matches. Returns an estimate of the work done, in bytes.
-    fn add(&mut self, groups: &mut Groups, view: &View, change: Change<'_>) -> usize {
+    fn add(&mut self, groups: &mut WatcherGroups, view: &View, change: WatchedChange<'_>) -> usize {
         let mut work = CHANGE_COST_BYTES;
         groups.find_all(change.key, &mut self.found);
         for key in self.found.drain(..) {
@@ -81,7 +81,7 @@ impl Reading {
     }
 }
 
-impl Hub {
+impl WatchHub {
     /// Reads some of the new events in `view`, and queues them for synced watchers. True if no events are left.
     pub fn step(&mut self, view: &View) -> bool {
         self.end_forbidden(view);
@@ -119,7 +119,7 @@ impl Hub {
         let mut work = 0;
         let mut last = begin;
         let end = view.revision().next();
-        let stop = walk_changes(view, Position::first_of(begin), end, |change| {
+        let stop = walk_changes(view, WatchPosition::first_of(begin), end, |change| {
             let work_max = if change.revision() == last { STEP_BYTES } else { sizes.read };
             if work >= work_max {
                 return ControlFlow::Break(());
@@ -134,7 +134,7 @@ impl Hub {
             // A large revision is only partly read. Keep this view for the rest: later views may have it compacted.
             delivery.unread = Some((reading, position, view.clone()));
         } else {
-            self.next = stop.map_or(end, Position::revision);
+            self.next = stop.map_or(end, WatchPosition::revision);
             delivery.groups = self.take_events(reading);
         }
         debug_assert!(self.next > begin, "invariant: the hub reads each revision once, in order");
@@ -216,7 +216,7 @@ impl Hub {
 
     /// Queues events for synced watchers of one stream. If `events` is `None` (too large) or the stream's queue is full, the
     /// watchers catch up from the history instead, from revision `begin`.
-    fn queue(&mut self, members: &[Member], events: Option<&EncodedEvents>, begin: Revision) {
+    fn queue(&mut self, members: &[WatcherId], events: Option<&EncodedEvents>, begin: Revision) {
         let Some(first) = members.first() else { return };
         let events = if self.is_full(first.stream) { None } else { events };
         let revision = Revision(self.next.0 - 1);
@@ -228,22 +228,22 @@ impl Hub {
             let Some(watcher) = stream.watchers.get_mut(&member.id) else { continue };
             debug_assert_eq!(
                 watcher.state,
-                State::Synced,
+                WatcherState::Synced,
                 "invariant: only synced watchers get new events"
             );
             if watcher.next > begin {
                 // Skip a watcher that became synced after these events were read: it expects only later revisions.
                 continue;
             }
-            if watcher.progress == Progress::Quiet && events.is_some() {
-                watcher.progress = Progress::Busy;
+            if watcher.progress == ProgressNotification::Quiet && events.is_some() {
+                watcher.progress = ProgressNotification::Busy;
             }
             let ids = if is_long && watcher.fragment { &mut in_parts } else { &mut whole };
             ids.push(member.id);
         }
         let Some(events) = events else {
             for id in whole.into_iter().chain(in_parts) {
-                self.go_on_at(Member { id, ..*first }, begin);
+                self.go_on_at(WatcherId { id, ..*first }, begin);
             }
             return self.streams[first.stream].wake();
         };
@@ -262,7 +262,8 @@ impl Hub {
     /// and get the error that their revision was compacted.
     fn skip(&mut self, to: Revision) {
         let next = std::mem::replace(&mut self.next, to);
-        let synced: Vec<Member> = self.groups.iter().flat_map(|group| group.synced.all()).collect();
+        let synced: Vec<WatcherId> =
+            self.groups.iter().flat_map(|group| group.synced.all()).collect();
         for member in synced {
             self.go_on_at(member, next);
             self.streams[member.stream].wake();

@@ -6,11 +6,11 @@ use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 use urd_proto::etcdserverpb::WatchResponse;
 use urd_rpc::encoded::Encoded;
-use urd_rpc::fair::{Memory, counted};
+use urd_rpc::fair::{MemoryBudget, counted};
 use urd_store::View;
-use urd_store::watch::{Change, EventField};
+use urd_store::watch::{EventField, WatchedChange};
 
-use super::range::Options;
+use super::range::EventOptions;
 
 /// Encoded events of at least this size are shared between responses. Shorter ones are copied into each, which is faster.
 pub(super) const SHARED_BYTES_MIN: usize = 16 * 1024;
@@ -29,8 +29,8 @@ impl Events {
     pub(super) fn push(
         &mut self,
         view: &View,
-        change: Change<'_>,
-        options: Options,
+        change: WatchedChange<'_>,
+        options: EventOptions,
         bytes_max: usize,
     ) -> Option<usize> {
         EventField::with(view, change, options.prev_kv, |event| {
@@ -54,7 +54,7 @@ impl Events {
     }
 
     /// Freezes the events for sharing. They count in `memory` until their last response is sent.
-    pub(super) fn encoded(self, memory: &Arc<Memory>) -> EncodedEvents {
+    pub(super) fn encoded(self, memory: &Arc<MemoryBudget>) -> EncodedEvents {
         let end = self.ends.last().copied().unwrap_or(0);
         assert_eq!(end, self.bytes.len(), "invariant: the bytes end with the last event");
         EncodedEvents { bytes: counted(memory, self.bytes.freeze()), ends: self.ends }
@@ -71,7 +71,7 @@ pub(super) struct EncodedEvents {
 
 /// The encoded events that go into one `WatchResponse`.
 #[derive(Clone, Debug)]
-pub(super) struct Part {
+pub(super) struct ResponseEvents {
     pub(super) events: Bytes,
     pub(super) count: usize,
     /// The response is a fragment: more events follow in the next one.
@@ -84,12 +84,12 @@ impl EncodedEvents {
     }
 
     /// Returns all encoded events for a single `WatchResponse`, without fragmentation.
-    pub(super) fn whole(&self) -> Part {
-        Part { events: self.bytes.clone(), count: self.ends.len(), is_fragment: false }
+    pub(super) fn whole(&self) -> ResponseEvents {
+        ResponseEvents { events: self.bytes.clone(), count: self.ends.len(), is_fragment: false }
     }
 
     /// Splits the events into response fragments of less than `bytes_max` each, unless a single event is larger.
-    pub(super) fn parts(&self, bytes_max: usize) -> Vec<Part> {
+    pub(super) fn parts(&self, bytes_max: usize) -> Vec<ResponseEvents> {
         let mut parts = Vec::new();
         let mut begin = 0;
         let mut ends = self.ends.iter().copied().peekable();
@@ -100,7 +100,7 @@ impl EncodedEvents {
                 count += 1;
             }
             let events = self.bytes.slice(begin..end);
-            parts.push(Part { events, count, is_fragment: ends.peek().is_some() });
+            parts.push(ResponseEvents { events, count, is_fragment: ends.peek().is_some() });
             begin = end;
         }
         parts

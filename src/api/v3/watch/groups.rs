@@ -14,22 +14,22 @@ use slab::Slab;
 
 use super::events::Events;
 use super::few::Few;
-use super::range::{End, Options, Range};
+use super::range::{EventOptions, WatchedRange, WatchedRangeEnd};
 
 /// Identifies a watcher, not a cluster member: its stream's id in the hub, and its watch id in that stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Member {
+pub(super) struct WatcherId {
     pub(super) stream: usize,
     pub(super) id: i64,
 }
 
 #[derive(Debug)]
-pub(super) struct Group {
-    pub(super) range: Range,
-    pub(super) options: Options,
+pub(super) struct WatcherGroup {
+    pub(super) range: WatchedRange,
+    pub(super) options: EventOptions,
     /// Number of the group's watchers, synced or not.
     watchers: u32,
-    pub(super) synced: Few<Member>,
+    pub(super) synced: Few<WatcherId>,
     /// The events that the current scan of new revisions has collected for the group's synced watchers.
     pub(super) events: Option<Box<Events>>,
 }
@@ -49,20 +49,20 @@ impl OfKey {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Groups {
-    slab: Slab<Group>,
+pub(super) struct WatcherGroups {
+    slab: Slab<WatcherGroup>,
     hasher: RandomState,
     keys: HashTable<OfKey>,
     prefixes: BTreeMap<Arc<[u8]>, Few<u32>>,
-    others: BTreeMap<(Range, Options), u32>,
+    others: BTreeMap<(WatchedRange, EventOptions), u32>,
 }
 
-impl Groups {
-    pub(super) fn get(&self, group: u32) -> Option<&Group> {
+impl WatcherGroups {
+    pub(super) fn get(&self, group: u32) -> Option<&WatcherGroup> {
         self.slab.get(group as usize)
     }
 
-    pub(super) fn get_mut(&mut self, group: u32) -> Option<&mut Group> {
+    pub(super) fn get_mut(&mut self, group: u32) -> Option<&mut WatcherGroup> {
         self.slab.get_mut(group as usize)
     }
 
@@ -70,12 +70,12 @@ impl Groups {
         self.slab.is_empty()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Group> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &WatcherGroup> {
         self.slab.iter().map(|(_, group)| group)
     }
 
     /// Counts one more watcher in the group for `range` and `options`, which is created if needed. Returns the group's id.
-    pub(super) fn enter(&mut self, range: Range, options: Options) -> u32 {
+    pub(super) fn enter(&mut self, range: WatchedRange, options: EventOptions) -> u32 {
         let group = self.find(&range, options).unwrap_or_else(|| self.add(range, options));
         self.slab[group as usize].watchers += 1;
         group
@@ -89,14 +89,14 @@ impl Groups {
             return;
         }
         assert!(left.synced.is_empty(), "invariant: a group counts its synced watchers");
-        let Group { range, options, .. } = self.slab.remove(group as usize);
+        let WatcherGroup { range, options, .. } = self.slab.remove(group as usize);
         match range.end {
-            End::OneKey => {
+            WatchedRangeEnd::OneKey => {
                 let of_key = self.of_key(&range.key, group);
                 let found = self.keys.find_entry(of_key.spread(), |other| other.group == group);
                 found.expect("invariant: each group is in a table").remove();
             }
-            End::Prefix => {
+            WatchedRangeEnd::Prefix => {
                 if let Some(groups) = self.prefixes.get_mut(&range.key) {
                     groups.remove(group);
                     if groups.is_empty() {
@@ -104,7 +104,9 @@ impl Groups {
                     }
                 }
             }
-            End::Before(_) | End::None => drop(self.others.remove(&(range, options))),
+            WatchedRangeEnd::Before(_) | WatchedRangeEnd::None => {
+                drop(self.others.remove(&(range, options)))
+            }
         }
         if self.slab.is_empty() {
             // Free the memory: there may have been a million groups.
@@ -117,30 +119,37 @@ impl Groups {
         OfKey { hash: self.hasher.hash_one(key) as u32, group }
     }
 
-    fn find(&self, range: &Range, options: Options) -> Option<u32> {
+    fn find(&self, range: &WatchedRange, options: EventOptions) -> Option<u32> {
         let mut found = Vec::new();
         match &range.end {
-            End::OneKey => self.find_key(&range.key, &mut found),
-            End::Prefix => found = self.prefixes.get(&range.key)?.all(),
-            End::Before(_) | End::None => {
+            WatchedRangeEnd::OneKey => self.find_key(&range.key, &mut found),
+            WatchedRangeEnd::Prefix => found = self.prefixes.get(&range.key)?.all(),
+            WatchedRangeEnd::Before(_) | WatchedRangeEnd::None => {
                 return self.others.get(&(range.clone(), options)).copied();
             }
         }
         found.into_iter().find(|group| self.slab[*group as usize].options == options)
     }
 
-    fn add(&mut self, range: Range, options: Options) -> u32 {
-        let group =
-            Group { range: range.clone(), options, watchers: 0, synced: Few::None, events: None };
+    fn add(&mut self, range: WatchedRange, options: EventOptions) -> u32 {
+        let group = WatcherGroup {
+            range: range.clone(),
+            options,
+            watchers: 0,
+            synced: Few::None,
+            events: None,
+        };
         let group = self.slab.insert(group);
         let group = u32::try_from(group).expect("invariant: memory ends before the numbers");
         match range.end {
-            End::OneKey => {
+            WatchedRangeEnd::OneKey => {
                 let of_key = self.of_key(&range.key, group);
                 self.keys.insert_unique(of_key.spread(), of_key, OfKey::spread);
             }
-            End::Prefix => self.prefixes.entry(range.key).or_default().insert(group),
-            End::Before(_) | End::None => drop(self.others.insert((range, options), group)),
+            WatchedRangeEnd::Prefix => self.prefixes.entry(range.key).or_default().insert(group),
+            WatchedRangeEnd::Before(_) | WatchedRangeEnd::None => {
+                drop(self.others.insert((range, options), group))
+            }
         }
         group
     }
@@ -154,7 +163,8 @@ impl Groups {
             self.find_prefixes(key, found);
         }
         if !self.others.is_empty() {
-            let last = (Range { key: key.into(), end: End::None }, Options::MOST);
+            let last =
+                (WatchedRange { key: key.into(), end: WatchedRangeEnd::None }, EventOptions::MOST);
             let begun = self.others.range(..=last);
             let matching = begun.filter(|((range, _), _)| range.contains(key));
             found.extend(matching.map(|(_, group)| *group));
@@ -194,7 +204,7 @@ impl Groups {
 mod tests {
     use super::*;
 
-    fn range(rng: &mut fastrand::Rng) -> Range {
+    fn range(rng: &mut fastrand::Rng) -> WatchedRange {
         let key = key(rng, 1);
         let end = match rng.u8(..6) {
             0 => vec![0],
@@ -207,7 +217,7 @@ mod tests {
                 end
             }
         };
-        Range::new(&key, &end)
+        WatchedRange::new(&key, &end)
     }
 
     /// Short keys with few letters, so that many have common prefixes. The last letter has no successor.
@@ -218,11 +228,11 @@ mod tests {
     #[test]
     fn finds_the_same_as_a_full_scan() {
         let mut rng = fastrand::Rng::with_seed(4);
-        let mut groups = Groups::default();
+        let mut groups = WatcherGroups::default();
         let mut all = Vec::new();
         let mut most = [0; 3];
         for _ in 0..6000 {
-            let options = Options { prev_kv: rng.bool(), no_put: false, no_delete: false };
+            let options = EventOptions { prev_kv: rng.bool(), no_put: false, no_delete: false };
             if rng.u8(..5) < 2 && !all.is_empty() {
                 let (_, _, group) = all.swap_remove(rng.usize(..all.len()));
                 groups.leave(group);
@@ -252,10 +262,10 @@ mod tests {
 
     #[test]
     fn a_prefix_is_found_from_its_range_end() {
-        let range = Range::new(b"ab", b"ac");
-        assert_eq!((&range.end, &*range.range_end()), (&End::Prefix, &b"ac"[..]));
+        let range = WatchedRange::new(b"ab", b"ac");
+        assert_eq!((&range.end, &*range.range_end()), (&WatchedRangeEnd::Prefix, &b"ac"[..]));
         assert!(range.contains(b"ab") && range.contains(b"ab\xff") && !range.contains(b"ac"));
-        let range = Range::new(b"a\xff", b"b");
+        let range = WatchedRange::new(b"a\xff", b"b");
         assert_eq!(&*range.range_end(), b"b");
         assert!(range.contains(b"a\xff\xff") && !range.contains(b"b"));
     }

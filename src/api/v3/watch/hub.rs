@@ -9,7 +9,7 @@
 //! watchers whose user may no longer read their range, before it reads new events.
 //!
 //! The hub does no I/O and reads no clock. `deliver` reads new events for synced watchers, and `catch_up` reads older ones for
-//! lagging watchers. Neither encodes more than [`Sizes`] allows: `large` sends a larger revision in parts.
+//! lagging watchers. Neither encodes more than [`WatchSizes`] allows: `large` sends a larger revision in parts.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -21,24 +21,24 @@ use slab::Slab;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
-use urd_rpc::fair::{Level, Memory};
+use urd_rpc::fair::{MemoryBudget, MemoryPressure};
 use urd_store::View;
 use urd_store::auth::Caller;
 
 use super::deliver::Delivery;
-use super::groups::{Groups, Member};
-use super::outbox::{NO_WATCH_ID, Output};
-use super::range::{Options, Range};
-use super::sizes::{OUTBOX_BYTES_MAX, Sizes};
-pub use super::stream::Owner;
-use super::stream::{Progress, State, Stream, Watcher};
+use super::groups::{WatcherGroups, WatcherId};
+use super::outbox::{NO_WATCH_ID, WatchOutput};
+use super::range::{EventOptions, WatchedRange};
+use super::sizes::{OUTBOX_BYTES_MAX, WatchSizes};
+pub use super::stream::WatchOwner;
+use super::stream::{HubStream, ProgressNotification, Watcher, WatcherState};
 
 /// Watchers that one step of `interval` checks for progress notifications. The shard does other work between steps.
 const INTERVAL_WATCHERS: usize = 4096;
 
 /// The metrics of one shard's watch streams and watchers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Watched {
+pub struct WatchCounts {
     pub streams: usize,
     pub watchers: usize,
     /// Number of lagging watchers, which catch up from the history.
@@ -50,14 +50,14 @@ pub struct Watched {
 
 /// The v3 watchers of one shard, with their streams.
 #[derive(Debug)]
-pub struct Hub {
+pub struct WatchHub {
     /// The next revision whose events are to be read for the synced watchers.
     pub(super) next: Revision,
-    pub(super) streams: Slab<Stream>,
-    pub(super) groups: Groups,
+    pub(super) streams: Slab<HubStream>,
+    pub(super) groups: WatcherGroups,
     pub(super) watchers: usize,
     /// The watchers whose start revision is still in the future, sorted by that revision.
-    pub(super) waiting: BTreeSet<(Revision, Member)>,
+    pub(super) waiting: BTreeSet<(Revision, WatcherId)>,
     /// Events that were read and are not queued for all synced watchers yet.
     pub(super) delivery: Option<Delivery>,
     /// Whether all events up to the newest revision that the hub has seen are queued for the synced watchers.
@@ -69,7 +69,7 @@ pub struct Hub {
     /// Limit of the bytes queued for each stream: [`OUTBOX_BYTES_MAX`], except in tests.
     outbox_bytes_max: usize,
     /// The memory budget to which encoded events are charged.
-    pub(super) memory: Arc<Memory>,
+    pub(super) memory: Arc<MemoryBudget>,
     /// The header template for all watch responses. Each response sets the revision itself.
     pub(super) header: ResponseHeader,
     events_sent: u64,
@@ -84,13 +84,13 @@ struct AuthStamp {
     revision: u64,
 }
 
-impl Hub {
+impl WatchHub {
     /// Creates a hub without streams. `fragment_bytes` is the size above which responses are sent in fragments.
     pub fn new(fragment_bytes: usize) -> Self {
         Self {
             next: Revision(0),
             streams: Slab::new(),
-            groups: Groups::default(),
+            groups: WatcherGroups::default(),
             watchers: 0,
             waiting: BTreeSet::new(),
             delivery: None,
@@ -111,12 +111,16 @@ impl Hub {
     }
 
     /// Counts encoded events in `memory`. Under memory pressure the hub encodes fewer at once.
-    pub fn count_in(&mut self, memory: Arc<Memory>) {
+    pub fn count_in(&mut self, memory: Arc<MemoryBudget>) {
         self.memory = memory;
     }
 
-    pub(super) fn sizes(&self) -> Sizes {
-        if self.memory.level() == Level::Plenty { Sizes::PLENTY } else { Sizes::SHORT }
+    pub(super) fn sizes(&self) -> WatchSizes {
+        if self.memory.level() == MemoryPressure::Plenty {
+            WatchSizes::PLENTY
+        } else {
+            WatchSizes::SHORT
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -127,9 +131,9 @@ impl Hub {
         self.watchers == 0
     }
 
-    pub fn watched(&self) -> Watched {
+    pub fn watched(&self) -> WatchCounts {
         let streams = self.streams.iter().map(|(_, stream)| stream);
-        Watched {
+        WatchCounts {
             streams: self.streams.len(),
             watchers: self.watchers,
             behind: streams.clone().map(|stream| stream.behind.len()).sum(),
@@ -145,14 +149,14 @@ impl Hub {
 
     /// Adds a watch stream, and returns the number that the hub's other methods take as `stream`.
     pub fn open(&mut self) -> usize {
-        self.streams.insert(Stream::default())
+        self.streams.insert(HubStream::default())
     }
 
     /// Removes a stream and its watchers.
     pub fn close(&mut self, stream: usize) {
         let ids: Vec<i64> = self.streams[stream].watchers.keys().copied().collect();
         for id in ids {
-            self.remove(Member { stream, id });
+            self.remove(WatcherId { stream, id });
         }
         let closed = self.streams.remove(stream);
         assert!(closed.behind.is_empty(), "invariant: only a stream's own watchers lag in it");
@@ -174,7 +178,7 @@ impl Hub {
     }
 
     /// Takes the next queued responses of a watch stream, to be sent to its client. `None` if its outbox is empty.
-    pub fn pop(&mut self, stream: usize) -> Option<Output> {
+    pub fn pop(&mut self, stream: usize) -> Option<WatchOutput> {
         let (output, events) = self.streams[stream].outbox.take(self.header)?;
         self.events_sent += events as u64;
         Some(output)
@@ -200,7 +204,7 @@ impl Hub {
     }
 
     /// Ends a watcher, and drops the events that it was not sent yet.
-    pub(super) fn end(&mut self, member: Member, reason: &str, revision: Revision) {
+    pub(super) fn end(&mut self, member: WatcherId, reason: &str, revision: Revision) {
         self.remove(member);
         let response = WatchResponse {
             watch_id: member.id,
@@ -219,13 +223,13 @@ impl Hub {
         stream: usize,
         request: &WatchCreateRequest,
         view: &View,
-        user: Result<Option<Owner>, Rejected>,
+        user: Result<Option<WatchOwner>, Rejected>,
     ) {
         if self.watchers == 0 {
             self.next = view.revision().next();
             self.delivery = None;
         }
-        let range = Range::new(&request.key, &request.range_end);
+        let range = WatchedRange::new(&request.key, &request.range_end);
         let (id, owner) = match self.check(stream, request, &range, user) {
             Ok(checked) => checked,
             Err(reason) => {
@@ -245,14 +249,18 @@ impl Hub {
         };
         let created =
             WatchResponse { watch_id: id, created: true, ..self.response(view.revision()) };
-        let group = self.groups.enter(range, Options::new(request));
+        let group = self.groups.enter(range, EventOptions::new(request));
         let watching = &mut self.streams[stream];
         let watcher = Watcher {
             next,
             owner: watching.share(owner),
             group,
-            state: State::Waiting,
-            progress: if request.progress_notify { Progress::Busy } else { Progress::Unwanted },
+            state: WatcherState::Waiting,
+            progress: if request.progress_notify {
+                ProgressNotification::Busy
+            } else {
+                ProgressNotification::Unwanted
+            },
             fragment: request.fragment,
             is_early: request.start_revision > view.revision().0,
         };
@@ -260,7 +268,7 @@ impl Hub {
         assert!(replaced.is_none(), "invariant: a watch id is unique in its stream");
         watching.push(&created);
         self.watchers += 1;
-        self.place(Member { stream, id });
+        self.place(WatcherId { stream, id });
     }
 
     /// Validates a create request. Returns the new watcher's id and its user, if any. The error is the `cancel_reason`.
@@ -268,9 +276,9 @@ impl Hub {
         &mut self,
         stream: usize,
         request: &WatchCreateRequest,
-        range: &Range,
-        user: Result<Option<Owner>, Rejected>,
-    ) -> Result<(i64, Option<Owner>), &'static str> {
+        range: &WatchedRange,
+        user: Result<Option<WatchOwner>, Rejected>,
+    ) -> Result<(i64, Option<WatchOwner>), &'static str> {
         if request.start_revision < 0 {
             return Err("etcdserver: mvcc: required revision has been compacted");
         }
@@ -295,7 +303,7 @@ impl Hub {
     /// Ends a watcher. As in etcd, an unknown id gets no response.
     pub fn cancel(&mut self, stream: usize, id: i64, newest: Revision) {
         let is_known =
-            self.remove(Member { stream, id }) || self.streams[stream].retired.remove(&id);
+            self.remove(WatcherId { stream, id }) || self.streams[stream].retired.remove(&id);
         if is_known {
             let response = WatchResponse { watch_id: id, canceled: true, ..self.response(newest) };
             self.streams[stream].push(&response);
@@ -344,10 +352,13 @@ impl Hub {
             }
             for (id, watcher) in &mut stream.watchers {
                 let sent = Revision(next.max(watcher.next).0 - 1);
-                if watcher.progress == Progress::Unwanted || !watcher.has_progress(sent) {
+                if watcher.progress == ProgressNotification::Unwanted || !watcher.has_progress(sent)
+                {
                     continue;
                 }
-                if std::mem::replace(&mut watcher.progress, Progress::Quiet) == Progress::Quiet {
+                if std::mem::replace(&mut watcher.progress, ProgressNotification::Quiet)
+                    == ProgressNotification::Quiet
+                {
                     let header = Some(ResponseHeader { revision: sent.0, ..header });
                     let watch_id = *id;
                     stream
@@ -392,7 +403,7 @@ impl Hub {
                     }
                 };
                 if let Err(rejected) = permitted {
-                    forbidden.push((Member { stream, id: *id }, rejected));
+                    forbidden.push((WatcherId { stream, id: *id }, rejected));
                 }
             }
         }
@@ -407,28 +418,28 @@ impl Hub {
     }
 
     /// Registers a watcher as lagging, synced, or waiting for a future revision. It must not be registered as any of them yet.
-    pub(super) fn place(&mut self, member: Member) {
+    pub(super) fn place(&mut self, member: WatcherId) {
         let stream = &mut self.streams[member.stream];
         let Some(watcher) = stream.watchers.get_mut(&member.id) else { return };
         match watcher.next.cmp(&self.next) {
             Ordering::Less => {
-                watcher.state = State::Behind;
+                watcher.state = WatcherState::Behind;
                 stream.behind.insert(member.id);
             }
             Ordering::Equal => {
-                watcher.state = State::Synced;
+                watcher.state = WatcherState::Synced;
                 let group = self.groups.get_mut(watcher.group);
                 group.expect("invariant: its watchers keep a group").synced.insert(member);
             }
             Ordering::Greater => {
-                watcher.state = State::Waiting;
+                watcher.state = WatcherState::Waiting;
                 self.waiting.insert((watcher.next, member));
             }
         }
     }
 
     /// Sets a watcher's next revision, and moves the watcher to the matching set: lagging, synced or waiting.
-    pub(super) fn go_on_at(&mut self, member: Member, next: Revision) {
+    pub(super) fn go_on_at(&mut self, member: WatcherId, next: Revision) {
         self.displace(member);
         if let Some(watcher) = self.streams[member.stream].watchers.get_mut(&member.id) {
             watcher.next = next;
@@ -439,13 +450,13 @@ impl Hub {
     }
 
     /// Removes a watcher from the set of lagging, synced or waiting watchers.
-    fn displace(&mut self, member: Member) {
+    fn displace(&mut self, member: WatcherId) {
         let stream = &mut self.streams[member.stream];
         let Some(watcher) = stream.watchers.get(&member.id) else { return };
         match watcher.state {
-            State::Behind => drop(stream.behind.remove(&member.id)),
-            State::Waiting => drop(self.waiting.remove(&(watcher.next, member))),
-            State::Synced => {
+            WatcherState::Behind => drop(stream.behind.remove(&member.id)),
+            WatcherState::Waiting => drop(self.waiting.remove(&(watcher.next, member))),
+            WatcherState::Synced => {
                 let group = self.groups.get_mut(watcher.group);
                 group.expect("invariant: its watchers keep a group").synced.remove(member);
             }
@@ -453,7 +464,7 @@ impl Hub {
     }
 
     /// Removes a watcher. False if there is none.
-    pub(super) fn remove(&mut self, member: Member) -> bool {
+    pub(super) fn remove(&mut self, member: WatcherId) -> bool {
         self.displace(member);
         let Some(watcher) = self.streams[member.stream].watchers.remove(&member.id) else {
             return false;

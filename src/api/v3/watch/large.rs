@@ -13,12 +13,12 @@ use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchResponse;
-use urd_rpc::fair::{Level, Memory, counted};
+use urd_rpc::fair::{MemoryBudget, MemoryPressure, counted};
 use urd_store::View;
-use urd_store::watch::{CHANGE_COST_BYTES, Change, EventField, Position, walk_changes};
+use urd_store::watch::{CHANGE_COST_BYTES, EventField, WatchPosition, WatchedChange, walk_changes};
 
 pub(super) use self::send::send;
-use super::range::{Options, Range};
+use super::range::{EventOptions, WatchedRange};
 use super::sizes::STEP_BYTES;
 
 /// Smallest size requested for a part of a large watch response. Small parts would waste CPU: under memory pressure, an event
@@ -27,37 +27,37 @@ const PART_BYTES_MIN: usize = 64 * 1024;
 
 /// The events of one revision for one watcher, which are too large to be encoded at once, and are sent in parts.
 #[derive(Debug)]
-pub struct Large {
+pub struct LargeRevision {
     view: View,
     revision: Revision,
-    range: Range,
-    options: Options,
+    range: WatchedRange,
+    options: EventOptions,
     /// The template of the responses: header and watch id, without events.
     head: WatchResponse,
     /// Limit of the bytes of events in a fragment, which only a single event may exceed. `None`: the watcher takes no fragments.
     fragment_bytes: Option<usize>,
     /// The next change to count when computing a response's length before sending it. `None` at the end of the revision.
-    unmeasured: Option<Position>,
+    unmeasured: Option<WatchPosition>,
     /// Bytes of the current response's events that are still to be sent.
     left: usize,
     /// Number of events in the watch response that is being sent, for the metrics.
     events: usize,
     /// The first change whose event is not completely encoded, and the number of that event's bytes that are encoded.
-    next: (Position, usize),
+    next: (WatchPosition, usize),
     /// The rest of an encoded event that did not fit into the previous part of the response.
     kept: Bytes,
 }
 
-impl Large {
+impl LargeRevision {
     pub(super) fn new(
         view: &View,
         revision: Revision,
-        range: Range,
-        options: Options,
+        range: WatchedRange,
+        options: EventOptions,
         head: WatchResponse,
         fragment_bytes: Option<usize>,
     ) -> Self {
-        let first = Position::first_of(revision);
+        let first = WatchPosition::first_of(revision);
         Self {
             view: view.clone(),
             revision,
@@ -77,7 +77,7 @@ impl Large {
         self.head.watch_id
     }
 
-    fn wants(&self, change: Change<'_>) -> bool {
+    fn wants(&self, change: WatchedChange<'_>) -> bool {
         self.options.wants(change) && self.range.contains(change.key)
     }
 
@@ -120,7 +120,7 @@ impl Large {
     }
 
     /// Encodes up to `bytes_max` more bytes of the response's events. Empty if no change read in this call matches the watcher.
-    fn part(&mut self, bytes_max: usize, memory: &Arc<Memory>) -> Bytes {
+    fn part(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Bytes {
         let bytes_max = bytes_max.min(self.left);
         let part = match self.kept.len() {
             0 => self.encode(bytes_max, memory),
@@ -136,7 +136,7 @@ impl Large {
         part
     }
 
-    fn encode(&mut self, bytes_max: usize, memory: &Arc<Memory>) -> Bytes {
+    fn encode(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Bytes {
         let view = self.view.clone();
         let (from, mut sent) = self.next;
         let mut part = BytesMut::with_capacity(bytes_max);
@@ -163,7 +163,7 @@ impl Large {
                 if skipped + taken == rest.len() {
                     return ControlFlow::Continue(());
                 }
-                if memory.level() > Level::Plenty {
+                if memory.level() > MemoryPressure::Plenty {
                     sent = skipped + taken;
                     return ControlFlow::Break(());
                 }
@@ -172,7 +172,7 @@ impl Large {
                 ControlFlow::Continue(())
             })
         });
-        self.next = (stop.unwrap_or(Position::first_of(self.revision.next())), sent);
+        self.next = (stop.unwrap_or(WatchPosition::first_of(self.revision.next())), sent);
         counted(memory, part.freeze())
     }
 
@@ -180,7 +180,7 @@ impl Large {
     pub(super) fn into_messages(mut self) -> Vec<Bytes> {
         // Use a memory budget of 0, so that tests cover the re-encoding of events that span several parts of a response.
         let mut messages = Vec::new();
-        let memory = Arc::new(Memory::new(0));
+        let memory = Arc::new(MemoryBudget::new(0));
         loop {
             while !self.measure() {}
             if self.left == 0 {

@@ -35,21 +35,21 @@ use urd_store::View;
 use urd_store::auth::Caller;
 
 pub use self::events::Outgoing;
-pub use self::hub::{Hub, Owner, Watched, watched_keys};
-use self::large::Large;
-use self::outbox::Output;
-use self::stream::End;
+pub use self::hub::{WatchCounts, WatchHub, WatchOwner, watched_keys};
+use self::large::LargeRevision;
+use self::outbox::WatchOutput;
+use self::stream::WatchStreamEnd;
 use super::access;
 use super::requests::decode;
 use super::waits::end_without_leader;
-use crate::node::{Leader, Tasks, Watching};
+use crate::node::{LeaderAccess, Tasks, WatchAccess};
 
 /// Requests that a stream takes before other tasks run.
 const REQUESTS_PER_PASS: usize = 64;
 /// A large watch request counts as several against the limit `REQUESTS_PER_PASS`: one more for each multiple of this size.
 const REQUEST_BYTES: usize = 16 * 1024;
 
-pub fn watch<N: Leader + Watching>(
+pub fn watch<N: LeaderAccess + WatchAccess>(
     node: &Rc<N>,
     needs_leader: bool,
     credentials: Credentials,
@@ -107,7 +107,7 @@ impl Prefetch {
     fn is_done<N: Tasks>(
         &mut self,
         node: &Rc<N>,
-        hub: &Hub,
+        hub: &WatchHub,
         stream: usize,
         view: &View,
         context: &mut Context<'_>,
@@ -151,7 +151,7 @@ fn poll_done(wait: &mut Option<BoxedLocal<()>>, context: &mut Context<'_>) -> bo
 }
 
 /// Queues a bounded number of new events for the synced watchers of this shard. Returns true if events are left.
-pub fn deliver_events<N: Watching>(node: &N) -> bool {
+pub fn deliver_events<N: WatchAccess>(node: &N) -> bool {
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();
     hub.set_header(node.header(&published));
@@ -162,7 +162,7 @@ pub fn deliver_events<N: Watching>(node: &N) -> bool {
 
 /// Handles a watch stream's requests and sends its responses. Returns `Poll::Ready` when a revision must be sent in parts, or
 /// when the stream ends. After the client has closed its sending side, its watchers continue until it cancels the call.
-fn pass<N: Tasks + Watching>(
+fn pass<N: Tasks + WatchAccess>(
     node: &Rc<N>,
     key: usize,
     stream: &mut dyn ReplyStream,
@@ -170,7 +170,7 @@ fn pass<N: Tasks + Watching>(
     prefetch: &mut Prefetch,
     turn: &mut Turn,
     context: &mut Context<'_>,
-) -> Poll<Result<Box<Large>, End>> {
+) -> Poll<Result<Box<LargeRevision>, WatchStreamEnd>> {
     if node.is_draining() {
         return Poll::Ready(Err(Some(Unavailable::Stopped.into())));
     }
@@ -192,9 +192,9 @@ fn pass<N: Tasks + Watching>(
         ready!(stream.poll_ready(context)).map_err(|_| None)?;
         let output = node.state().watchers.borrow_mut().pop(key);
         match output {
-            Some(Output::Short(messages)) => stream.send_all(messages),
-            Some(Output::Long(message)) => send(stream, message).map_err(Some)?,
-            Some(Output::Large(large)) => return Poll::Ready(Ok(large)),
+            Some(WatchOutput::Short(messages)) => stream.send_all(messages),
+            Some(WatchOutput::Long(message)) => send(stream, message).map_err(Some)?,
+            Some(WatchOutput::Large(large)) => return Poll::Ready(Ok(large)),
             None => {}
         }
     }
@@ -208,7 +208,7 @@ fn pass<N: Tasks + Watching>(
 }
 
 /// Handles a bounded number of a watch stream's requests. Returns true if it stopped at a limit, so that more may be waiting.
-fn take_requests<N: Tasks + Watching>(
+fn take_requests<N: Tasks + WatchAccess>(
     node: &Rc<N>,
     key: usize,
     stream: &mut dyn ReplyStream,
@@ -250,7 +250,7 @@ pub fn send(stream: &mut dyn ReplyStream, message: Outgoing) -> Result<(), Statu
     Ok(())
 }
 
-fn take<N: Tasks + Watching>(
+fn take<N: Tasks + WatchAccess>(
     node: &Rc<N>,
     key: usize,
     credentials: &Credentials,
@@ -287,7 +287,7 @@ fn watcher<N: Tasks>(
     view: &View,
     credentials: &Credentials,
     request: &WatchCreateRequest,
-) -> Result<Option<Owner>, Rejected> {
+) -> Result<Option<WatchOwner>, Rejected> {
     let auth = view.auth();
     if !auth.is_enabled() {
         if node.state().limits.requires_auth {
@@ -295,7 +295,7 @@ fn watcher<N: Tasks>(
         }
         // Record the client certificate's common name as the user, so that the watch can go on if auth is enabled later.
         let name = credentials.client.common_name.clone();
-        return Ok(name.map(|user| Owner { user, password_hash: None }));
+        return Ok(name.map(|user| WatchOwner { user, password_hash: None }));
     }
     let caller = access::identify(node, auth, credentials);
     let (key, end) = watched_keys(request);
@@ -305,7 +305,7 @@ fn watcher<N: Tasks>(
         Ok(()) => Ok(caller.map(|Caller { user, .. }| {
             let has_token = credentials.token.is_some();
             let proven = if has_token { auth.user(&user) } else { None };
-            Owner { password_hash: proven.map(|user| user.password_hash().clone()), user }
+            WatchOwner { password_hash: proven.map(|user| user.password_hash().clone()), user }
         })),
         Err(rejected) => {
             access::refused(node, Method::Watch, credentials, caller.as_ref(), rejected);

@@ -12,8 +12,8 @@ use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use urd_rpc::encoded::{Encoded, Frames};
 
-use super::events::{Outgoing, Part, SHARED_BYTES_MIN};
-use super::large::Large;
+use super::events::{Outgoing, ResponseEvents, SHARED_BYTES_MIN};
+use super::large::LargeRevision;
 
 /// The watch id of responses about no watcher or about all of them: etcd's `InvalidWatchID`.
 pub(super) const NO_WATCH_ID: i64 = -1;
@@ -28,14 +28,14 @@ const LARGE_COST_BYTES: usize = 1 << 30;
 
 /// Watch responses that were taken from a stream's outbox, to be sent to the client.
 #[derive(Debug)]
-pub enum Output {
+pub enum WatchOutput {
     Short(Frames),
     Long(Outgoing),
     /// The events of a large revision, which are read while they are sent.
-    Large(Box<Large>),
+    Large(Box<LargeRevision>),
 }
 
-impl Output {
+impl WatchOutput {
     /// Converts this output to one protobuf-encoded `WatchResponse` for each message.
     pub fn into_messages(self) -> Vec<Bytes> {
         match self {
@@ -58,13 +58,13 @@ enum Queued {
         is_progress: bool,
     },
     Events(Batch),
-    Large(Box<Large>),
+    Large(Box<LargeRevision>),
 }
 
 /// Events that are queued once for several watchers of a stream. Each watcher gets its own response.
 #[derive(Debug)]
 struct Batch {
-    part: Part,
+    part: ResponseEvents,
     /// The revision in the header of each `WatchResponse` that carries these events.
     revision: Revision,
     watch_ids: Vec<i64>,
@@ -158,12 +158,17 @@ impl Outbox {
         self.add(Queued::Response { message, watch_id, is_progress });
     }
 
-    pub(super) fn push_events(&mut self, part: Part, revision: Revision, watch_ids: Vec<i64>) {
+    pub(super) fn push_events(
+        &mut self,
+        part: ResponseEvents,
+        revision: Revision,
+        watch_ids: Vec<i64>,
+    ) {
         assert!(!watch_ids.is_empty(), "invariant: queued events have a watcher");
         self.add(Queued::Events(Batch { part, revision, watch_ids, taken: 0 }));
     }
 
-    pub(super) fn push_large(&mut self, large: Large) {
+    pub(super) fn push_large(&mut self, large: LargeRevision) {
         assert!(self.queue.is_empty(), "invariant: a view is pinned only in an empty outbox");
         self.add(Queued::Large(Box::new(large)));
     }
@@ -191,7 +196,7 @@ impl Outbox {
     }
 
     /// Dequeues the next responses, with their number of events; `None` if empty. Events get `header` with their own revision.
-    pub(super) fn take(&mut self, header: ResponseHeader) -> Option<(Output, usize)> {
+    pub(super) fn take(&mut self, header: ResponseHeader) -> Option<(WatchOutput, usize)> {
         let mut frames = Frames::default();
         let mut events = 0;
         while let Some(next) = self.queue.front_mut() {
@@ -208,7 +213,7 @@ impl Outbox {
                         let message = Outgoing::new(&batch.head(header), batch.part.events.clone());
                         let count = batch.part.count;
                         self.drop_taken();
-                        return Some((Output::Long(message), count));
+                        return Some((WatchOutput::Long(message), count));
                     }
                     events += batch.write(header, &mut frames);
                 }
@@ -216,7 +221,7 @@ impl Outbox {
                 Queued::Large(_) => {
                     let Some(Queued::Large(large)) = self.queue.pop_front() else { break };
                     self.bytes -= LARGE_COST_BYTES;
-                    return Some((Output::Large(large), 0));
+                    return Some((WatchOutput::Large(large), 0));
                 }
             }
             self.drop_taken();
@@ -224,7 +229,7 @@ impl Outbox {
                 break;
             }
         }
-        if frames.is_empty() { None } else { Some((Output::Short(frames), events)) }
+        if frames.is_empty() { None } else { Some((WatchOutput::Short(frames), events)) }
     }
 
     /// Removes the outbox's first item, unless it is a batch of events that some of its watchers have not been sent yet.

@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use urd_proto::etcdserverpb::WatchCreateRequest;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
-use urd_store::watch::Change;
+use urd_store::watch::WatchedChange;
 
 /// The keys that a watcher watches: a single key, or a range that begins at `key`. Clones share the bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Range {
+pub(super) struct WatchedRange {
     pub(super) key: Arc<[u8]>,
-    pub(super) end: End,
+    pub(super) end: WatchedRangeEnd,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum End {
+pub(super) enum WatchedRangeEnd {
     OneKey,
     /// The range has all keys with the prefix `key`.
     Prefix,
@@ -23,43 +23,43 @@ pub(super) enum End {
     None,
 }
 
-impl Range {
+impl WatchedRange {
     /// The range of a request. As in etcd, an empty key is the first possible one, and a range end of one zero byte is no end.
     pub(super) fn new(key: &[u8], range_end: &[u8]) -> Self {
         let key = if key.is_empty() { &[0] } else { key };
         let end = match range_end {
-            [] => End::OneKey,
-            [0] => End::None,
-            end if is_prefix_end(key, end) => End::Prefix,
-            end => End::Before(end.into()),
+            [] => WatchedRangeEnd::OneKey,
+            [0] => WatchedRangeEnd::None,
+            end if is_prefix_end(key, end) => WatchedRangeEnd::Prefix,
+            end => WatchedRangeEnd::Before(end.into()),
         };
         Self { key: key.into(), end }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        matches!(&self.end, End::Before(end) if self.key >= *end)
+        matches!(&self.end, WatchedRangeEnd::Before(end) if self.key >= *end)
     }
 
     /// The end of the watched range, encoded as etcd's `range_end`: empty for a single key, `\0` for no end.
     pub(super) fn range_end(&self) -> Cow<'_, [u8]> {
         match &self.end {
-            End::OneKey => Cow::Borrowed(&[]),
-            End::Prefix => {
+            WatchedRangeEnd::OneKey => Cow::Borrowed(&[]),
+            WatchedRangeEnd::Prefix => {
                 let mut end = self.key.to_vec();
                 end.last_mut().into_iter().for_each(|last| *last += 1);
                 Cow::Owned(end)
             }
-            End::Before(end) => Cow::Borrowed(end),
-            End::None => Cow::Borrowed(&[0]),
+            WatchedRangeEnd::Before(end) => Cow::Borrowed(end),
+            WatchedRangeEnd::None => Cow::Borrowed(&[0]),
         }
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
-            End::OneKey => *self.key == *key,
-            End::Prefix => key.starts_with(&self.key),
-            End::Before(end) => *self.key <= *key && *key < **end,
-            End::None => *self.key <= *key,
+            WatchedRangeEnd::OneKey => *self.key == *key,
+            WatchedRangeEnd::Prefix => key.starts_with(&self.key),
+            WatchedRangeEnd::Before(end) => *self.key <= *key && *key < **end,
+            WatchedRangeEnd::None => *self.key <= *key,
         }
     }
 }
@@ -75,14 +75,15 @@ fn is_prefix_end(key: &[u8], end: &[u8]) -> bool {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Options {
+pub(super) struct EventOptions {
     pub(super) prev_kv: bool,
     pub(super) no_put: bool,
     pub(super) no_delete: bool,
 }
 
-impl Options {
-    pub(super) const MOST: Options = Options { prev_kv: true, no_put: true, no_delete: true };
+impl EventOptions {
+    pub(super) const MOST: EventOptions =
+        EventOptions { prev_kv: true, no_put: true, no_delete: true };
 
     pub(super) fn new(request: &WatchCreateRequest) -> Self {
         let has = |filter| request.filters.contains(&i32::from(filter));
@@ -93,7 +94,7 @@ impl Options {
         }
     }
 
-    pub(super) fn wants(self, change: Change<'_>) -> bool {
+    pub(super) fn wants(self, change: WatchedChange<'_>) -> bool {
         !(if change.is_delete() { self.no_delete } else { self.no_put })
     }
 }

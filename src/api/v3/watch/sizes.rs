@@ -5,7 +5,7 @@ pub(super) const OUTBOX_BYTES_MAX: usize = 1 << 20;
 
 /// Limits of the bytes of watch events that a shard reads, encodes and queues at once.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sizes {
+pub(super) struct WatchSizes {
     /// Bytes of events after which a scan of the history begins no further revision. Each scanned change also counts a few bytes.
     /// This limits a watch response, unless a single revision is larger.
     pub(super) read: usize,
@@ -16,7 +16,7 @@ pub(super) struct Sizes {
     pub(super) outbox: usize,
 }
 
-impl Sizes {
+impl WatchSizes {
     pub(super) const PLENTY: Self =
         Self { read: 256 << 10, shared: 4 << 20, own: 512 << 10, outbox: OUTBOX_BYTES_MAX };
     pub(super) const SHORT: Self =
@@ -24,4 +24,4 @@ impl Sizes {
 }
 
 /// Bytes of events after which the scan of a single revision pauses for other work. Each scanned change adds a fixed cost.
-pub(super) const STEP_BYTES: usize = 4 * Sizes::PLENTY.read;
+pub(super) const STEP_BYTES: usize = 4 * WatchSizes::PLENTY.read;

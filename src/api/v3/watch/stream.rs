@@ -17,13 +17,13 @@ const RETIRED_MAX: usize = 4096;
 
 /// The user that a watch was created for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Owner {
+pub struct WatchOwner {
     pub user: Arc<str>,
     /// The user's password hash when the watch was created, if a token proved the user. A new password ends the watch.
     pub password_hash: Option<Bytes>,
 }
 
-impl Owner {
+impl WatchOwner {
     /// Whether the watch's user was deleted or got a new password since the watch was created. False unless it used a token.
     pub(super) fn is_outdated(&self, auth: &Auth) -> bool {
         let Some(hash) = &self.password_hash else { return false };
@@ -32,7 +32,7 @@ impl Owner {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum WatcherState {
     /// The watcher is up to date: it has, or is just being sent, all events that its shard has read from the history.
     Synced,
     /// The watcher catches up from the history.
@@ -43,7 +43,7 @@ pub(super) enum State {
 
 /// A watcher's state for periodic progress notifications.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum ProgressNotification {
     Unwanted,
     /// The watcher got a response in the current progress interval, so it needs no progress notification.
     Busy,
@@ -57,10 +57,10 @@ pub(super) struct Watcher {
     /// The next revision whose events the watcher needs. It is not advanced while the watcher is synced.
     pub(super) next: Revision,
     /// The user that created the watcher; `None` for an anonymous client. Most watchers of a stream share one allocation.
-    pub(super) owner: Option<Arc<Owner>>,
+    pub(super) owner: Option<Arc<WatchOwner>>,
     pub(super) group: u32,
-    pub(super) state: State,
-    pub(super) progress: Progress,
+    pub(super) state: WatcherState,
+    pub(super) progress: ProgressNotification,
     /// The watcher takes large responses in fragments.
     pub(super) fragment: bool,
     /// The watcher's start revision was in the future when the watcher was created.
@@ -73,12 +73,12 @@ impl Watcher {
     /// Whether the watcher has been sent everything up to `newest`. False if it starts at a future revision: after a progress
     /// notification, its client would resume from `newest`, which is too early.
     pub(super) fn has_progress(&self, newest: Revision) -> bool {
-        self.state == State::Synced && !(self.is_early && self.next > newest)
+        self.state == WatcherState::Synced && !(self.is_early && self.next > newest)
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Stream {
+pub(super) struct HubStream {
     pub(super) outbox: Outbox,
     pub(super) waker: Option<Waker>,
     pub(super) watchers: BTreeMap<i64, Watcher>,
@@ -92,10 +92,10 @@ pub(super) struct Stream {
     /// The client has sent a progress request that is not answered yet.
     pub(super) wants_progress: bool,
     /// The user of the stream's newest watcher, kept so that further watchers of that user share the allocation.
-    owner: Option<Arc<Owner>>,
+    owner: Option<Arc<WatchOwner>>,
 }
 
-impl Stream {
+impl HubStream {
     pub(super) fn has(&self, id: i64) -> bool {
         self.watchers.contains_key(&id) || self.retired.contains(&id)
     }
@@ -108,7 +108,7 @@ impl Stream {
     }
 
     /// Wraps a new watcher's user in an `Arc`. To save memory, reuses the previous watcher's `Arc` if the user is the same.
-    pub(super) fn share(&mut self, owner: Option<Owner>) -> Option<Arc<Owner>> {
+    pub(super) fn share(&mut self, owner: Option<WatchOwner>) -> Option<Arc<WatchOwner>> {
         if self.owner.as_deref() != owner.as_ref() {
             self.owner = owner.map(Arc::new);
         }
@@ -133,4 +133,4 @@ impl Stream {
 }
 
 /// The end of a stream: its status, or `None` if the client has gone.
-pub(super) type End = Option<Status>;
+pub(super) type WatchStreamEnd = Option<Status>;

@@ -14,23 +14,23 @@ use urd_proto::etcdserverpb::{
 };
 use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
-use urd_rpc::fair::Memory;
+use urd_rpc::fair::MemoryBudget;
 use urd_store::auth::{self, Caller};
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::watch::{event, for_each_change};
 use urd_store::{Store, View};
 
-use super::hub::{Hub, Owner};
-use super::outbox::Output;
+use super::hub::{WatchHub, WatchOwner};
+use super::outbox::WatchOutput;
 
 struct World {
     store: Store,
-    hub: Hub,
+    hub: WatchHub,
 }
 
 impl World {
     fn new() -> Self {
-        Self { store: Store::new(), hub: Hub::new(2000) }
+        Self { store: Store::new(), hub: WatchHub::new(2000) }
     }
 
     fn apply(&mut self, commands: &[Command]) -> View {
@@ -113,7 +113,7 @@ impl World {
     fn watch_for(&mut self, stream: usize, user: &str, request: &WatchCreateRequest) {
         let view = self.store.view();
         while !self.hub.step(&view) {}
-        let owner = Owner { user: user.into(), password_hash: None };
+        let owner = WatchOwner { user: user.into(), password_hash: None };
         self.hub.create(stream, request, &view, Ok(Some(owner)));
     }
 
@@ -141,7 +141,7 @@ impl World {
     }
 }
 
-fn decoded(output: Output) -> Vec<WatchResponse> {
+fn decoded(output: WatchOutput) -> Vec<WatchResponse> {
     let messages = output.into_messages().into_iter();
     messages.map(|message| WatchResponse::decode(message).unwrap()).collect()
 }
@@ -373,8 +373,8 @@ fn a_large_deletion_is_not_encoded_at_once() {
     // With plenty of memory, and with none.
     for limit in [1 << 40, 0] {
         let mut world = World::new();
-        let memory = Arc::new(Memory::new(limit));
-        world.hub = Hub::new(500_000);
+        let memory = Arc::new(MemoryBudget::new(limit));
+        world.hub = WatchHub::new(500_000);
         world.hub.count_in(Arc::clone(&memory));
         (0..30).for_each(|nth| world.put(&format!("k{nth}"), &format!("{nth:3}").repeat(70_000)));
         world.put("kz", "small");
@@ -632,7 +632,7 @@ fn a_watch_ends_when_the_password_of_its_user_changes() {
     while !world.hub.step(&view) {}
     let hash = view.auth().user("alice").unwrap().password_hash().clone();
     for password_hash in [hash, "former".into()] {
-        let owner = Owner { user: "alice".into(), password_hash: Some(password_hash) };
+        let owner = WatchOwner { user: "alice".into(), password_hash: Some(password_hash) };
         world.hub.create(stream, &on("a", ""), &view, Ok(Some(owner)));
     }
     assert_eq!(world.receive(stream).len(), 2);
@@ -663,7 +663,7 @@ fn watches_without_a_user_end_when_authentication_is_enabled() {
     let stream = world.hub.open();
     world.watch(stream, on("a", ""));
     assert_eq!(world.receive(stream).len(), 1);
-    let hub = std::mem::replace(&mut world.hub, Hub::new(2000));
+    let hub = std::mem::replace(&mut world.hub, WatchHub::new(2000));
     world = World { hub, ..World::with_alice() };
     let received = world.receive(stream);
     let reason = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";

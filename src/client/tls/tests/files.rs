@@ -12,8 +12,8 @@ use x509_parser::der_parser::parse_der;
 
 use super::Files;
 use crate::tls::authority::CertificateRequest;
-use crate::tls::watch::Watched;
-use crate::tls::{Identity, Settings};
+use crate::tls::watch::WatchedIdentity;
+use crate::tls::{Settings, TlsIdentity};
 
 /// A PEM block with CRLF, lines of 64 characters, and text before it.
 fn pem(label: &str, der: &[u8]) -> String {
@@ -46,14 +46,14 @@ fn all_kinds_of_keys_are_read() {
         let request =
             CertificateRequest { algorithm, ..CertificateRequest::new(name, &["localhost"]) };
         let mut issued = files.authority.issue(&request).unwrap();
-        Identity::load(&files.settings(name, &issued)).expect(name);
+        TlsIdentity::load(&files.settings(name, &issued)).expect(name);
         if name != "ed25519" {
             issued.key = pem("EC PRIVATE KEY", &inner(&issued.key));
             issued.key.insert_str(
                 0,
                 "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n",
             );
-            Identity::load(&files.settings(name, &issued)).expect(name);
+            TlsIdentity::load(&files.settings(name, &issued)).expect(name);
         }
     }
 }
@@ -72,7 +72,7 @@ fn rsa_keys_are_read() {
             key_file: Some(files.file("k", key)),
             ..Settings::default()
         };
-        Identity::load(&settings).unwrap();
+        TlsIdentity::load(&settings).unwrap();
     }
 }
 
@@ -89,7 +89,7 @@ fn several_authorities_may_be_in_one_file() {
         trusted_ca_file: Some(files.file("both", both.replace('\n', "\r\n"))),
         ..files.settings("a", &files.issue("a"))
     };
-    Identity::load(&settings).unwrap();
+    TlsIdentity::load(&settings).unwrap();
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn errors_name_the_file_and_the_cause() {
             ["CRL file", "has no PEM block \"X509 CRL\", only \"CERTIFICATE\""],
         ),
     ] {
-        let Err(error) = Identity::load(&settings) else { panic!("a wrong file is accepted") };
+        let Err(error) = TlsIdentity::load(&settings) else { panic!("a wrong file is accepted") };
         let text = error.to_string();
         assert!(parts.iter().all(|part| text.contains(part)), "{parts:?}: {text}");
         assert!(!text.contains("AAAA") && text.contains(files.directory.path().to_str().unwrap()));
@@ -171,13 +171,13 @@ fn a_file_with_a_flaw_is_used_at_the_start_but_replaces_no_good_one() {
         (cut, &*ca, "a.pem: it is damaged: a PEM block has no end"),
         (good.clone(), "", "ca.pem: it has no PEM block \"CERTIFICATE\": it is empty"),
     ] {
-        let running = Identity::load(&files.settings("a", &good)).unwrap();
+        let running = TlsIdentity::load(&files.settings("a", &good)).unwrap();
         let settings = files.settings("a", &issued);
         files.file("ca.pem", ca);
         let error = running.reload().unwrap_err().to_string();
         assert!(error.contains(expected) && running.warnings().is_empty(), "{error}");
 
-        let started = Identity::load(&settings).unwrap();
+        let started = TlsIdentity::load(&settings).unwrap();
         let [warning] = &started.warnings()[..] else { panic!("one warning for {expected}") };
         assert!(warning.to_string().contains(expected), "{warning}");
         started.reload().expect("the flaw is not new");
@@ -210,8 +210,8 @@ fn changed_files_are_reloaded_unless_they_are_invalid() {
         key_file: Some(root.join("tls.key")),
         ..Settings::default()
     };
-    let identity = Identity::load(&settings).unwrap();
-    let mut watched = Watched::new(&identity, "test");
+    let identity = TlsIdentity::load(&settings).unwrap();
+    let mut watched = WatchedIdentity::new(&identity, "test");
     let first = identity.server();
     let mut is_changed_after = |looks: usize| {
         let before = identity.server();

@@ -21,9 +21,9 @@ use crate::tls::authority::{Authority, CertificateRequest, Issued, self_signed};
 use crate::tls::certificate::Certificate;
 use crate::tls::extensions::Purpose;
 use crate::tls::server_name::{self, Hello};
-use crate::tls::{Identity, Settings, Stream, Version, chain, pem};
+use crate::tls::{MaybeTlsStream, Settings, TlsIdentity, TlsVersion, chain, pem};
 
-type Ends = (io::Result<Stream<End>>, io::Result<Stream<End>>);
+type Ends = (io::Result<MaybeTlsStream<End>>, io::Result<MaybeTlsStream<End>>);
 
 fn connect(server: Arc<ServerConfig>, client: Arc<ClientConfig>) -> Ends {
     connect_to(server, client, "localhost")
@@ -33,7 +33,7 @@ fn connect_to(server: Arc<ServerConfig>, client: Arc<ClientConfig>, name: &str) 
     let (one, other) = pipe();
     let name = ServerName::try_from(name.to_owned()).unwrap();
     let client = async {
-        let mut stream = Stream::connect(other, client, name).await?;
+        let mut stream = MaybeTlsStream::connect(other, client, name).await?;
         // A server's refusal of a certificate arrives only after the client's handshake in TLS 1.3.
         stream.write_all(b"?").await?;
         stream.flush().await?;
@@ -42,7 +42,7 @@ fn connect_to(server: Arc<ServerConfig>, client: Arc<ClientConfig>, name: &str) 
         Ok(stream)
     };
     let server = async {
-        let mut stream = Stream::accept(one, server).await?;
+        let mut stream = MaybeTlsStream::accept(one, server).await?;
         let mut question = [0];
         stream.read_exact(&mut question).await?;
         stream.write_all(b"!").await?;
@@ -54,8 +54,8 @@ fn connect_to(server: Arc<ServerConfig>, client: Arc<ClientConfig>, name: &str) 
 
 /// The error with which the server refuses the client.
 #[track_caller]
-fn refusal(server: &Settings, client: &Identity) -> String {
-    let server = Identity::load(server).unwrap();
+fn refusal(server: &Settings, client: &TlsIdentity) -> String {
+    let server = TlsIdentity::load(server).unwrap();
     let (server, client) = connect(server.server(), client.client());
     assert!(client.is_err());
     server.err().expect("a refusal").to_string()
@@ -79,9 +79,9 @@ fn both_sides_get_the_others_certificate() {
 #[test]
 fn sessions_are_resumed_until_the_files_change() {
     let files = Files::new();
-    for version in [Version::Tls12, Version::Tls13] {
+    for version in [TlsVersion::Tls12, TlsVersion::Tls13] {
         let settings = files.settings("server", &files.issue("server"));
-        let server = Identity::load(&Settings { max_version: version, ..settings }).unwrap();
+        let server = TlsIdentity::load(&Settings { max_version: version, ..settings }).unwrap();
         let client = files.identity("alice").client();
         let mut kinds = Vec::new();
         for round in 0..3 {
@@ -91,7 +91,7 @@ fn sessions_are_resumed_until_the_files_change() {
             let (server, _client) = connect(server.server(), Arc::clone(&client));
             let server = server.unwrap();
             assert_eq!(server.common_name(), Some("alice"));
-            let Stream::Tls(encrypted) = server else { panic!("TLS") };
+            let MaybeTlsStream::Tls(encrypted) = server else { panic!("TLS") };
             kinds.push(encrypted.tls.handshake_kind().unwrap());
         }
         use HandshakeKind::{Full, Resumed};
@@ -104,14 +104,14 @@ fn clients_need_a_certificate_that_the_rules_allow() {
     let files = Files::new();
     let server = files.settings("server", &files.issue("server"));
     let alice = files.issue("alice");
-    let client = Identity::load(&files.settings("alice", &alice)).unwrap();
+    let client = TlsIdentity::load(&files.settings("alice", &alice)).unwrap();
 
     let other =
         Authority::new("other CA").unwrap().issue(&CertificateRequest::new("alice", &[])).unwrap();
-    let unknown = Identity::load(&files.settings("unknown", &other)).unwrap();
+    let unknown = TlsIdentity::load(&files.settings("unknown", &other)).unwrap();
     let nobody =
         Settings { trusted_ca_file: server.trusted_ca_file.clone(), ..Settings::default() };
-    let nobody = Identity::load(&nobody).unwrap();
+    let nobody = TlsIdentity::load(&nobody).unwrap();
     assert!(refusal(&server, &unknown).contains("unknown authority"));
     assert!(refusal(&server, &nobody).contains("has sent no certificate"));
 
@@ -130,7 +130,7 @@ fn clients_need_a_certificate_that_the_rules_allow() {
         Settings { allowed_common_names: named(&["bob", "alice"]), ..server.clone() },
         Settings { allowed_hostnames: named(&["other", "127.0.0.1"]), ..server },
     ] {
-        let server = Identity::load(&allowed).unwrap();
+        let server = TlsIdentity::load(&allowed).unwrap();
         assert!(connect(server.server(), client.client()).0.is_ok());
     }
 }
@@ -142,8 +142,8 @@ fn a_revoked_intermediate_revokes_its_certificates() {
     let intermediate = files.authority.intermediate("below").unwrap();
     let mut issued = intermediate.issue(&CertificateRequest::new("alice", &[])).unwrap();
     issued.certificate += &intermediate.certificate();
-    let client = Identity::load(&files.settings("alice", &issued)).unwrap();
-    let accepts = Identity::load(&server).unwrap();
+    let client = TlsIdentity::load(&files.settings("alice", &issued)).unwrap();
+    let accepts = TlsIdentity::load(&server).unwrap();
     assert_eq!(connect(accepts.server(), client.client()).0.unwrap().common_name(), Some("alice"));
 
     let revoked = files.authority.revoke(&[intermediate.serial().to_vec()]).unwrap();
@@ -157,13 +157,13 @@ fn a_certificate_in_the_trusted_file_is_accepted() {
     let own = self_signed(&["localhost"], 1).unwrap();
     let trusted_ca_file = Some(files.file("own.pem", &own.certificate));
     let server = Settings { trusted_ca_file: None, ..files.settings("own", &own) };
-    let server = Identity::load(&server).unwrap();
-    let client = Identity::load(&Settings { trusted_ca_file, ..Settings::default() }).unwrap();
+    let server = TlsIdentity::load(&server).unwrap();
+    let client = TlsIdentity::load(&Settings { trusted_ca_file, ..Settings::default() }).unwrap();
     assert!(connect(server.server(), client.client()).1.is_ok());
     let other = files.identity("other");
     assert!(connect(server.server(), other.client()).1.is_err());
     let lenient = Settings { skip_server_verification: true, ..Settings::default() };
-    let lenient = Identity::load(&lenient).unwrap();
+    let lenient = TlsIdentity::load(&lenient).unwrap();
     assert!(connect(server.server(), lenient.client()).1.is_ok());
 }
 
@@ -213,8 +213,8 @@ fn clients_obey_the_constraints_of_a_trusted_certificate() {
         let server = Settings { trusted_ca_file: None, ..files.settings("own", &own) };
         let trusted_ca_file = Some(files.file("trusted.pem", &trusted.certificate));
         let client = Settings { trusted_ca_file, ..Settings::default() };
-        let server = Identity::load(&server).unwrap();
-        let client = Identity::load(&client).unwrap();
+        let server = TlsIdentity::load(&server).unwrap();
+        let client = TlsIdentity::load(&client).unwrap();
         let error = connect(server.server(), client.client()).1.err();
         let error = error.map(|error| error.to_string()).unwrap_or_default();
         assert!(error.contains(expected) && error.is_empty() == expected.is_empty(), "{error}");
@@ -247,15 +247,15 @@ fn versions_and_suites_are_limited() {
     let files = Files::new();
     let server = files.settings("server", &files.issue("server"));
     let suite = |name| vec![crate::tls::CipherSuite::parse(name).unwrap()];
-    let old = Settings { max_version: Version::Tls12, ..server.clone() };
+    let old = Settings { max_version: TlsVersion::Tls12, ..server.clone() };
     let chosen =
         Settings { cipher_suites: suite("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"), ..old.clone() };
     let other = Settings {
         cipher_suites: suite("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256"),
         ..old.clone()
     };
-    let new = Settings { min_version: Version::Tls13, ..server };
-    let identity = |settings: &Settings| Identity::load(settings).unwrap();
+    let new = Settings { min_version: TlsVersion::Tls13, ..server };
+    let identity = |settings: &Settings| TlsIdentity::load(settings).unwrap();
     let does_connect = |one: &Settings, two: &Settings| {
         connect(identity(one).server(), identity(two).client()).0.is_ok()
     };
@@ -306,7 +306,8 @@ fn other_protocols_get_no_response() {
         other.read_to_end(&mut answer).await.unwrap();
         answer
     };
-    let accepting = async { Stream::accept(one, server).await.err().expect("no TLS").to_string() };
+    let accepting =
+        async { MaybeTlsStream::accept(one, server).await.err().expect("no TLS").to_string() };
     let (error, answer) = block_on(zip(accepting, client));
     assert_eq!(error, "first record does not look like a TLS handshake");
     assert!(answer.is_empty());
@@ -321,9 +322,9 @@ fn a_certificate_without_its_key_is_refused() {
     let chain = vec![CertificateDer::from_pem_slice(shown.certificate.as_bytes()).unwrap()];
     let key = pem::key(&files.file("other.key", &other.key)).unwrap();
     let wrong = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
-    for max_version in [Version::Tls12, Version::Tls13] {
+    for max_version in [TlsVersion::Tls12, TlsVersion::Tls13] {
         let settings = Settings { max_version, ..files.settings("good", &files.issue("good")) };
-        let good = Identity::load(&settings).unwrap();
+        let good = TlsIdentity::load(&settings).unwrap();
         let mut server = (*good.server()).clone();
         let mut client = (*good.client()).clone();
         server.cert_resolver = wrong.clone();
@@ -411,12 +412,13 @@ fn tls_works_within_tls() {
     let mut received = vec![0; sent.len()];
     let client = async {
         let name = ServerName::try_from("localhost").unwrap();
-        let mut stream = Stream::connect(one?, identity.client(), name).await?;
+        let mut stream = MaybeTlsStream::connect(one?, identity.client(), name).await?;
         stream.write_all(&sent).await?;
         stream.flush().await.map(|()| stream)
     };
-    let server =
-        async { Stream::accept(other?, identity.server()).await?.read_exact(&mut received).await };
+    let server = async {
+        MaybeTlsStream::accept(other?, identity.server()).await?.read_exact(&mut received).await
+    };
     let (client, server) = block_on(zip(client, server));
     client.and(server).unwrap();
     assert!(received == sent);

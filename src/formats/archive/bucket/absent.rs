@@ -3,24 +3,24 @@
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
-use crate::archive::catalogue::{Catalogue, Piece};
+use crate::archive::catalogue::{ArchiveFile, Catalogue};
 use crate::archive::file::Error;
 use crate::archive::input::Input;
-use crate::archive::uploader::Storage;
+use crate::archive::uploader::ArchiveStorage;
 
 const ABSENT: &str =
     "this binary has no support for buckets: build it without --no-default-features";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Address {}
+pub enum BucketAddress {}
 
-impl Address {
+impl BucketAddress {
     pub fn parse(_: &str) -> Result<Self, String> {
         Err(ABSENT.to_owned())
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for BucketAddress {
     fn fmt(&self, _: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {}
     }
@@ -46,25 +46,25 @@ pub(super) fn read_identities(path: &Path) -> Result<Vec<PrivateKey>, Error> {
     Err(Error::io("use", path)(io::Error::other(ABSENT)))
 }
 
-pub(super) struct Listing {
-    address: Address,
+pub(super) struct BucketListing {
+    address: BucketAddress,
     pub(super) catalogue: Catalogue,
 }
 
-impl Listing {
-    pub(super) fn of(address: &Address) -> Result<Self, Error> {
+impl BucketListing {
+    pub(super) fn of(address: &BucketAddress) -> Result<Self, Error> {
         match *address {}
     }
 
     pub(super) fn open(
         &self,
-        _: &Piece,
+        _: &ArchiveFile,
         _: &[PrivateKey],
     ) -> Result<(PathBuf, Box<dyn Input>), Error> {
         match self.address {}
     }
 }
 
-pub(super) fn storage(address: Address, _: Recipients) -> Box<dyn Storage> {
+pub(super) fn storage(address: BucketAddress, _: Recipients) -> Box<dyn ArchiveStorage> {
     match address {}
 }

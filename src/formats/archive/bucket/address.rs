@@ -12,7 +12,7 @@ const REGION_DEFAULT: &str = "us-east-1";
 
 /// The location of an archive in a bucket: `s3://BUCKET/PREFIX?endpoint=URL&region=NAME&style=STYLE`. It has no secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Address {
+pub struct BucketAddress {
     bucket: String,
     /// The prefix of all object names. Empty, or ends with a slash.
     pub(super) prefix: String,
@@ -39,7 +39,7 @@ impl Style {
     }
 }
 
-impl Address {
+impl BucketAddress {
     pub fn parse(text: &str) -> Result<Self, String> {
         let form = "write it like s3://bucket/prefix";
         let rest =
@@ -111,7 +111,7 @@ impl Address {
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for BucketAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{SCHEME}{}", format!("{}/{}", self.bucket, self.prefix).trim_end_matches('/'))?;
         let given = [
@@ -147,7 +147,7 @@ mod tests {
                 "s3://b?endpoint=http://h&region=r&style=path",
             ),
         ] {
-            assert_eq!(Address::parse(text).unwrap().to_string(), shown);
+            assert_eq!(BucketAddress::parse(text).unwrap().to_string(), shown);
         }
         for (text, reason) in [
             ("gs://b", "does not begin"),
@@ -159,7 +159,7 @@ mod tests {
             ("s3://b?style=host", "unknown style"),
             ("s3://b?endpoint=http://10.0.0.1&style=virtual", "add style=path"),
         ] {
-            assert!(Address::parse(text).unwrap_err().contains(reason), "{text}");
+            assert!(BucketAddress::parse(text).unwrap_err().contains(reason), "{text}");
         }
     }
 
@@ -173,7 +173,8 @@ mod tests {
             ("s3://b?endpoint=http://h:9", "http://h:9/b/"),
             ("s3://b?endpoint=http://h:9&style=virtual", "http://b.h:9/"),
         ] {
-            let bucket = Address::parse(text).unwrap().resolve(&Variables::default()).unwrap();
+            let bucket =
+                BucketAddress::parse(text).unwrap().resolve(&Variables::default()).unwrap();
             assert_eq!(bucket.base_url().as_str(), url);
         }
     }

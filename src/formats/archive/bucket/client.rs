@@ -29,13 +29,13 @@ use http::StatusCode;
 use md5::{Digest, Md5};
 use percent_encoding::percent_decode_str;
 use rusty_s3::{Bucket, Credentials, S3Action};
-use urd_client::http1::{Answer, Cause};
+use urd_client::http1::{HttpAnswer, HttpCause};
 
-use self::keys::Keys;
-use self::retry::{Failed, Retries};
-use self::server::{Refusal, Server};
+use self::keys::AccessKeys;
+use self::retry::{FailedAttempt, Retries};
+use self::server::{BucketRefusal, BucketServer};
 use self::xml::Element;
-use super::address::Address;
+use super::address::BucketAddress;
 use super::variables::Variables;
 use crate::archive::file::Error;
 
@@ -50,11 +50,11 @@ const PATH_STYLE_REFUSALS: [&str; 4] = [
 
 /// Clones share the connection, the temporary keys, and the pause that the server has asked for.
 #[derive(Clone)]
-pub(super) struct Client {
-    pub(super) address: Address,
+pub(super) struct BucketClient {
+    pub(super) address: BucketAddress,
     bucket: Bucket,
-    server: Server,
-    keys: Arc<Keys>,
+    server: BucketServer,
+    keys: Arc<AccessKeys>,
     retries: Arc<Retries>,
 }
 
@@ -102,18 +102,18 @@ impl<'a> Call<'a> {
     }
 }
 
-impl Client {
-    pub(super) fn new(address: &Address) -> Result<Self, Error> {
+impl BucketClient {
+    pub(super) fn new(address: &BucketAddress) -> Result<Self, Error> {
         Self::with(address, &Variables::of_process())
     }
 
-    fn with(address: &Address, variables: &Variables) -> Result<Self, Error> {
+    fn with(address: &BucketAddress, variables: &Variables) -> Result<Self, Error> {
         let start = || {
             let bucket = address.resolve(variables)?;
-            Ok::<_, Cause>(Self {
+            Ok::<_, HttpCause>(Self {
                 address: address.clone(),
-                server: Server::at(bucket.base_url().as_str(), variables)?,
-                keys: Arc::new(Keys::of(variables, bucket.region())?),
+                server: BucketServer::at(bucket.base_url().as_str(), variables)?,
+                keys: Arc::new(AccessKeys::of(variables, bucket.region())?),
                 retries: Arc::default(),
                 bucket,
             })
@@ -160,7 +160,7 @@ impl Client {
         }
     }
 
-    fn read_page(&self, answer: &Answer) -> Result<Page, String> {
+    fn read_page(&self, answer: &HttpAnswer) -> Result<Page, String> {
         let result = Element::parse_as("ListBucketResult", &answer.body)?;
         let is_encoded = result.value("EncodingType") == Some("url");
         let mut objects = Vec::new();
@@ -305,7 +305,7 @@ impl Client {
         &self,
         call: &Call<'_>,
         sign: impl Fn(&Credentials) -> String,
-        read: impl Fn(Answer) -> Result<T, String>,
+        read: impl Fn(HttpAnswer) -> Result<T, String>,
     ) -> Result<T, Error> {
         let body = Bytes::copy_from_slice(call.body);
         let sent = self.retries.run(|| {
@@ -316,13 +316,13 @@ impl Client {
             if let Some(refusal) = self.server.refusal(&answer, is_object) {
                 return Err(self.judge(refusal, &answer));
             }
-            read(answer).map_err(|what| Failed::for_now(self.server.unexpected(&what)))
+            read(answer).map_err(|what| FailedAttempt::for_now(self.server.unexpected(&what)))
         });
         sent.map_err(Error::io(call.action, &self.address.object(call.name)))
     }
 
     /// Adds S3's own rules and advice to a refusal.
-    fn judge(&self, mut refusal: Refusal, answer: &Answer) -> Failed {
+    fn judge(&self, mut refusal: BucketRefusal, answer: &HttpAnswer) -> FailedAttempt {
         if let Some(region) = answer.header("x-amz-bucket-region")
             && region != self.bucket.region()
         {
@@ -330,7 +330,10 @@ impl Client {
         }
         match refusal.code.as_str() {
             "NoSuchKey" => {
-                return Failed::ForGood(io::Error::new(io::ErrorKind::NotFound, refusal.reason));
+                return FailedAttempt::ForGood(io::Error::new(
+                    io::ErrorKind::NotFound,
+                    refusal.reason,
+                ));
             }
             "RequestTimeout" | "BadDigest" | "SlowDown" => refusal.is_transient = true,
             "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired" | "InvalidAccessKeyId" => {
@@ -346,7 +349,7 @@ impl Client {
 }
 
 /// The ETag with which S3 confirms a stored object. `None` if the response has another form than such a confirmation.
-fn stored_tag(answer: &Answer) -> Option<&str> {
+fn stored_tag(answer: &HttpAnswer) -> Option<&str> {
     if answer.status == StatusCode::ACCEPTED || !answer.body.is_empty() {
         return None;
     }

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use age::{DecryptError, Decryptor, Identity, IdentityFile};
 
-use super::Address;
-use super::client::Client;
-use crate::archive::catalogue::{Catalogue, Piece};
+use super::BucketAddress;
+use super::client::BucketClient;
+use crate::archive::catalogue::{ArchiveFile, Catalogue};
 use crate::archive::file::Error;
 use crate::archive::input::Input;
 
@@ -21,27 +21,27 @@ pub(super) const ENCRYPTED: &str = ".age";
 const BLOCK_BYTES: u64 = 8 << 20;
 
 /// The archive file that the object `name` holds. `None` for other objects.
-pub(super) fn piece_of(name: &str) -> Option<Piece> {
-    Piece::parse(name.strip_suffix(ENCRYPTED).unwrap_or(name))
+pub(super) fn piece_of(name: &str) -> Option<ArchiveFile> {
+    ArchiveFile::parse(name.strip_suffix(ENCRYPTED).unwrap_or(name))
 }
 
-pub(in crate::archive) struct Listing {
-    client: Client,
+pub(in crate::archive) struct BucketListing {
+    client: BucketClient,
     pub(in crate::archive) catalogue: Catalogue,
     /// The size in bytes of each object, by name.
     sizes: BTreeMap<String, u64>,
 }
 
-impl Listing {
-    pub(in crate::archive) fn of(address: &Address) -> Result<Self, Error> {
-        let client = Client::new(address)?;
+impl BucketListing {
+    pub(in crate::archive) fn of(address: &BucketAddress) -> Result<Self, Error> {
+        let client = BucketClient::new(address)?;
         let sizes: BTreeMap<String, u64> = client.list(None)?.into_iter().collect();
         let catalogue = sizes.keys().filter_map(|name| piece_of(name)).collect();
         Ok(Self { client, catalogue, sizes })
     }
 
     /// The name and the size in bytes of the bucket's object that holds the archive file `piece`.
-    fn object(&self, piece: &Piece) -> (String, u64) {
+    fn object(&self, piece: &ArchiveFile) -> (String, u64) {
         let encrypted = piece.name() + ENCRYPTED;
         let name = if self.sizes.contains_key(&encrypted) { encrypted } else { piece.name() };
         let bytes = self.sizes.get(&name).copied().unwrap_or(0);
@@ -51,7 +51,7 @@ impl Listing {
     /// Opens an archive file in the bucket. Returns its URL, and a reader that decrypts it if it is encrypted.
     pub(in crate::archive) fn open(
         &self,
-        piece: &Piece,
+        piece: &ArchiveFile,
         identities: &[PrivateKey],
     ) -> Result<(std::path::PathBuf, Box<dyn Input>), Error> {
         let (name, bytes) = self.object(piece);
@@ -87,7 +87,7 @@ pub(in crate::archive) fn read_identities(path: &Path) -> Result<Vec<PrivateKey>
 
 /// Downloads an object in blocks, so that only one block is repeated after a broken connection.
 struct Object {
-    client: Client,
+    client: BucketClient,
     name: String,
     bytes: u64,
     offset: u64,

@@ -20,7 +20,7 @@ mod storage;
 mod upload;
 mod variables;
 
-pub use self::address::Address;
-pub(super) use self::listing::{Listing, PrivateKey, read_identities};
+pub use self::address::BucketAddress;
+pub(super) use self::listing::{BucketListing, PrivateKey, read_identities};
 pub(super) use self::storage::storage;
 pub use self::upload::Recipients;

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
-use super::address::Address;
-use super::client::Client;
+use super::address::BucketAddress;
+use super::client::BucketClient;
 use super::listing::{ENCRYPTED, piece_of};
 use super::upload::{Recipients, Upload};
 use crate::archive::file::Error;
-use crate::archive::piece::Piece;
-use crate::archive::uploader::{Scope, Sent, Storage, Transfer};
+use crate::archive::piece::ArchiveFile;
+use crate::archive::uploader::{ArchiveStorage, FileTransfer, ListingScope, TransferProgress};
 
 /// How long the uploader waits for a part before it looks for new entries again.
 const PART_WAIT: Duration = Duration::from_millis(50);
@@ -19,27 +19,30 @@ const PART_WAIT: Duration = Duration::from_millis(50);
 const ABORT_WAIT: Duration = Duration::from_millis(500);
 
 struct Bucket {
-    address: Address,
+    address: BucketAddress,
     recipients: Recipients,
     /// Made for the first request, so that a failure is retried like others.
-    client: Option<Client>,
+    client: Option<BucketClient>,
 }
 
-pub(in crate::archive) fn storage(address: Address, recipients: Recipients) -> Box<dyn Storage> {
+pub(in crate::archive) fn storage(
+    address: BucketAddress,
+    recipients: Recipients,
+) -> Box<dyn ArchiveStorage> {
     Box::new(Bucket { address, recipients, client: None })
 }
 
 impl Bucket {
-    fn client(&mut self) -> Result<Client, Error> {
+    fn client(&mut self) -> Result<BucketClient, Error> {
         let client = match self.client.take() {
             Some(client) => client,
-            None => Client::new(&self.address)?,
+            None => BucketClient::new(&self.address)?,
         };
         Ok(self.client.insert(client).clone())
     }
 }
 
-impl Storage for Bucket {
+impl ArchiveStorage for Bucket {
     fn is_shared(&self) -> bool {
         true
     }
@@ -48,7 +51,7 @@ impl Storage for Bucket {
         self.recipients.checksum()
     }
 
-    fn list(&mut self, scope: Scope) -> Result<Vec<(Piece, u64)>, Error> {
+    fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, Error> {
         let (prefix, bound) = scope.names();
         let mut client = self.client()?;
         client.address.prefix.push_str(&prefix);
@@ -57,14 +60,14 @@ impl Storage for Bucket {
         Ok(client.list(after)?.into_iter().filter_map(parse).collect())
     }
 
-    fn put(&mut self, piece: &Piece, bytes: &[u8]) -> Result<u64, Error> {
+    fn put(&mut self, piece: &ArchiveFile, bytes: &[u8]) -> Result<u64, Error> {
         let mut upload = Upload::begin(&self.client()?, &self.recipients, piece, 0);
         upload.write(bytes);
         upload.finish()
     }
 
-    fn begin(&mut self, piece: &Piece, bytes: u64) -> Result<Box<dyn Transfer>, Error> {
-        let client = Client::new(&self.address)?;
+    fn begin(&mut self, piece: &ArchiveFile, bytes: u64) -> Result<Box<dyn FileTransfer>, Error> {
+        let client = BucketClient::new(&self.address)?;
         let recipients = self.recipients.clone();
         let piece = *piece;
         let (parts, next_parts) = mpsc::channel::<Part>();
@@ -81,7 +84,7 @@ impl Storage for Bucket {
         Ok(Box::new(Background { parts: Some(parts), outcomes, state: State::Idle }))
     }
 
-    fn remove(&mut self, piece: &Piece) -> Result<(), Error> {
+    fn remove(&mut self, piece: &ArchiveFile) -> Result<(), Error> {
         let name = piece.name() + if piece.keys == 0 { "" } else { ENCRYPTED };
         match self.client()?.delete(&name) {
             Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -96,20 +99,20 @@ struct Part {
     is_last: bool,
 }
 
-fn send(upload: &mut Upload, part: &Part) -> Result<Sent, Error> {
+fn send(upload: &mut Upload, part: &Part) -> Result<TransferProgress, Error> {
     upload.write(&part.bytes);
     if part.is_last {
-        return upload.finish().map(Sent::Whole);
+        return upload.finish().map(TransferProgress::Whole);
     }
     while upload.send()? {}
-    Ok(Sent::Part)
+    Ok(TransferProgress::Part)
 }
 
 /// The uploader's side of a base that another thread uploads.
 struct Background {
     /// `None` only while the transfer is dropped.
     parts: Option<Sender<Part>>,
-    outcomes: Receiver<Result<Sent, Error>>,
+    outcomes: Receiver<Result<TransferProgress, Error>>,
     state: State,
 }
 
@@ -121,8 +124,8 @@ enum State {
     Failed,
 }
 
-impl Transfer for Background {
-    fn send(&mut self, part: &[u8], is_last: bool) -> Result<Sent, Error> {
+impl FileTransfer for Background {
+    fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, Error> {
         if self.state != State::Sending
             && let Some(parts) = &self.parts
         {
@@ -133,7 +136,7 @@ impl Transfer for Background {
         }
         let outcome = match self.outcomes.recv_timeout(PART_WAIT) {
             Ok(outcome) => outcome,
-            Err(RecvTimeoutError::Timeout) => return Ok(Sent::Waiting),
+            Err(RecvTimeoutError::Timeout) => return Ok(TransferProgress::Waiting),
             Err(RecvTimeoutError::Disconnected) => {
                 let ended = io::Error::new(io::ErrorKind::NotFound, "its thread has ended");
                 Err(Error::io("upload", Path::new("a base"))(ended))

@@ -7,9 +7,9 @@ use std::rc::Rc;
 use age::stream::StreamWriter;
 use age::{Encryptor, Recipient};
 
-use super::client::Client;
+use super::client::BucketClient;
 use super::listing::ENCRYPTED;
-use crate::archive::catalogue::Piece;
+use crate::archive::catalogue::ArchiveFile;
 use crate::archive::file::Error;
 
 /// Smallest part size of a multipart upload. S3 takes 10,000 parts, each but the last of at least 5 MiB.
@@ -75,7 +75,7 @@ impl Write for Pending {
 
 /// The upload of one object. If it is dropped before [`Upload::finish`], its parts are removed.
 pub(super) struct Upload {
-    client: Client,
+    client: BucketClient,
     name: String,
     pending: Pending,
     encrypting: Option<StreamWriter<Pending>>,
@@ -90,9 +90,9 @@ const IN_MEMORY: &str = "invariant: a write to memory does not fail";
 impl Upload {
     /// Begins the upload of the archive file `piece`. Its expected length, `bytes`, decides the multipart upload's part size.
     pub(super) fn begin(
-        client: &Client,
+        client: &BucketClient,
         recipients: &Recipients,
-        piece: &Piece,
+        piece: &ArchiveFile,
         bytes: u64,
     ) -> Self {
         let pending = Pending::default();

@@ -18,16 +18,21 @@ use urd_store::Store;
 use urd_store::command::{Batch, BatchBuilder, Command, LeaseExpiry};
 use urd_wal::disk::memory::MemoryDisk;
 
-use super::Status;
-use super::catalogue::{Catalogue, Kind, Link, Moment, NotArchived, Piece, SeriesId, Target};
+use super::ArchiveStatus;
+use super::catalogue::{
+    ArchiveFile, ArchiveFileKind, Catalogue, EntryLink, Moment, NotArchived, RestoreTarget,
+    SeriesId,
+};
 use super::choice::choose;
-use super::directory::Directory;
-use super::file::Owner;
+use super::directory::ArchiveDirectory;
+use super::file::ArchiveOwner;
 use super::restore::{RestoreError, Restored, restore};
-use super::time::Time;
-use super::uploader::{Applied, Role, Seen, Settings, Sizes, Uploader};
+use super::time::UtcTime;
+use super::uploader::{
+    AppliedRecord, Uploader, UploaderInput, UploaderRole, UploaderSettings, UploaderSizes,
+};
 
-const OWNER: Owner = Owner { cluster: ClusterId(1), member: MemberId(2) };
+const OWNER: ArchiveOwner = ArchiveOwner { cluster: ClusterId(1), member: MemberId(2) };
 /// Milliseconds between two entries.
 const STEP: u64 = 100;
 
@@ -40,21 +45,21 @@ struct Lab {
     /// Hash and compacted revision as of each revision, from 1 on.
     states: Vec<(u32, i64)>,
     /// The revision and the time after each entry.
-    times: Vec<(Time, Revision)>,
+    times: Vec<(UtcTime, Revision)>,
     uploader: Uploader,
-    status: Arc<Status>,
-    records: Vec<Applied>,
+    status: Arc<ArchiveStatus>,
+    records: Vec<AppliedRecord>,
 }
 
-fn settings(seed: u64) -> Settings {
-    Settings {
+fn settings(seed: u64) -> UploaderSettings {
+    UploaderSettings {
         interval: Duration::ZERO,
         retention: Duration::ZERO,
         cluster: OWNER.cluster,
         patience: Duration::ZERO,
         progress: None,
         seed,
-        sizes: Sizes::default(),
+        sizes: UploaderSizes::default(),
     }
 }
 
@@ -79,17 +84,17 @@ impl Lab {
         }
     }
 
-    fn open(directory: &Path, settings: Settings) -> (Uploader, Arc<Status>) {
-        let status = Arc::new(Status::default());
-        let opened = Directory::open(directory, OWNER).unwrap();
+    fn open(directory: &Path, settings: UploaderSettings) -> (Uploader, Arc<ArchiveStatus>) {
+        let status = Arc::new(ArchiveStatus::default());
+        let opened = ArchiveDirectory::open(directory, OWNER).unwrap();
         (Uploader::new(settings, Box::new(opened), Arc::clone(&status)), status)
     }
 
-    fn restart(&mut self, directory: &Path, settings: Settings) {
+    fn restart(&mut self, directory: &Path, settings: UploaderSettings) {
         let progress = self.uploader.progress().copied();
         // The former uploader must unlock the directory first.
         self.uploader = Self::open(tempfile::tempdir().unwrap().path(), settings.clone()).0;
-        let (uploader, status) = Self::open(directory, Settings { progress, ..settings });
+        let (uploader, status) = Self::open(directory, UploaderSettings { progress, ..settings });
         self.uploader = uploader;
         self.status = status;
     }
@@ -148,19 +153,24 @@ impl Lab {
         let batch = builder.finish();
         self.store.apply(index, term, &Batch::decode(batch.clone()).unwrap());
         let revision = self.store.revision();
-        let time = Time(index.0 * STEP);
+        let time = UtcTime(index.0 * STEP);
         assert_eq!(revision, self.reference.revision());
         self.times.push((time, revision));
         let proposal = self.rng.u64(..).to_le_bytes();
-        self.records.push(Applied::new(Moment { index, revision, time }, term, &proposal, batch));
+        self.records.push(AppliedRecord::new(
+            Moment { index, revision, time },
+            term,
+            &proposal,
+            batch,
+        ));
     }
 
     /// Archives all new entries.
     fn archive(&mut self) {
         let view = self.store.publish();
-        let time = Time(view.applied().0 * STEP);
+        let time = UtcTime(view.applied().0 * STEP);
         let now = Duration::from_millis(time.0);
-        let seen = Seen { view, role: Role::Leader, time, now, is_ending: false };
+        let seen = UploaderInput { view, role: UploaderRole::Leader, time, now, is_ending: false };
         while self.uploader.step(&seen, std::mem::take(&mut self.records)) {}
     }
 
@@ -175,7 +185,7 @@ impl Lab {
     }
 
     fn check(&self, directory: &Path, revision: i64) {
-        let target = Target::Revision(Revision(revision));
+        let target = RestoreTarget::Revision(Revision(revision));
         let mut restored = restored(directory, target).unwrap();
         assert_eq!(restored.store.revision(), Revision(revision));
         assert_eq!(restored.moment.revision, Revision(revision));
@@ -185,8 +195,8 @@ impl Lab {
     }
 }
 
-fn restored(directory: &Path, target: Target) -> Result<Restored<MemoryDisk>, RestoreError> {
-    block_on(restore(&super::Source::open(directory, None)?, target, MemoryDisk::new(512)))
+fn restored(directory: &Path, target: RestoreTarget) -> Result<Restored<MemoryDisk>, RestoreError> {
+    block_on(restore(&super::ArchiveSource::open(directory, None)?, target, MemoryDisk::new(512)))
 }
 
 #[test]
@@ -202,13 +212,13 @@ fn every_revision_can_be_restored() {
     for revision in first + 1..=newest {
         lab.check(path, revision);
     }
-    let newest = restored(path, Target::Newest).unwrap();
+    let newest = restored(path, RestoreTarget::Newest).unwrap();
     assert_eq!((newest.store.applied(), newest.store.term()), (lab.store.applied(), Term(1)));
     for (time, revision) in lab.times.iter().step_by(7).skip(1) {
-        let restored = restored(path, Target::Time(Time(time.0 + STEP - 1))).unwrap();
+        let restored = restored(path, RestoreTarget::Time(UtcTime(time.0 + STEP - 1))).unwrap();
         assert_eq!((restored.moment.time, restored.store.revision()), (*time, *revision));
     }
-    let error = restored(path, Target::Revision(Revision(100_000))).err().unwrap();
+    let error = restored(path, RestoreTarget::Revision(Revision(100_000))).err().unwrap();
     let expected = format!("revision 100000 is not in the archive, which has revisions {first} to");
     assert!(error.to_string().starts_with(&expected), "{error}");
 }
@@ -235,7 +245,7 @@ fn a_gap_ends_with_a_new_base() {
     for revision in [reached, second.begin().revision.0 + 1, lab.store.revision().0] {
         lab.check(directory.path(), revision);
     }
-    let missing = Target::Revision(Revision(reached + 1));
+    let missing = RestoreTarget::Revision(Revision(reached + 1));
     let error = restored(directory.path(), missing).err().unwrap();
     assert!(matches!(error, RestoreError::NotArchived(NotArchived::Revision { .. })), "{error}");
 }
@@ -251,7 +261,7 @@ fn an_installed_snapshot_is_a_gap_too() {
     lab.records.clear();
     lab.archive();
     assert_eq!(lab.status.gaps.load(Relaxed), 1);
-    let newest = restored(directory.path(), Target::Newest).unwrap();
+    let newest = restored(directory.path(), RestoreTarget::Newest).unwrap();
     assert_eq!(newest.store.revision(), lab.store.revision());
 }
 
@@ -261,7 +271,7 @@ fn a_restarted_member_continues_the_archive() {
     let mut lab = Lab::new(directory.path(), 4);
     lab.run(30);
     for _ in 0..5 {
-        let archived: Vec<Piece> =
+        let archived: Vec<ArchiveFile> =
             Catalogue::read(directory.path()).unwrap().pieces().copied().collect();
         lab.restart(directory.path(), settings(4));
         for _ in 0..10 {
@@ -273,7 +283,7 @@ fn a_restarted_member_continues_the_archive() {
         assert!(archived.iter().all(|piece| pieces.contains(piece)));
     }
     let catalogue = Catalogue::read(directory.path()).unwrap();
-    let is_base = |piece: &&Piece| piece.kind == Kind::Base;
+    let is_base = |piece: &&ArchiveFile| piece.kind == ArchiveFileKind::Base;
     assert_eq!(catalogue.pieces().filter(is_base).count(), 1);
     assert_eq!(catalogue.spans().len(), 1);
     let middle = lab.store.revision().0 / 2;
@@ -304,12 +314,12 @@ fn a_vanished_base_is_replaced() {
     let mut lab = Lab::new(directory.path(), 9);
     lab.run(30);
     let catalogue = Catalogue::read(directory.path()).unwrap();
-    let base = catalogue.pieces().find(|piece| piece.kind == Kind::Base).unwrap();
+    let base = catalogue.pieces().find(|piece| piece.kind == ArchiveFileKind::Base).unwrap();
     fs::remove_file(directory.path().join(base.name())).unwrap();
-    assert!(restored(directory.path(), Target::Newest).is_err());
+    assert!(restored(directory.path(), RestoreTarget::Newest).is_err());
     lab.run(300);
     assert_eq!(
-        restored(directory.path(), Target::Newest).unwrap().moment.index,
+        restored(directory.path(), RestoreTarget::Newest).unwrap().moment.index,
         lab.store.applied()
     );
     assert_eq!(Catalogue::read(directory.path()).unwrap().series().len(), 1);
@@ -321,7 +331,7 @@ fn damage_is_reported_without_a_panic() {
     let mut lab = Lab::new(directory.path(), 7);
     lab.run(30);
     let pieces = Catalogue::read(directory.path()).unwrap().pieces().copied().collect::<Vec<_>>();
-    let logs = pieces.iter().filter(|piece| piece.kind == Kind::Log).count();
+    let logs = pieces.iter().filter(|piece| piece.kind == ArchiveFileKind::Log).count();
     assert!(logs > 2 && logs < pieces.len());
     let mut rng = fastrand::Rng::with_seed(1);
     for piece in &pieces {
@@ -337,13 +347,13 @@ fn damage_is_reported_without_a_panic() {
                 _ => bytes[rng.usize(..whole.len())] ^= 1 << rng.u8(..8),
             }
             fs::write(&path, bytes).unwrap();
-            let error = restored(directory.path(), Target::Newest).err();
+            let error = restored(directory.path(), RestoreTarget::Newest).err();
             let error = error.unwrap_or_else(|| panic!("{} round {round}", piece.name()));
             assert!(!matches!(error, RestoreError::NotArchived(_)), "{error}");
         }
         fs::write(&path, whole).unwrap();
     }
-    restored(directory.path(), Target::Newest).unwrap();
+    restored(directory.path(), RestoreTarget::Newest).unwrap();
 }
 
 #[test]
@@ -355,68 +365,73 @@ fn a_newer_format_is_reported() {
     let mut bytes = fs::read(&path).unwrap();
     bytes[8] = 9;
     fs::write(&path, bytes).unwrap();
-    let error = restored(directory.path(), Target::Newest).err().unwrap().to_string();
+    let error = restored(directory.path(), RestoreTarget::Newest).err().unwrap().to_string();
     assert!(error.contains("archive format 9"), "{error}");
 }
 
-fn piece(kind: Kind, first: u64, last: u64) -> Piece {
-    let time = Time(last * 1000);
+fn piece(kind: ArchiveFileKind, first: u64, last: u64) -> ArchiveFile {
+    let time = UtcTime(last * 1000);
     let end = Moment { index: Index(last), revision: Revision(last.cast_signed()), time };
-    Piece { number: 1, kind, first: Index(first), end, ..Piece::default() }
+    ArchiveFile { number: 1, kind, first: Index(first), end, ..ArchiveFile::default() }
 }
 
 #[test]
 fn names_are_read_back() {
-    for piece in [piece(Kind::Base, 7, 7), piece(Kind::Log, 1, 1 << 33)] {
-        assert_eq!(Piece::parse(&piece.name()), Some(piece));
+    for piece in [piece(ArchiveFileKind::Base, 7, 7), piece(ArchiveFileKind::Log, 1, 1 << 33)] {
+        assert_eq!(ArchiveFile::parse(&piece.name()), Some(piece));
     }
-    let name = piece(Kind::Log, 8, 9).name();
+    let name = piece(ArchiveFileKind::Log, 8, 9).name();
     for wrong in ["", "a.log", &name[1..], &name.replace("-000000000008", "-000000000010")] {
-        assert_eq!(Piece::parse(wrong), None, "{wrong}");
+        assert_eq!(ArchiveFile::parse(wrong), None, "{wrong}");
     }
     let series = SeriesId::of(None, 0xab);
-    let linked =
-        Piece { series, number: 0, link: Link(6), before: Link(4), ..piece(Kind::Log, 8, 9) };
+    let linked = ArchiveFile {
+        series,
+        number: 0,
+        link: EntryLink(6),
+        before: EntryLink(4),
+        ..piece(ArchiveFileKind::Log, 8, 9)
+    };
     let expected = "0000000000000000-0000000000000001-000000ab-000000000009-9-19700101T000009.000Z-0-\
                     0000000000000006-8-0-u-0000000000000004.log";
     assert_eq!(linked.name(), expected);
-    assert_eq!(Piece::parse(expected), Some(linked));
-    assert_eq!(Piece::parse(&format!("{name}.new")), None);
-    assert_eq!(Piece::parse(&name.replace(".log", ".base")), None);
+    assert_eq!(ArchiveFile::parse(expected), Some(linked));
+    assert_eq!(ArchiveFile::parse(&format!("{name}.new")), None);
+    assert_eq!(ArchiveFile::parse(&name.replace(".log", ".base")), None);
 }
 
 #[test]
 fn a_missing_file_is_not_taken_for_the_end() {
     let all = [
-        piece(Kind::Base, 1, 1),
-        piece(Kind::Log, 2, 4),
-        piece(Kind::Log, 5, 6),
-        piece(Kind::Log, 7, 9),
+        piece(ArchiveFileKind::Base, 1, 1),
+        piece(ArchiveFileKind::Log, 2, 4),
+        piece(ArchiveFileKind::Log, 5, 6),
+        piece(ArchiveFileKind::Log, 7, 9),
     ];
     for missing in 1..all.len() {
         let catalogue: Catalogue = all.into_iter().filter(|piece| *piece != all[missing]).collect();
         let plan = |target| choose(&catalogue, None)?.plan(target, Some(all[3]));
         let reached = all[missing - 1].end;
-        for target in [Target::Newest, Target::Time(Time(reached.time.0 + 1))] {
+        for target in [RestoreTarget::Newest, RestoreTarget::Time(UtcTime(reached.time.0 + 1))] {
             assert_eq!(
                 plan(target),
                 Err(NotArchived::Incomplete { reached, newest: Box::new(all[3]) })
             );
         }
         assert!(
-            plan(Target::Time(reached.time)).is_ok()
-                && plan(Target::Revision(reached.revision)).is_ok()
+            plan(RestoreTarget::Time(reached.time)).is_ok()
+                && plan(RestoreTarget::Revision(reached.revision)).is_ok()
         );
-        assert!(plan(Target::Revision(Revision(9))).is_err());
+        assert!(plan(RestoreTarget::Revision(Revision(9))).is_err());
     }
 
     // A second timeline lacks its first log, or its base. The first one has the same revisions, with other data.
-    let second = all.map(|piece| Piece { number: 2, ..piece });
+    let second = all.map(|piece| ArchiveFile { number: 2, ..piece });
     for left in [[second[0], second[2]], [second[1], second[2]]] {
         let catalogue: Catalogue = all.into_iter().chain(left).collect();
         let catalogue = choose(&catalogue, None).unwrap();
-        assert!(catalogue.plan(Target::Newest, None).is_err());
-        assert!(catalogue.plan(Target::Revision(Revision(5)), None).is_err());
+        assert!(catalogue.plan(RestoreTarget::Newest, None).is_err());
+        assert!(catalogue.plan(RestoreTarget::Revision(Revision(5)), None).is_err());
     }
 }
 
@@ -427,7 +442,7 @@ fn files_expire_only_when_no_moment_of_the_retention_needs_them() {
     let retention = 20 * STEP;
     lab.restart(
         directory.path(),
-        Settings { retention: Duration::from_millis(retention), ..settings(10) },
+        UploaderSettings { retention: Duration::from_millis(retention), ..settings(10) },
     );
     lab.run(40);
     for _ in 0..10 {
@@ -437,6 +452,6 @@ fn files_expire_only_when_no_moment_of_the_retention_needs_them() {
         let [span] = &spans[..] else { panic!("{spans:?}") };
         assert!(span.begin().time.0 <= now - retention, "{span:?}");
         assert!(span.begin().time.0 + 5 * retention > now, "{span:?}");
-        restored(directory.path(), Target::Time(Time(now - retention))).unwrap();
+        restored(directory.path(), RestoreTarget::Time(UtcTime(now - retention))).unwrap();
     }
 }

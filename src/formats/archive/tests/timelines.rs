@@ -4,47 +4,60 @@ use urd_base::history::{Origin, Timeline};
 use urd_base::ids::{Index, Revision};
 
 use crate::archive::catalogue::{
-    Catalogue, Descent, Kind, Link, Moment, NotArchived, Piece, SeriesId, Standing, Target, UNNAMED,
+    ArchiveFile, ArchiveFileKind, Catalogue, Descent, EntryLink, Moment, NotArchived,
+    RestoreTarget, SeriesId, Standing, UNNAMED,
 };
 use crate::archive::choice::choose;
-use crate::archive::time::Time;
+use crate::archive::time::UtcTime;
 
 /// A base at `since`, and a log up to `until`. Both numbers are indexes, revisions and times.
-fn series(timeline: u64, parent: u64, since: u64, until: u64, standing: Standing) -> Vec<Piece> {
+fn series(
+    timeline: u64,
+    parent: u64,
+    since: u64,
+    until: u64,
+    standing: Standing,
+) -> Vec<ArchiveFile> {
     let series = SeriesId { origin: Origin(1), timeline: Timeline(timeline), number: since as u32 };
-    let end =
-        |at: u64| Moment { index: Index(at), revision: Revision(at.cast_signed()), time: Time(at) };
-    let common = Piece { series, standing, ..Piece::default() };
-    let descent =
-        Descent { parent: Timeline::unless_zero(parent), since: Time(since), ..Descent::default() };
-    let base = Piece {
-        kind: Kind::Base,
+    let end = |at: u64| Moment {
+        index: Index(at),
+        revision: Revision(at.cast_signed()),
+        time: UtcTime(at),
+    };
+    let common = ArchiveFile { series, standing, ..ArchiveFile::default() };
+    let descent = Descent {
+        parent: Timeline::unless_zero(parent),
+        since: UtcTime(since),
+        ..Descent::default()
+    };
+    let base = ArchiveFile {
+        kind: ArchiveFileKind::Base,
         first: Index(since),
         end: end(since),
-        link: Link(2),
+        link: EntryLink(2),
         descent,
         ..common
     };
     vec![
         base,
-        Piece {
+        ArchiveFile {
             first: Index(since + 1),
             end: end(until),
-            before: Link(2),
-            link: Link(4),
+            before: EntryLink(2),
+            link: EntryLink(4),
             ..common
         },
     ]
 }
 
-fn used(timeline: u64, parent: u64, since: u64, until: u64) -> Vec<Piece> {
+fn used(timeline: u64, parent: u64, since: u64, until: u64) -> Vec<ArchiveFile> {
     series(timeline, parent, since, until, Standing::Used)
 }
 
 /// The last index that a restore reaches, or the number of timelines that it offers.
-fn newest(all: &[Vec<Piece>], name: Option<&str>) -> Result<u64, usize> {
+fn newest(all: &[Vec<ArchiveFile>], name: Option<&str>) -> Result<u64, usize> {
     let catalogue: Catalogue = all.concat().into_iter().collect();
-    match choose(&catalogue, name).and_then(|choice| choice.plan(Target::Newest, None)) {
+    match choose(&catalogue, name).and_then(|choice| choice.plan(RestoreTarget::Newest, None)) {
         Ok((base, logs)) => Ok(logs.last().unwrap_or(&base).end.index.0),
         Err(NotArchived::NeedsName { timelines, .. }) => Err(timelines.len()),
         Err(error) => panic!("{error}"),
@@ -93,17 +106,20 @@ fn a_moment_before_the_branch_comes_from_the_parent() {
         [used(10, 0, 1, 9), used(20, 10, 11, 19)].concat().into_iter().collect();
     let choice = choose(&catalogue, None).unwrap();
     let timeline = |target| choice.plan(target, None).ok().map(|(base, _)| base.series.timeline.0);
-    assert_eq!([5, 10, 15].map(|at| timeline(Target::Time(Time(at)))), [Some(10), None, Some(20)]);
     assert_eq!(
-        [5, 10, 15].map(|at| timeline(Target::Revision(Revision(at)))),
+        [5, 10, 15].map(|at| timeline(RestoreTarget::Time(UtcTime(at)))),
+        [Some(10), None, Some(20)]
+    );
+    assert_eq!(
+        [5, 10, 15].map(|at| timeline(RestoreTarget::Revision(Revision(at)))),
         [Some(10), None, Some(20)]
     );
 }
 
 #[test]
 fn during_an_upgrade_the_release_with_the_later_entry_counts() {
-    let rename = |pieces: Vec<Piece>, series, number| -> Vec<Piece> {
-        pieces.into_iter().map(|piece| Piece { series, number, ..piece }).collect()
+    let rename = |pieces: Vec<ArchiveFile>, series, number| -> Vec<ArchiveFile> {
+        pieces.into_iter().map(|piece| ArchiveFile { series, number, ..piece }).collect()
     };
     let numbered = |until| rename(used(10, 0, 1, until), SeriesId::NUMBERED, 1);
     let unnamed = || rename(used(10, UNNAMED.0, 11, 19), SeriesId::of(None, 5), 0);

@@ -5,27 +5,27 @@ use std::collections::VecDeque;
 
 use urd_base::ids::Index;
 
-use super::inputs::{Applied, Sizes};
-use crate::archive::file::Record;
-use crate::archive::link::Link;
+use super::inputs::{AppliedRecord, UploaderSizes};
+use crate::archive::file::ArchivedEntry;
+use crate::archive::link::EntryLink;
 
 /// Estimated memory overhead of an entry, in addition to its payload.
 const ENTRY_BYTES: usize = 128;
 
 /// Invariant: the indexes rise in both queues. They skip entries that a full queue has dropped, or that came in a snapshot.
 pub(super) struct Backlog {
-    sizes: Sizes,
-    records: VecDeque<Record>,
-    links: VecDeque<(Index, Link)>,
+    sizes: UploaderSizes,
+    records: VecDeque<ArchivedEntry>,
+    links: VecDeque<(Index, EntryLink)>,
     pub(super) bytes: usize,
 }
 
 impl Backlog {
-    pub(super) fn new(sizes: Sizes) -> Self {
+    pub(super) fn new(sizes: UploaderSizes) -> Self {
         Self { sizes, records: VecDeque::new(), links: VecDeque::new(), bytes: 0 }
     }
 
-    pub(super) fn push(&mut self, Applied { record, proposal }: Applied) {
+    pub(super) fn push(&mut self, AppliedRecord { record, proposal }: AppliedRecord) {
         let index = record.moment.index;
         let newest_record = self.records.back().map(|last| last.moment.index);
         let newest_link = self.links.back().copied();
@@ -33,7 +33,7 @@ impl Backlog {
             return;
         }
         let link = match (proposal, newest_link) {
-            (Some(id), _) => Some(Link::of_proposal(id, index, record.term, &record.batch)),
+            (Some(id), _) => Some(EntryLink::of_proposal(id, index, record.term, &record.batch)),
             (None, Some((at, before))) if at.next() == index => {
                 Some(before.next(index, record.term, &record.batch))
             }
@@ -62,19 +62,19 @@ impl Backlog {
     }
 
     /// The entries from `index` on, up to the first one that is missing.
-    pub(super) fn starting_at(&self, index: Index) -> impl Iterator<Item = &Record> {
+    pub(super) fn starting_at(&self, index: Index) -> impl Iterator<Item = &ArchivedEntry> {
         let place = self.records.partition_point(|record| record.moment.index < index);
         let expected = self.records.range(place..).zip(index.0..);
         expected.take_while(|(record, at)| record.moment.index.0 == *at).map(|(record, _)| record)
     }
 
-    pub(super) fn link(&self, index: Index) -> Option<Link> {
+    pub(super) fn link(&self, index: Index) -> Option<EntryLink> {
         let place = self.links.binary_search_by_key(&index, |(at, _)| *at).ok()?;
         self.links.get(place).map(|(_, link)| *link)
     }
 
     /// Takes `link` for the entry `index` unless that has one, and derives the missing links of the entries after it.
-    pub(super) fn assume(&mut self, mut index: Index, mut link: Link) {
+    pub(super) fn assume(&mut self, mut index: Index, mut link: EntryLink) {
         while let Err(place) = self.links.binary_search_by_key(&index, |(at, _)| *at) {
             self.links.insert(place, (index, link));
             index = index.next();
@@ -91,14 +91,15 @@ mod tests {
     use super::*;
     use crate::archive::piece::Moment;
 
-    fn entry(index: u64, proposal: &[u8]) -> Applied {
+    fn entry(index: u64, proposal: &[u8]) -> AppliedRecord {
         let moment = Moment { index: Index(index), ..Moment::default() };
-        Applied::new(moment, Term(1), proposal, vec![0; 72].into())
+        AppliedRecord::new(moment, Term(1), proposal, vec![0; 72].into())
     }
 
     #[test]
     fn it_has_runs_of_entries_within_its_limit() {
-        let mut backlog = Backlog::new(Sizes { backlog_bytes: 1000, ..Sizes::default() });
+        let mut backlog =
+            Backlog::new(UploaderSizes { backlog_bytes: 1000, ..UploaderSizes::default() });
         for index in [2, 3, 4, 6, 7, 8] {
             backlog.push(entry(index, &[]));
         }
@@ -110,8 +111,8 @@ mod tests {
 
     #[test]
     fn an_entry_without_a_proposal_has_a_link_only_after_another_link() {
-        let mut early = Backlog::new(Sizes::default());
-        let mut late = Backlog::new(Sizes::default());
+        let mut early = Backlog::new(UploaderSizes::default());
+        let mut late = Backlog::new(UploaderSizes::default());
         early.push(entry(2, &[7; 24]));
         for backlog in [&mut early, &mut late] {
             backlog.push(entry(3, &[]));

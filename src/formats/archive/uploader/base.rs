@@ -4,11 +4,11 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-use urd_engine::Export;
+use urd_engine::EngineExport;
 
-use super::storage::{Sent, Transfer};
-use crate::archive::file::{self, Error, Owner};
-use crate::archive::piece::Piece;
+use super::storage::{FileTransfer, TransferProgress};
+use crate::archive::file::{self, ArchiveOwner, Error};
+use crate::archive::piece::ArchiveFile;
 
 /// How long a part may fail before the base is given up. The storage may have forgotten the upload.
 const REFUSED_MAX: Duration = Duration::from_secs(120);
@@ -16,10 +16,10 @@ const REFUSED_MAX: Duration = Duration::from_secs(120);
 const STALLED_MAX: Duration = Duration::from_secs(900);
 
 pub(super) struct Base {
-    pub(super) piece: Piece,
+    pub(super) piece: ArchiveFile,
     /// `None` once `part` has the last chunk.
-    export: Option<Export>,
-    transfer: Box<dyn Transfer>,
+    export: Option<EngineExport>,
+    transfer: Box<dyn FileTransfer>,
     /// The bytes that the storage gets next.
     part: Vec<u8>,
     /// Whether the storage has seen `part`, so that it must stay as it is.
@@ -32,10 +32,10 @@ pub(super) struct Base {
 
 impl Base {
     pub(super) fn new(
-        piece: Piece,
-        owner: Owner,
-        export: Export,
-        transfer: Box<dyn Transfer>,
+        piece: ArchiveFile,
+        owner: ArchiveOwner,
+        export: EngineExport,
+        transfer: Box<dyn FileTransfer>,
         now: Duration,
     ) -> Self {
         Self {
@@ -61,9 +61,9 @@ impl Base {
             self.is_offered = true;
         }
         match self.transfer.send(&self.part, self.export.is_none()) {
-            Ok(Sent::Waiting) => Ok(None),
-            Ok(Sent::Whole(bytes)) => Ok(Some(bytes)),
-            Ok(Sent::Part) => {
+            Ok(TransferProgress::Waiting) => Ok(None),
+            Ok(TransferProgress::Whole(bytes)) => Ok(Some(bytes)),
+            Ok(TransferProgress::Part) => {
                 self.part.clear();
                 self.is_offered = false;
                 self.progressed = now;

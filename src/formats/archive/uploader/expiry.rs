@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ownership::Evidence;
-use crate::archive::link::Link;
-use crate::archive::piece::{Kind, Piece};
-use crate::archive::series::{Order, Series, order};
-use crate::archive::time::Time;
+use crate::archive::link::EntryLink;
+use crate::archive::piece::{ArchiveFile, ArchiveFileKind};
+use crate::archive::series::{FileOrder, Series, order};
+use crate::archive::time::UtcTime;
 
 /// Most removals that may fail after one check of the archive.
 const REFUSALS_MAX: u64 = 3;
@@ -18,11 +18,11 @@ const REFUSALS_MAX: u64 = 3;
 #[derive(Default)]
 pub(super) struct Removals {
     /// The next one is last.
-    waiting: Vec<Piece>,
+    waiting: Vec<ArchiveFile>,
     /// The expired files whose removal has failed, each with the value of `refusals` after its last attempt.
-    refused: BTreeMap<Order, u64>,
+    refused: BTreeMap<FileOrder, u64>,
     /// The links of the files that were last found expired. The files that led to them may be gone by now.
-    own: BTreeSet<Link>,
+    own: BTreeSet<EntryLink>,
     refusals: u64,
 }
 
@@ -32,10 +32,10 @@ impl Removals {
     pub(super) fn expired(
         &self,
         series: &Series,
-        newest: &Piece,
+        newest: &ArchiveFile,
         evidence: &Evidence<'_>,
-        old: Time,
-    ) -> Vec<Piece> {
+        old: UtcTime,
+    ) -> Vec<ArchiveFile> {
         let spans = series.spans();
         let Some(current) = spans.iter().find(|span| span.newest().link == newest.link) else {
             return Vec::new();
@@ -60,13 +60,13 @@ impl Removals {
         }
         let old_bases = bases.iter().filter(|base| base.end.time <= old);
         let oldest_needed = old_bases.max_by_key(|base| order(base));
-        let is_old = |piece: &Piece| {
+        let is_old = |piece: &ArchiveFile| {
             oldest_needed.is_some_and(|base| match piece.kind {
-                Kind::Log => piece.end.index <= base.end.index,
-                Kind::Base => order(piece) < order(base),
+                ArchiveFileKind::Log => piece.end.index <= base.end.index,
+                ArchiveFileKind::Base => order(piece) < order(base),
             })
         };
-        let is_expired = |piece: &&Piece| {
+        let is_expired = |piece: &&ArchiveFile| {
             let is_free = own.contains(&piece.link) && !kept.contains(&order(piece));
             is_free && (is_old(piece) || repeated.contains(&order(piece)))
         };
@@ -74,7 +74,7 @@ impl Removals {
     }
 
     /// The links of the files whose entries the member has applied.
-    fn own_links(&self, series: &Series, evidence: &Evidence<'_>) -> BTreeSet<Link> {
+    fn own_links(&self, series: &Series, evidence: &Evidence<'_>) -> BTreeSet<EntryLink> {
         let mut own = self.own.clone();
         for piece in series.pieces().iter().rev() {
             if own.contains(&piece.link) || evidence.is_own(piece) {
@@ -85,8 +85,8 @@ impl Removals {
     }
 
     /// Replaces the waiting files. Files whose removal was refused come last, so that they do not keep the others.
-    pub(super) fn replace(&mut self, mut pieces: Vec<Piece>) {
-        let orders: BTreeSet<Order> = pieces.iter().map(order).collect();
+    pub(super) fn replace(&mut self, mut pieces: Vec<ArchiveFile>) {
+        let orders: BTreeSet<FileOrder> = pieces.iter().map(order).collect();
         self.refused.retain(|refused, _| orders.contains(refused));
         pieces.sort_by_cached_key(|piece| self.refused.get(&order(piece)).copied());
         pieces.reverse();
@@ -98,12 +98,12 @@ impl Removals {
         self.waiting.clear();
     }
 
-    pub(super) fn take_next(&mut self) -> Option<Piece> {
+    pub(super) fn take_next(&mut self) -> Option<ArchiveFile> {
         self.waiting.pop()
     }
 
     /// Records a failed removal. Returns whether no other file is known to be refused.
-    pub(super) fn record_refusal(&mut self, piece: &Piece) -> bool {
+    pub(super) fn record_refusal(&mut self, piece: &ArchiveFile) -> bool {
         let is_first = self.refused.is_empty();
         self.refusals += 1;
         self.refused.insert(order(piece), self.refusals);

@@ -7,13 +7,13 @@ use urd_base::ids::{ClusterId, Term};
 use urd_base::limits::{ARCHIVE_BASE_LOG_BYTES, MIB};
 use urd_store::View;
 
-use crate::archive::file::Record;
+use crate::archive::file::ArchivedEntry;
 use crate::archive::link::hash_proposal;
-use crate::archive::piece::{Moment, Piece};
-use crate::archive::time::Time;
+use crate::archive::piece::{ArchiveFile, Moment};
+use crate::archive::time::UtcTime;
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct UploaderSettings {
     /// `--archive-interval`: how often the applied entries are uploaded.
     pub interval: Duration,
     /// `--archive-retention`; zero keeps everything.
@@ -23,15 +23,15 @@ pub struct Settings {
     pub patience: Duration,
     /// The newest file that this member knew to be its own when it last ran ([`Uploader::progress`](super::Uploader::progress)).
     /// A numbered one shows that the numbered files are this cluster's.
-    pub progress: Option<Piece>,
+    pub progress: Option<ArchiveFile>,
     /// A random number, from which the ids of new series are drawn.
     pub seed: u64,
-    pub sizes: Sizes,
+    pub sizes: UploaderSizes,
 }
 
 /// The uploader's thresholds. The simulator draws them from its seed.
 #[derive(Clone, Copy, Debug)]
-pub struct Sizes {
+pub struct UploaderSizes {
     /// Target size of a log. Once this many bytes of entries wait, they are uploaded before the interval is over.
     pub log_bytes: usize,
     /// Number of logs after which a new base is due, since a restore makes a request for each.
@@ -46,7 +46,7 @@ pub struct Sizes {
     pub links: usize,
 }
 
-impl Default for Sizes {
+impl Default for UploaderSizes {
     fn default() -> Self {
         Self {
             log_bytes: 16 * MIB,
@@ -61,7 +61,7 @@ impl Default for Sizes {
 
 /// The member's place in raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum UploaderRole {
     /// The member knows no leader, or has not applied an entry of the leader's term yet.
     Unsettled,
     Follower,
@@ -70,10 +70,10 @@ pub enum Role {
 
 /// The member's state for one step of the uploader. Take `view` before the entries, so that the uploader gets all entries
 /// that are applied in `view`, except for those that a full queue has dropped.
-pub struct Seen {
+pub struct UploaderInput {
     pub view: View,
-    pub role: Role,
-    pub time: Time,
+    pub role: UploaderRole,
+    pub time: UtcTime,
     /// The time of a monotonic clock, from any beginning.
     pub now: Duration,
     /// Whether the member stops. The step then uploads the last entries at once.
@@ -82,15 +82,15 @@ pub struct Seen {
 
 /// An entry that the member has applied.
 #[derive(Clone, Debug)]
-pub struct Applied {
-    pub(in crate::archive) record: Record,
+pub struct AppliedRecord {
+    pub(in crate::archive) record: ArchivedEntry,
     /// A hash of the id of the entry's proposal, if it has one.
     pub(super) proposal: Option<u64>,
 }
 
-impl Applied {
+impl AppliedRecord {
     /// `proposal` is the encoded id of the entry's proposal, or empty. The revision in `moment` is 0 if it is not known.
     pub fn new(moment: Moment, term: Term, proposal: &[u8], batch: Bytes) -> Self {
-        Self { record: Record { moment, term, batch }, proposal: hash_proposal(proposal) }
+        Self { record: ArchivedEntry { moment, term, batch }, proposal: hash_proposal(proposal) }
     }
 }

@@ -1,5 +1,5 @@
-//! Decides what an archive gets and loses. The [`Storage`], the time and a random seed come from outside, so the simulator runs
-//! this code as the server does.
+//! Decides what an archive gets and loses. The [`ArchiveStorage`], the time and a random seed come from outside, so the simulator
+//! runs this code as the server does.
 //!
 //! In a bucket the leader uploads, and the other members list the new files to learn which entries to keep. The bucket is the
 //! only shared state. In a directory its one member uploads.
@@ -32,6 +32,8 @@ mod steps;
 mod storage;
 mod uploads;
 
-pub use self::inputs::{Applied, Role, Seen, Settings, Sizes};
+pub use self::inputs::{
+    AppliedRecord, UploaderInput, UploaderRole, UploaderSettings, UploaderSizes,
+};
 pub use self::steps::Uploader;
-pub use self::storage::{Scope, Sent, Storage, Transfer};
+pub use self::storage::{ArchiveStorage, FileTransfer, ListingScope, TransferProgress};

@@ -4,8 +4,8 @@ use urd_store::View;
 
 use super::backlog::Backlog;
 use crate::archive::catalogue::Catalogue;
-use crate::archive::piece::{Piece, SeriesId};
-use crate::archive::series::{Series, Span};
+use crate::archive::piece::{ArchiveFile, SeriesId};
+use crate::archive::series::{RestorableSpan, Series};
 
 /// Whether the last entry of a file is in a member's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ enum Verdict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
     /// After the last entry of this file.
-    After(Piece),
+    After(ArchiveFile),
     /// The archive is ahead of the member. Either the member lags, or its directory is an older copy.
     Behind,
     /// In a new series.
@@ -34,11 +34,11 @@ pub(super) struct Evidence<'a> {
     pub(super) view: &'a View,
     pub(super) backlog: &'a Backlog,
     /// The newest file that has been proven to be the member's own. The backlog may have forgotten its link.
-    pub(super) proven: Option<&'a Piece>,
+    pub(super) proven: Option<&'a ArchiveFile>,
 }
 
 impl Evidence<'_> {
-    fn judge(&self, piece: &Piece) -> Verdict {
+    fn judge(&self, piece: &ArchiveFile) -> Verdict {
         let is_proven = self.proven.is_some_and(|proven| proven.link == piece.link);
         match self.backlog.link(piece.end.index) {
             _ if piece.is_numbered() => Verdict::Unproven,
@@ -53,7 +53,7 @@ impl Evidence<'_> {
         }
     }
 
-    pub(super) fn is_own(&self, piece: &Piece) -> bool {
+    pub(super) fn is_own(&self, piece: &ArchiveFile) -> bool {
         self.judge(piece) == Verdict::Own
     }
 
@@ -66,7 +66,7 @@ impl Evidence<'_> {
     }
 
     /// The member's newest own file in its timeline.
-    pub(super) fn newest_own(&self, catalogue: &Catalogue) -> Option<Piece> {
+    pub(super) fn newest_own(&self, catalogue: &Catalogue) -> Option<ArchiveFile> {
         let newest = |series: &Series| series.pieces().iter().rfind(|it| self.is_own(it)).copied();
         self.related(catalogue).into_iter().filter_map(newest).max_by_key(|piece| piece.end.index)
     }
@@ -95,7 +95,7 @@ impl Evidence<'_> {
     }
 
     /// The place while `base` is being uploaded. Its series may have no file yet.
-    pub(super) fn place_with(&self, catalogue: &Catalogue, base: &Piece) -> Place {
+    pub(super) fn place_with(&self, catalogue: &Catalogue, base: &ArchiveFile) -> Place {
         if !base.series.has_timeline_of(SeriesId::of(self.view.members().history(), 0)) {
             return Place::Nowhere;
         }
@@ -107,12 +107,13 @@ impl Evidence<'_> {
     }
 
     /// The member's newest own file in `series` that one private key restores.
-    pub(super) fn restorable(&self, series: &Series) -> Option<Piece> {
-        let from_base = |span: &Span, base: &Piece| {
+    pub(super) fn restorable(&self, series: &Series) -> Option<ArchiveFile> {
+        let from_base = |span: &RestorableSpan, base: &ArchiveFile| {
             let logs = span.logs_after(base).iter().take_while(|log| log.keys == base.keys);
             [base].into_iter().chain(logs).filter(|piece| self.is_own(piece)).last().copied()
         };
-        let in_span = |span: &Span| span.bases.iter().rev().find_map(|base| from_base(span, base));
+        let in_span =
+            |span: &RestorableSpan| span.bases.iter().rev().find_map(|base| from_base(span, base));
         series.spans().iter().filter_map(in_span).max_by_key(|piece| piece.end.index)
     }
 }

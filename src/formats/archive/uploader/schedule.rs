@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use urd_base::limits::{ARCHIVE_CHECK_INTERVAL, ARCHIVE_RETRY_MAX, ARCHIVE_RETRY_MIN};
 
-use super::inputs::Settings;
+use super::inputs::UploaderSettings;
 
 /// Interval at which all files are listed, to notice other clusters.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The work of a step. Each kind of listing includes those before it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Work {
+pub(super) struct DueWork {
     /// List the newest files, and upload the entries that the archive lacks.
     pub(super) uploads: bool,
     /// List the files that a restore needs, to notice that one has vanished.
@@ -34,12 +34,12 @@ pub(super) struct Schedule {
 
 impl Schedule {
     /// The work that is due. With `is_urgent`, an upload need not wait for its interval.
-    pub(super) fn due(&self, now: Duration, is_urgent: bool) -> Option<Work> {
+    pub(super) fn due(&self, now: Duration, is_urgent: bool) -> Option<DueWork> {
         if self.is_paused(now) {
             return None;
         }
         let surveys = now >= self.survey;
-        let work = Work {
+        let work = DueWork {
             uploads: now >= self.upload || is_urgent,
             checks: now >= self.check || surveys,
             surveys,
@@ -55,7 +55,7 @@ impl Schedule {
         now >= self.last + ARCHIVE_RETRY_MIN
     }
 
-    pub(super) fn record(&mut self, work: Work, settings: &Settings, now: Duration) {
+    pub(super) fn record(&mut self, work: DueWork, settings: &UploaderSettings, now: Duration) {
         self.last = now;
         self.retry = None;
         if work.uploads {
@@ -75,7 +75,7 @@ impl Schedule {
     }
 
     /// After an error a file may exist or not, so the next attempt checks first.
-    pub(super) fn record_error(&mut self, settings: &Settings, now: Duration) {
+    pub(super) fn record_error(&mut self, settings: &UploaderSettings, now: Duration) {
         self.retry =
             Some(now + (settings.interval / 2).clamp(ARCHIVE_RETRY_MIN, ARCHIVE_RETRY_MAX));
         self.upload = now;

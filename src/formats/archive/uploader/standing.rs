@@ -5,13 +5,13 @@ use urd_store::View;
 use urd_store::auth::{AuthRequest, ROOT};
 use urd_store::command::{Batch, Command};
 
-use super::inputs::{Role, Seen};
+use super::inputs::{UploaderInput, UploaderRole};
 use super::ownership::Evidence;
 use crate::archive::catalogue::Catalogue;
-use crate::archive::file::Record;
-use crate::archive::piece::{Descent, Piece, SeriesId, Standing, UNNAMED};
+use crate::archive::file::ArchivedEntry;
+use crate::archive::piece::{ArchiveFile, Descent, SeriesId, Standing, UNNAMED};
 use crate::archive::series::Series;
-use crate::archive::time::Time;
+use crate::archive::time::UtcTime;
 
 /// Whether clients have stored nothing. The user root does not count, because a flag can create it.
 fn is_empty(view: &View) -> bool {
@@ -26,7 +26,7 @@ fn is_empty(view: &View) -> bool {
 }
 
 /// Whether an entry has a request by which a client changes data. Members propose the others by themselves.
-fn is_write(record: &Record) -> bool {
+fn is_write(record: &ArchivedEntry) -> bool {
     let is_write = |command: &Command| match command {
         Command::Put(_)
         | Command::CompressedPut(_)
@@ -44,7 +44,7 @@ fn is_write(record: &Record) -> bool {
 }
 
 /// The standing of a log with `records`, which continues `before`.
-pub(super) fn of_log(before: &Piece, records: &[Record], view: &View) -> Standing {
+pub(super) fn of_log(before: &ArchiveFile, records: &[ArchivedEntry], view: &View) -> Standing {
     if before.standing != Standing::Used && !is_empty(view) && records.iter().any(is_write) {
         return Standing::Used;
     }
@@ -52,7 +52,7 @@ pub(super) fn of_log(before: &Piece, records: &[Record], view: &View) -> Standin
 }
 
 /// The standing of a base of `view`, which continues `before`, perhaps after a gap.
-pub(super) fn of_base(before: &Piece, view: &View, writes: &Writes) -> Standing {
+pub(super) fn of_base(before: &ArchiveFile, view: &View, writes: &Writes) -> Standing {
     let has_changed = before.standing == Standing::Empty
         || view.revision() > before.end.revision
         || writes.has_new();
@@ -69,14 +69,14 @@ pub(super) struct Writes {
 }
 
 impl Writes {
-    pub(super) fn record_term(&mut self, seen: &Seen) {
-        if seen.role != Role::Unsettled && self.first_term.is_none() {
+    pub(super) fn record_term(&mut self, seen: &UploaderInput) {
+        if seen.role != UploaderRole::Unsettled && self.first_term.is_none() {
             self.first_term = Some(seen.view.term());
         }
     }
 
     /// Decodes entries only up to the first write of each term.
-    pub(super) fn record(&mut self, record: &Record) {
+    pub(super) fn record(&mut self, record: &ArchivedEntry) {
         if self.newest.is_none_or(|(term, _)| term < record.term) && is_write(record) {
             self.newest = Some((record.term, record.moment.index));
         }
@@ -102,7 +102,7 @@ pub(super) struct Beginning<'a> {
 }
 
 impl Beginning<'_> {
-    pub(super) fn descent(&self, time: Time) -> Descent {
+    pub(super) fn descent(&self, time: UtcTime) -> Descent {
         let view = self.evidence.view;
         let mut descent = Descent { since: time, ..Descent::default() };
         if let Some(branch) = view.members().history().and_then(|history| history.parent()) {
@@ -121,7 +121,7 @@ impl Beginning<'_> {
         for series in &all {
             if series.id().origin == origin || Self::is_named_in(&descent, series) {
                 let end = series.newest().end.time.max(series.since());
-                descent.since = descent.since.max(Time(end.0 + 1));
+                descent.since = descent.since.max(UtcTime(end.0 + 1));
             }
         }
         descent

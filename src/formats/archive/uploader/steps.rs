@@ -12,17 +12,17 @@ use urd_store::View;
 use super::backlog::Backlog;
 use super::base::Base;
 use super::expiry::Removals;
-use super::inputs::{Applied, Role, Seen, Settings};
+use super::inputs::{AppliedRecord, UploaderInput, UploaderRole, UploaderSettings};
 use super::inventory::Inventory;
 use super::ownership::{Evidence, Place};
-use super::schedule::{Schedule, Work};
+use super::schedule::{DueWork, Schedule};
 use super::standing::Writes;
-use super::storage::{Scope, Storage};
+use super::storage::{ArchiveStorage, ListingScope};
 use crate::archive::choice::is_default;
 use crate::archive::file::Error;
-use crate::archive::piece::{Piece, SeriesId, UNNAMED};
-use crate::archive::status::Status;
-use crate::archive::time::Time;
+use crate::archive::piece::{ArchiveFile, SeriesId, UNNAMED};
+use crate::archive::status::ArchiveStatus;
+use crate::archive::time::UtcTime;
 
 /// The most expired files that one step removes.
 const REMOVALS_MAX: usize = 32;
@@ -30,15 +30,15 @@ const REMOVALS_MAX: usize = 32;
 const EARLIER_ENTRIES: u64 = 1000;
 
 pub struct Uploader {
-    pub(super) settings: Settings,
-    pub(super) storage: Box<dyn Storage>,
-    pub(super) status: Arc<Status>,
+    pub(super) settings: UploaderSettings,
+    pub(super) storage: Box<dyn ArchiveStorage>,
+    pub(super) status: Arc<ArchiveStatus>,
     pub(super) backlog: Backlog,
     pub(super) inventory: Inventory,
     /// The newest file in the archive that has been proven to be this member's own.
-    pub(super) proven: Option<Piece>,
+    pub(super) proven: Option<ArchiveFile>,
     /// The file that the metrics name.
-    restorable: Option<Piece>,
+    restorable: Option<ArchiveFile>,
     pub(super) base: Option<Base>,
     pub(super) writes: Writes,
     pub(super) random: SplitMix64,
@@ -51,7 +51,7 @@ pub struct Uploader {
 #[derive(Default)]
 struct Memory {
     /// `None` before the first step with data.
-    role: Option<Role>,
+    role: Option<UploaderRole>,
     has_ended: bool,
     /// Since when the member has led while the archive was ahead of it.
     behind_since: Option<Duration>,
@@ -60,7 +60,11 @@ struct Memory {
 }
 
 impl Uploader {
-    pub fn new(settings: Settings, storage: Box<dyn Storage>, status: Arc<Status>) -> Self {
+    pub fn new(
+        settings: UploaderSettings,
+        storage: Box<dyn ArchiveStorage>,
+        status: Arc<ArchiveStatus>,
+    ) -> Self {
         Self {
             backlog: Backlog::new(settings.sizes),
             random: SplitMix64::new(settings.seed),
@@ -79,23 +83,23 @@ impl Uploader {
     }
 
     /// The first entry that a start should pass to the uploader, as far as the member's log has it.
-    pub fn needed_at_start(progress: Option<&Piece>) -> Index {
+    pub fn needed_at_start(progress: Option<&ArchiveFile>) -> Index {
         Index(progress.map_or(0, |it| it.end.index.0).saturating_sub(EARLIER_ENTRIES).max(1))
     }
 
     /// The newest file that is known to be this member's own. Keep it for the [next start](Settings::progress), and keep the
     /// member's log from its last entry on.
-    pub fn progress(&self) -> Option<&Piece> {
+    pub fn progress(&self) -> Option<&ArchiveFile> {
         self.proven.as_ref()
     }
 
     /// The newest file of this member's own that can be restored. The metrics show its revision.
-    pub fn restorable(&self) -> Option<&Piece> {
+    pub fn restorable(&self) -> Option<&ArchiveFile> {
         self.restorable.as_ref()
     }
 
     /// Takes the newly applied `entries`, and does what is due. True while a base is partly uploaded: call again soon.
-    pub fn step(&mut self, seen: &Seen, entries: Vec<Applied>) -> bool {
+    pub fn step(&mut self, seen: &UploaderInput, entries: Vec<AppliedRecord>) -> bool {
         self.writes.record_term(seen);
         for entry in entries {
             self.writes.record(&entry.record);
@@ -120,7 +124,7 @@ impl Uploader {
     }
 
     /// Ends the uploads of a member that stops. `seen` is that of the last step.
-    pub fn close(mut self, seen: &Seen) {
+    pub fn close(mut self, seen: &UploaderInput) {
         let is_complete =
             self.restorable.map_or(Index(0), |it| it.end.index) >= seen.view.applied();
         // A follower that lags cannot tell what the newest files have.
@@ -133,11 +137,11 @@ impl Uploader {
         }
     }
 
-    fn uploads(&self, role: Role) -> bool {
-        role == Role::Leader || !self.storage.is_shared()
+    fn uploads(&self, role: UploaderRole) -> bool {
+        role == UploaderRole::Leader || !self.storage.is_shared()
     }
 
-    fn is_restorable(&self, piece: &Piece) -> bool {
+    fn is_restorable(&self, piece: &ArchiveFile) -> bool {
         self.restorable.is_some_and(|it| it.series == piece.series && it.link == piece.link)
     }
 
@@ -154,7 +158,7 @@ impl Uploader {
     }
 
     /// Reacts to the first data, to a new role, and to the stop.
-    fn record_changes(&mut self, seen: &Seen) {
+    fn record_changes(&mut self, seen: &UploaderInput) {
         let former = self.memory.role.replace(seen.role);
         if former.is_none() {
             self.resume(&seen.view);
@@ -167,7 +171,7 @@ impl Uploader {
             self.base = None;
             self.removals.clear();
             // A stop has no time to list all files.
-            if seen.role == Role::Leader && !seen.is_ending {
+            if seen.role == UploaderRole::Leader && !seen.is_ending {
                 self.schedule.survey_now();
             }
         }
@@ -193,7 +197,7 @@ impl Uploader {
     }
 
     /// Whether so many entries wait that the interval is cut short. A follower can only list the archive, once a second.
-    fn is_urgent(&self, seen: &Seen) -> bool {
+    fn is_urgent(&self, seen: &UploaderInput) -> bool {
         let log_bytes = self.settings.sizes.log_bytes;
         let next = self.proven.map(|proven| proven.end.index.next());
         let can_go_on = next.is_some_and(|next| self.backlog.starting_at(next).next().is_some());
@@ -220,7 +224,7 @@ impl Uploader {
         }
     }
 
-    fn synchronize(&mut self, seen: &Seen, work: Work) -> Result<(), Error> {
+    fn synchronize(&mut self, seen: &UploaderInput, work: DueWork) -> Result<(), Error> {
         self.schedule.record(work, &self.settings, seen.now);
         let place = self.list(seen, work).inspect_err(|_| self.removals.clear())?;
         let uploaded = self.upload(seen, place, work);
@@ -233,15 +237,15 @@ impl Uploader {
     }
 
     /// Lists as much of the archive as `work` needs, and finds the place to continue.
-    fn list(&mut self, seen: &Seen, work: Work) -> Result<Place, Error> {
+    fn list(&mut self, seen: &UploaderInput, work: DueWork) -> Result<Place, Error> {
         let scope = self.scope(work);
         if let Some(scope) = scope {
             self.inventory.list(&mut *self.storage, scope)?;
         }
         let former = self.proven;
         let mut place = self.locate(&seen.view);
-        if place == Place::Nowhere && scope != Some(Scope::All) {
-            self.inventory.list(&mut *self.storage, Scope::All)?;
+        if place == Place::Nowhere && scope != Some(ListingScope::All) {
+            self.inventory.list(&mut *self.storage, ListingScope::All)?;
             place = self.locate(&seen.view);
         }
         let is_idle = self.proven == former
@@ -252,24 +256,24 @@ impl Uploader {
     }
 
     /// The files to list. `None` if no other member can have added any.
-    fn scope(&self, work: Work) -> Option<Scope> {
+    fn scope(&self, work: DueWork) -> Option<ListingScope> {
         // A follower that sees no new files looks for them in other series.
         let is_searching = self.memory.idle_listings % 4 == 3;
-        let Some(proven) = self.proven else { return Some(Scope::All) };
+        let Some(proven) = self.proven else { return Some(ListingScope::All) };
         if work.surveys || is_searching {
-            return Some(Scope::All);
+            return Some(ListingScope::All);
         }
         if !work.checks {
             if !self.storage.is_shared() {
                 return None;
             }
-            return Some(Scope::From(proven.series, proven.end.index));
+            return Some(ListingScope::From(proven.series, proven.end.index));
         }
         match self.inventory.files_of(&proven) {
             Some((base, _)) if self.is_restorable(&proven) => {
-                Some(Scope::From(proven.series, base.end.index))
+                Some(ListingScope::From(proven.series, base.end.index))
             }
-            _ => Some(Scope::All),
+            _ => Some(ListingScope::All),
         }
     }
 
@@ -297,13 +301,13 @@ impl Uploader {
     }
 
     /// Records that the archive has the member's entries up to the end of `piece`.
-    pub(super) fn record_own(&mut self, piece: Piece) {
+    pub(super) fn record_own(&mut self, piece: ArchiveFile) {
         self.backlog.assume(piece.end.index, piece.link);
         self.backlog.drop_until(piece.end.index);
         self.proven = Some(piece);
     }
 
-    fn upload(&mut self, seen: &Seen, place: Place, work: Work) -> Result<(), Error> {
+    fn upload(&mut self, seen: &UploaderInput, place: Place, work: DueWork) -> Result<(), Error> {
         let behind_since = self.memory.behind_since.take();
         match place {
             Place::After(piece) if self.uploads(seen.role) => {
@@ -311,15 +315,15 @@ impl Uploader {
             }
             // A follower that stops uploads too: it may be the former leader, and the new one may be stopping as well.
             Place::After(piece) if seen.is_ending => self.upload_logs(seen, piece).map(drop),
-            Place::Nowhere if self.uploads(seen.role) && seen.role != Role::Unsettled => {
+            Place::Nowhere if self.uploads(seen.role) && seen.role != UploaderRole::Unsettled => {
                 self.begin_series(seen)
             }
-            Place::Behind if seen.role == Role::Leader => {
+            Place::Behind if seen.role == UploaderRole::Leader => {
                 // A leader has all entries. Either it has lost its leadership and learns that soon, or its data are an older
                 // copy.
                 let since = behind_since.unwrap_or(seen.now);
                 if seen.view.members().len() == 1 || seen.now >= since + self.settings.patience {
-                    self.inventory.list(&mut *self.storage, Scope::All)?;
+                    self.inventory.list(&mut *self.storage, ListingScope::All)?;
                     return self.begin_series(seen);
                 }
                 self.memory.behind_since = Some(since);
@@ -330,7 +334,7 @@ impl Uploader {
         }
     }
 
-    fn advance_base(&mut self, seen: &Seen) -> Result<(), Error> {
+    fn advance_base(&mut self, seen: &UploaderInput) -> Result<(), Error> {
         let Some(base) = &mut self.base else { return Ok(()) };
         let Some(bytes) = base.advance(self.settings.sizes.part_bytes, seen.now)? else {
             return Ok(());
@@ -350,7 +354,7 @@ impl Uploader {
     }
 
     /// Sets the metrics to the newest file of this member's own that can be restored.
-    fn report(&mut self, seen: &Seen) {
+    fn report(&mut self, seen: &UploaderInput) {
         let catalogue = &self.inventory.catalogue;
         let evidence = self.evidence(&seen.view);
         let current = self.proven.and_then(|proven| catalogue.get(proven.series));
@@ -368,7 +372,7 @@ impl Uploader {
         }
         self.restorable = newest;
         self.status.set_restorable(newest.map(|piece| piece.end));
-        let Some(Piece { series, .. }) = newest else { return };
+        let Some(ArchiveFile { series, .. }) = newest else { return };
         let needs_name = !is_default(catalogue, series);
         if !self.status.needs_name.swap(needs_name, Relaxed) && needs_name {
             tracing::warn!(
@@ -378,12 +382,12 @@ impl Uploader {
         }
     }
 
-    fn plan_removals(&mut self, seen: &Seen) -> Result<(), Error> {
+    fn plan_removals(&mut self, seen: &UploaderInput) -> Result<(), Error> {
         self.removals.clear();
         let Some(mut expired) = self.expired(seen) else { return Ok(()) };
         if let Some(first) = expired.first() {
             // Another copy of the cluster may have added a file that ends before those that the other listings cover.
-            self.inventory.list(&mut *self.storage, Scope::From(first.series, Index(0)))?;
+            self.inventory.list(&mut *self.storage, ListingScope::From(first.series, Index(0)))?;
             let Some(confirmed) = self.expired(seen) else { return Ok(()) };
             expired = confirmed;
         }
@@ -392,7 +396,7 @@ impl Uploader {
     }
 
     /// The files to remove, as far as the inventory shows. `None` while the member may remove none.
-    fn expired(&self, seen: &Seen) -> Option<Vec<Piece>> {
+    fn expired(&self, seen: &UploaderInput) -> Option<Vec<ArchiveFile>> {
         let retention = u64::try_from(self.settings.retention.as_millis()).unwrap_or(u64::MAX);
         let proven = self.proven?;
         let series = self.inventory.catalogue.get(proven.series)?;
@@ -401,7 +405,7 @@ impl Uploader {
         if retention == 0 || !is_current || !self.is_restorable(&proven) {
             return None;
         }
-        let old = Time(seen.time.0.saturating_sub(retention));
+        let old = UtcTime(seen.time.0.saturating_sub(retention));
         Some(self.removals.expired(series, &proven, &evidence, old))
     }
 

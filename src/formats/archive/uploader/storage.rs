@@ -3,17 +3,17 @@
 use urd_base::ids::Index;
 
 use crate::archive::file::Error;
-use crate::archive::piece::{Piece, SeriesId};
+use crate::archive::piece::{ArchiveFile, SeriesId};
 
 /// The files that a listing must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
+pub enum ListingScope {
     All,
     /// The files of one series that end at this index or later.
     From(SeriesId, Index),
 }
 
-impl Scope {
+impl ListingScope {
     /// The beginning of the files' names, and a text that they sort after. Both may be empty.
     pub fn names(self) -> (String, String) {
         match self {
@@ -23,7 +23,7 @@ impl Scope {
     }
 }
 
-pub trait Storage {
+pub trait ArchiveStorage {
     /// Whether all members of the cluster use this storage. Then only the leader uploads.
     fn is_shared(&self) -> bool;
 
@@ -31,31 +31,31 @@ pub trait Storage {
     fn keys(&self) -> u32;
 
     /// Lists complete files with their sizes in bytes.
-    fn list(&mut self, scope: Scope) -> Result<Vec<(Piece, u64)>, Error>;
+    fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, Error>;
 
     /// Stores a whole file, and returns its size. After an error the file may exist or not.
-    fn put(&mut self, piece: &Piece, bytes: &[u8]) -> Result<u64, Error>;
+    fn put(&mut self, piece: &ArchiveFile, bytes: &[u8]) -> Result<u64, Error>;
 
     /// Begins to store a file of about `bytes` bytes in parts.
-    fn begin(&mut self, piece: &Piece, bytes: u64) -> Result<Box<dyn Transfer>, Error>;
+    fn begin(&mut self, piece: &ArchiveFile, bytes: u64) -> Result<Box<dyn FileTransfer>, Error>;
 
-    fn remove(&mut self, piece: &Piece) -> Result<(), Error>;
+    fn remove(&mut self, piece: &ArchiveFile) -> Result<(), Error>;
 
     /// Called once when the member stops, with the newest file that can be restored.
-    fn close(&mut self, _newest: &Piece) {}
+    fn close(&mut self, _newest: &ArchiveFile) {}
 }
 
 /// A file that is being stored in parts. It appears only when it is complete. Dropping the transfer removes its parts.
-pub trait Transfer {
-    /// Sends the next part. After [`Sent::Waiting`] or an error, the next call must have the same arguments.
-    fn send(&mut self, part: &[u8], is_last: bool) -> Result<Sent, Error>;
+pub trait FileTransfer {
+    /// Sends the next part. After [`TransferProgress::Waiting`] or an error, the next call must have the same arguments.
+    fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, Error>;
 
     /// Whether a part may be sent again after an error.
     fn can_repeat(&self) -> bool;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sent {
+pub enum TransferProgress {
     /// The part is still under way.
     Waiting,
     Part,

@@ -6,25 +6,25 @@ use std::time::Duration;
 use urd_base::ids::MemberId;
 
 use super::base::Base;
-use super::inputs::Seen;
+use super::inputs::UploaderInput;
 use super::standing::{self, Beginning};
 use super::steps::Uploader;
-use crate::archive::file::{self, Error, Owner, Record};
-use crate::archive::link::Link;
-use crate::archive::piece::{Descent, Kind, Moment, Piece, SeriesId};
-use crate::archive::time::Time;
+use crate::archive::file::{self, ArchiveOwner, ArchivedEntry, Error};
+use crate::archive::link::EntryLink;
+use crate::archive::piece::{ArchiveFile, ArchiveFileKind, Descent, Moment, SeriesId};
+use crate::archive::time::UtcTime;
 
 impl Uploader {
     /// The member is 0, because any member may write the next file of a series.
-    fn owner(&self) -> Owner {
-        Owner { cluster: self.settings.cluster, member: MemberId(0) }
+    fn owner(&self) -> ArchiveOwner {
+        ArchiveOwner { cluster: self.settings.cluster, member: MemberId(0) }
     }
 
     /// Uploads the entries after `newest` if they are due, and begins a base if the series needs one.
     pub(super) fn continue_series(
         &mut self,
-        seen: &Seen,
-        newest: Piece,
+        seen: &UploaderInput,
+        newest: ArchiveFile,
         are_logs_due: bool,
     ) -> Result<(), Error> {
         let needs_base = self.base.is_none() && self.needs_base(&newest, seen.time);
@@ -43,7 +43,7 @@ impl Uploader {
         }
         let mut piece = self.base_of(seen, newest.series);
         // A restore takes the later one of two bases that end with the same entry.
-        piece.end.time = piece.end.time.max(Time(newest.end.time.0 + 1));
+        piece.end.time = piece.end.time.max(UtcTime(newest.end.time.0 + 1));
         piece.standing = standing::of_base(&newest, &seen.view, &self.writes);
         let series = self.inventory.catalogue.get(newest.series);
         piece.descent = match series.and_then(|series| series.descent()) {
@@ -64,12 +64,12 @@ impl Uploader {
         Ok(())
     }
 
-    fn needs_base(&self, newest: &Piece, time: Time) -> bool {
+    fn needs_base(&self, newest: &ArchiveFile, time: UtcTime) -> bool {
         !self.is_intact(newest) || self.is_base_due(newest, time)
     }
 
     /// Whether `newest` can be restored with any one of the keys that this member encrypts for.
-    fn is_intact(&self, newest: &Piece) -> bool {
+    fn is_intact(&self, newest: &ArchiveFile) -> bool {
         let keys = self.storage.keys();
         let files = self.inventory.files_of(newest);
         files.is_some_and(|(base, logs)| base.keys == keys && logs.iter().all(|it| it.keys == keys))
@@ -77,7 +77,7 @@ impl Uploader {
 
     /// Whether the last base is too old, or the logs since then are too large or too many. Age matters because files expire only
     /// once a later base is older than the retention.
-    fn is_base_due(&self, newest: &Piece, time: Time) -> bool {
+    fn is_base_due(&self, newest: &ArchiveFile, time: UtcTime) -> bool {
         let Some((base, logs)) = self.inventory.files_of(newest) else { return false };
         let sizes = self.settings.sizes;
         let retention = self.settings.retention;
@@ -89,7 +89,7 @@ impl Uploader {
     }
 
     /// Begins a series with a base. The inventory must have all files of the archive.
-    pub(super) fn begin_series(&mut self, seen: &Seen) -> Result<(), Error> {
+    pub(super) fn begin_series(&mut self, seen: &UploaderInput) -> Result<(), Error> {
         self.base = None;
         let number = (self.random.draw() as u32).max(1);
         let series = SeriesId::of(seen.view.members().history(), number);
@@ -116,7 +116,7 @@ impl Uploader {
     }
 
     /// The descent of a series whose bases have all vanished, or were never completed.
-    fn descent(&self, seen: &Seen, series: SeriesId) -> Descent {
+    fn descent(&self, seen: &UploaderInput, series: SeriesId) -> Descent {
         let mut others = self.inventory.catalogue.clone();
         others.retain(series, |_| false);
         let beginning = Beginning {
@@ -129,22 +129,22 @@ impl Uploader {
     }
 
     /// Describes a base of the member's view, without its standing and descent.
-    fn base_of(&mut self, seen: &Seen, series: SeriesId) -> Piece {
+    fn base_of(&mut self, seen: &UploaderInput, series: SeriesId) -> ArchiveFile {
         let index = seen.view.applied();
-        self.backlog.assume(index, Link::made_up(self.random.draw()));
-        Piece {
+        self.backlog.assume(index, EntryLink::made_up(self.random.draw()));
+        ArchiveFile {
             series,
-            kind: Kind::Base,
+            kind: ArchiveFileKind::Base,
             first: index,
             end: Moment { index, revision: seen.view.revision(), time: seen.time },
             term: seen.view.term(),
             link: self.backlog.link(index).expect("invariant: it has just got one"),
             keys: self.storage.keys(),
-            ..Piece::default()
+            ..ArchiveFile::default()
         }
     }
 
-    fn begin_base(&mut self, seen: &Seen, piece: Piece) -> Result<(), Error> {
+    fn begin_base(&mut self, seen: &UploaderInput, piece: ArchiveFile) -> Result<(), Error> {
         let export = seen.view.export();
         let transfer = self.storage.begin(&piece, export.bytes())?;
         self.base = Some(Base::new(piece, self.owner(), export, transfer, seen.now));
@@ -153,7 +153,11 @@ impl Uploader {
 
     /// Uploads the entries after `newest`, and returns the last file. Entries after the member's view wait, because they may
     /// begin another timeline.
-    pub(super) fn upload_logs(&mut self, seen: &Seen, mut newest: Piece) -> Result<Piece, Error> {
+    pub(super) fn upload_logs(
+        &mut self,
+        seen: &UploaderInput,
+        mut newest: ArchiveFile,
+    ) -> Result<ArchiveFile, Error> {
         while let Some((piece, bytes)) = self.next_log(seen, &newest) {
             let bytes = self.storage.put(&piece, &bytes)?;
             self.inventory.add(piece, bytes);
@@ -164,10 +168,14 @@ impl Uploader {
     }
 
     /// The log that continues `before`, and its bytes. `None` if the backlog lacks the next entry.
-    fn next_log(&self, seen: &Seen, before: &Piece) -> Option<(Piece, Vec<u8>)> {
+    fn next_log(
+        &self,
+        seen: &UploaderInput,
+        before: &ArchiveFile,
+    ) -> Option<(ArchiveFile, Vec<u8>)> {
         let first = before.end.index.next();
         let mut end = before.end;
-        let mut records: Vec<Record> = Vec::new();
+        let mut records: Vec<ArchivedEntry> = Vec::new();
         let mut length = 0;
         for record in self.backlog.starting_at(first) {
             if length >= self.settings.sizes.log_bytes || record.moment.index > seen.view.applied()
@@ -181,9 +189,9 @@ impl Uploader {
             end = Moment { revision: record.moment.revision.max(end.revision), ..record.moment };
             records.push(record);
         }
-        let piece = Piece {
+        let piece = ArchiveFile {
             series: before.series,
-            kind: Kind::Log,
+            kind: ArchiveFileKind::Log,
             first,
             end,
             term: records.last()?.term,
@@ -191,7 +199,7 @@ impl Uploader {
             before: before.link,
             keys: self.storage.keys(),
             standing: standing::of_log(before, &records, &seen.view),
-            ..Piece::default()
+            ..ArchiveFile::default()
         };
         let mut bytes = Vec::with_capacity(file::HEAD_BYTES + length + file::END_BYTES);
         bytes.extend(file::encode_head(self.owner(), &piece));

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::FileExt;
 
-use urd_base::history::{History, Origin, Timeline};
+use urd_base::history::{ClusterHistory, Origin, Timeline};
 use urd_base::ids::{Index, Revision, Term};
-use urd_engine::Wanted;
+use urd_engine::AllowedJobs;
 use urd_proto::authpb;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
@@ -18,7 +18,7 @@ use urd_store::load::Orphans;
 use super::*;
 use crate::etcd::bolt::live;
 use crate::etcd::bolt::read::Database;
-use crate::etcd::conversion::{Conversion, Failure};
+use crate::etcd::conversion::{Conversion, ConversionFailure};
 use crate::etcd::{restore, snapshot};
 
 struct Feed {
@@ -63,7 +63,7 @@ fn put(key: &[u8], value: &[u8], lease: i64) -> PutRequest {
 
 /// Exports the whole file, and checks the announced sizes.
 fn export(view: View, records: usize) -> Vec<u8> {
-    let mut plan = Plan::new(view);
+    let mut plan = ExportPlan::new(view);
     while !plan.step(records) {}
     let mut export = plan.finish();
     let mut file = BytesMut::new();
@@ -269,7 +269,8 @@ fn a_restore_branches_where_the_snapshot_was_taken() {
     feed.put(b"a", b"1", 0);
     assert_eq!(restored(&mut feed.store, 0).members().history(), None);
 
-    let first = History::new(Origin(7), Timeline(1)).branch(Timeline(2), Index(1), Revision(1));
+    let first =
+        ClusterHistory::new(Origin(7), Timeline(1)).branch(Timeline(2), Index(1), Revision(1));
     feed.store.restore_history(&first);
     feed.put(b"a", b"2", 0);
     let mut store = restored(&mut feed.store, 1000);
@@ -284,11 +285,11 @@ fn convert_piece(conversion: &mut Conversion, view: &View, bytes: usize) -> bool
     let piece = conversion.read(&database(view), bytes).expect("a sound database");
     match conversion.add(&piece) {
         Ok(()) => true,
-        Err(Failure::Outdated(orphans)) => {
+        Err(ConversionFailure::Outdated(orphans)) => {
             *conversion = Conversion::new(orphans);
             false
         }
-        Err(Failure::Invalid(error)) => panic!("{error}"),
+        Err(ConversionFailure::Invalid(error)) => panic!("{error}"),
     }
 }
 
@@ -315,8 +316,10 @@ fn a_conversion_beside_writes_and_compactions_has_the_keys_of_the_last_database(
                 _ => {
                     restarts +=
                         u32::from(!convert_piece(&mut conversion, &view, random.usize(..300)));
-                    let wanted =
-                        Wanted { compacted: conversion.compactable(), ..Wanted::default() };
+                    let wanted = AllowedJobs {
+                        compacted: conversion.compactable(),
+                        ..AllowedJobs::default()
+                    };
                     if let Some(job) = conversion.engine().next_job(wanted) {
                         conversion.engine().finish(job.compact()).expect("sound data");
                     }

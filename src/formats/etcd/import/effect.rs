@@ -14,21 +14,21 @@ use urd_store::auth::Caller;
 use urd_store::command::{BatchBuilder, Command, FromEtcd, MemberAdd};
 use urd_store::v2::Expiry;
 
-use super::members::Members;
+use super::members::EtcdMembers;
 use super::request::{EntryContent, Hashing};
 use crate::etcd::buckets;
-use crate::etcd::v2::request::Change;
+use crate::etcd::v2::request::V2Effect;
 use crate::etcd::wal::message::{ConfChange, Entry};
 
 #[derive(Default)]
-pub(super) struct Effect {
+pub(super) struct EntryEffect {
     pub(super) command: Option<Command>,
     caller: Option<Caller>,
     /// By how much the entry raises v2's index by changing members or the cluster version, which etcd keeps in its v2 store.
     pub(super) v2_changes: u64,
 }
 
-impl Effect {
+impl EntryEffect {
     fn of(command: Command) -> Self {
         Self { command: Some(command), ..Self::default() }
     }
@@ -60,9 +60,9 @@ pub(super) struct LearnerLimit {
 }
 
 /// Translates the entries of etcd's log, in their order, into commands of Urd's store.
-pub(super) struct Decoder {
+pub(super) struct EntryDecoder {
     /// The members as of the last decoded entry.
-    pub(super) members: Members,
+    pub(super) members: EtcdMembers,
     /// The time from which the remaining TTLs in v2's events count, in nanoseconds of Unix time.
     pub(super) now: i64,
     /// The salt with which the passwords in entries are hashed.
@@ -75,12 +75,12 @@ pub(super) struct Decoder {
     pub(super) learners: Option<LearnerLimit>,
 }
 
-impl Decoder {
-    pub(super) fn decode(&mut self, entry: &Entry) -> Result<Effect, String> {
+impl EntryDecoder {
+    pub(super) fn decode(&mut self, entry: &Entry) -> Result<EntryEffect, String> {
         let mut effect = match entry.kind {
             Entry::CONF_CHANGE => self.change_members(entry)?,
             // An empty entry, which a new leader appends, changes nothing.
-            _ if entry.data.is_empty() => Effect::default(),
+            _ if entry.data.is_empty() => EntryEffect::default(),
             _ => self.request(entry)?,
         };
         if !self.has_v2 {
@@ -90,13 +90,13 @@ impl Decoder {
         Ok(effect)
     }
 
-    fn request(&mut self, entry: &Entry) -> Result<Effect, String> {
+    fn request(&mut self, entry: &Entry) -> Result<EntryEffect, String> {
         let salt = [self.salt, entry.index.to_be_bytes()].concat();
         let hashing = Hashing { salt: &salt, is_before_3_5: self.is_before_3_5 };
         let hashing = if entry.index > self.consistent_index { Some(&hashing) } else { None };
         let change = match EntryContent::decode(entry.data.clone(), hashing)? {
             EntryContent::V3(command, caller) => {
-                return Ok(Effect { caller, ..Effect::of(command) });
+                return Ok(EntryEffect { caller, ..EntryEffect::of(command) });
             }
             EntryContent::Attributes(request) => {
                 let member = request.member;
@@ -104,41 +104,41 @@ impl Decoder {
                 return Ok(self.published(member, changes));
             }
             EntryContent::V2(request) => request.change(self.now, HISTORY),
-            EntryContent::ClusterVersion => Change::ClusterVersion,
-            EntryContent::None => Change::None,
+            EntryContent::ClusterVersion => V2Effect::ClusterVersion,
+            EntryContent::None => V2Effect::None,
         };
         Ok(match change {
-            Change::Store(request) => Effect::of(Command::V2(request)),
-            Change::Expire(cutoff) => Effect::of(Command::V2Expiry(Expiry {
+            V2Effect::Store(request) => EntryEffect::of(Command::V2(request)),
+            V2Effect::Expire(cutoff) => EntryEffect::of(Command::V2Expiry(Expiry {
                 cutoff,
                 nodes_max: u64::MAX,
                 history: HISTORY,
             })),
-            Change::Attributes { member, json } => {
+            V2Effect::Attributes { member, json } => {
                 let changes = self.members.publish_json(member, &json);
                 self.published(member, changes)
             }
-            Change::ClusterVersion => Effect { v2_changes: 1, ..Effect::default() },
-            Change::None => Effect::default(),
+            V2Effect::ClusterVersion => EntryEffect { v2_changes: 1, ..EntryEffect::default() },
+            V2Effect::None => EntryEffect::default(),
         })
     }
 
-    fn published(&self, member: u64, v2_changes: u64) -> Effect {
+    fn published(&self, member: u64, v2_changes: u64) -> EntryEffect {
         let command = self.members.members.get(&member).map(record).map(Command::MemberPublish);
-        Effect { command, caller: None, v2_changes }
+        EntryEffect { command, caller: None, v2_changes }
     }
 
-    fn change_members(&mut self, entry: &Entry) -> Result<Effect, String> {
+    fn change_members(&mut self, entry: &Entry) -> Result<EntryEffect, String> {
         let change = ConfChange::decode(&entry.data[..]);
         let change = change.map_err(|_| "its change of the members is not readable")?;
         let id = change.member;
         let was_known = self.members.members.contains_key(&change.member);
         if change.kind == ConfChange::ADD_LEARNER && !self.admits_learner(id, entry.index) {
-            return Ok(Effect::default());
+            return Ok(EntryEffect::default());
         }
         let v2_changes = self.members.change(&change).map_err(|error| error.to_string())?;
         if v2_changes == 0 {
-            return Ok(Effect::default());
+            return Ok(EntryEffect::default());
         }
         let command = match self.members.members.get(&id).cloned() {
             None => Command::MemberRemove(MemberRemoveRequest { id }),
@@ -155,7 +155,7 @@ impl Decoder {
                 ..MemberAdd::default()
             }),
         };
-        Ok(Effect { v2_changes, ..Effect::of(command) })
+        Ok(EntryEffect { v2_changes, ..EntryEffect::of(command) })
     }
 
     fn admits_learner(&self, id: u64, index: u64) -> bool {

@@ -55,7 +55,7 @@ pub enum Error {
     LogEnds { last: u64, committed: u64 },
     /// v2's keys are not readable.
     #[error(transparent)]
-    V2(v2::Malformed),
+    V2(v2::MalformedV2),
     /// The raft entry at `index` in etcd's write-ahead log is invalid or missing.
     #[error("entry {index} of the log: {reason}")]
     Entry { index: u64, reason: String },

@@ -12,7 +12,7 @@ use crate::etcd::buckets::Member;
 use crate::etcd::wal::message::ConfChange;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Members {
+pub struct EtcdMembers {
     /// The members of the imported etcd cluster, by id.
     pub members: BTreeMap<u64, Member>,
     /// Ids of removed members. Later configuration changes that name them are ignored.
@@ -28,7 +28,7 @@ struct Context {
     is_promotion: bool,
 }
 
-impl Members {
+impl EtcdMembers {
     /// Updates the members from a node of etcd's v2 store. `path` is relative to `/0`, where etcd keeps its cluster data.
     pub fn read(&mut self, path: &str, node: &Node) -> Result<(), serde_json::Error> {
         let id = |digits| u64::from_str_radix(digits, 16).ok();
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn changes_are_counted_as_etcd_does() {
-        let mut members = Members::default();
+        let mut members = EtcdMembers::default();
         let mut change = |kind, member, context: &str| {
             members
                 .change(&ConfChange { kind, member, context: context.to_owned().into() })
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn members_are_read_from_v2s_store() {
-        let mut members = Members::default();
+        let mut members = EtcdMembers::default();
         let node = |json: &'static str| Node { value: Some(json.into()), ..Node::default() };
         members.read("/members/a/attributes", &node(r#"{"name":"n"}"#)).unwrap();
         members.read("/members/a/raftAttributes", &node(r#"{"peerURLs":["u"]}"#)).unwrap();

@@ -5,11 +5,11 @@
 //! entries are applied to what was loaded: each to v3 if it comes after the consistent index, and to v2 if it comes after the
 //! `.snap`.
 //!
-//! A take-over applies the committed entries only, and keeps the others in the log ([`Source::resume`]). In an import, which
+//! A take-over applies the committed entries only, and keeps the others in the log ([`EtcdFiles::resume`]). In an import, which
 //! begins a new cluster, all entries count, even those after the commit index in the log. That index lags: a killed member has
 //! often not written it for its last entries, although clients got their responses. Of several members, import the one that
 //! would win the election, because it has all acknowledged writes: its log ends with the highest term, and then the highest
-//! index ([`Report::last`]).
+//! index ([`ReplayReport::last`]).
 //!
 //! - [`source`]: finds and opens the files. `replay`: applies them to a store.
 //! - [`request`]: the log's requests. `effect`: their effects on a store. [`members`]: the members, as the log changes them.
@@ -23,8 +23,8 @@ pub(crate) mod source;
 
 pub use effect::record;
 pub use error::Error;
-pub use replay::{Continuation, Replay, Report};
-pub use source::Source;
+pub use replay::{Continuation, Replay, ReplayReport};
+pub use source::EtcdFiles;
 
 #[cfg(test)]
 mod tests;

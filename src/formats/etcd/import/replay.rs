@@ -9,20 +9,20 @@ use urd_store::Store;
 use urd_store::command::{Batch, Command};
 use urd_store::v2::{Counts, Node};
 
-use super::effect::{Decoder, Effect, LearnerLimit, record};
+use super::effect::{EntryDecoder, EntryEffect, LearnerLimit, record};
 use super::error::Error;
-use super::members::Members;
+use super::members::EtcdMembers;
 use crate::etcd::buckets::Member;
 use crate::etcd::snap::Snapshot;
-use crate::etcd::v2::{Contents, Malformed, Space};
-use crate::etcd::wal::Log;
+use crate::etcd::v2::{MalformedV2, NodeSpace, V2Contents};
+use crate::etcd::wal::EtcdLog;
 use crate::etcd::wal::message::{Entry, HardState, Position};
 
 const MISSING: &str = "it is committed, and missing";
 
 /// Summary of the replay of etcd's log: the cluster's members, the number of applied entries, and the last entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct ReplayReport {
     /// The etcd cluster's members after the last replayed log entry, by id.
     pub members: BTreeMap<u64, Member>,
     /// Number of log entries after the database's consistent index that were applied to v3's data.
@@ -34,7 +34,7 @@ pub struct Report {
 /// The log and `.snap` file of an etcd member, to be applied on top of its database.
 #[derive(Debug)]
 pub struct Replay<'a> {
-    pub log: &'a Log,
+    pub log: &'a EtcdLog,
     /// The newest undamaged `.snap` file that etcd's WAL records at a committed index. `None` if there is no such file.
     pub snapshot: Option<Snapshot>,
     /// The index after which the log's entries are applied to v2's store.
@@ -68,7 +68,7 @@ pub struct Continuation {
 impl<'a> Replay<'a> {
     /// Loads v2's keys and applies etcd's whole WAL to `store`, which already has the content of etcd's bbolt database. The
     /// remaining TTLs in v2's events are computed from `now`, in nanoseconds of Unix time.
-    pub fn apply(self, store: &mut Store, now: i64) -> Result<Report, Error> {
+    pub fn apply(self, store: &mut Store, now: i64) -> Result<ReplayReport, Error> {
         let entries = self.entries()?;
         let before = Position { index: self.begin, term: self.log.state.term };
         let last = entries.last().map_or(before, |it| Position { index: it.index, term: it.term });
@@ -77,7 +77,7 @@ impl<'a> Replay<'a> {
             import.apply(entry)?;
         }
         import.store.publish();
-        Ok(Report { members: import.decoder.members.members, entries: import.entries, last })
+        Ok(ReplayReport { members: import.decoder.members.members, entries: import.entries, last })
     }
 
     /// Applies the entries of etcd's log that are known to be committed to `store`, and returns the others in Urd's format. The
@@ -102,7 +102,7 @@ impl<'a> Replay<'a> {
             import.apply(entry)?;
         }
 
-        let Members { members, removed } = &import.decoder.members;
+        let EtcdMembers { members, removed } = &import.decoder.members;
         let removed = removed.iter().filter(|id| !members.contains_key(id));
         let removed: Vec<_> = removed.map(|id| MemberId(*id)).collect();
         let members: Vec<_> = members.values().map(record).collect();
@@ -167,10 +167,10 @@ impl<'a> Replay<'a> {
             Some(it) => (it.has_v2, Some(it.learners), it.known_removed),
             None => (true, None, BTreeSet::new()),
         };
-        let members = Members { removed, ..Members::default() };
+        let members = EtcdMembers { removed, ..EtcdMembers::default() };
         let salt = log.owner.cluster.to_be_bytes();
         let decoder =
-            Decoder { members, now, salt, is_before_3_5, consistent_index, has_v2, learners };
+            EntryDecoder { members, now, salt, is_before_3_5, consistent_index, has_v2, learners };
         let mut import = Import { store, decoder, entries: 0 };
         match snapshot {
             Some(snapshot) => import.v2(&snapshot.data).map_err(Error::V2)?,
@@ -186,18 +186,18 @@ impl<'a> Replay<'a> {
 
 struct Import<'a> {
     store: &'a mut Store,
-    decoder: Decoder,
+    decoder: EntryDecoder,
     entries: u64,
 }
 
 impl Import<'_> {
     /// Loads v2's keys, events and members from the JSON of a `.snap` file.
-    fn v2(&mut self, json: &[u8]) -> Result<(), Malformed> {
-        let Contents { index, events, counts, root } = Contents::read(json)?;
+    fn v2(&mut self, json: &[u8]) -> Result<(), MalformedV2> {
+        let V2Contents { index, events, counts, root } = V2Contents::read(json)?;
         if self.decoder.has_v2 {
             let before = index.saturating_sub(events.len() as u64);
             if !self.store.v2_importer().begin(before, counts) {
-                return Err(Malformed::new(format!("its index is {index}")));
+                return Err(MalformedV2::new(format!("its index is {index}")));
             }
             for event in events {
                 let (event, refresh) = event.map_or((None, false), |(event, it)| (Some(event), it));
@@ -207,26 +207,26 @@ impl Import<'_> {
         root.read("/", &mut |node| self.node(node))
     }
 
-    fn node(&mut self, node: Node) -> Result<(), Malformed> {
-        match Space::of(&node.key) {
-            Some(Space::Store(path)) if path.is_root() || !self.decoder.has_v2 => Ok(()),
-            Some(Space::Store(path)) => {
+    fn node(&mut self, node: Node) -> Result<(), MalformedV2> {
+        match NodeSpace::of(&node.key) {
+            Some(NodeSpace::Store(path)) if path.is_root() || !self.decoder.has_v2 => Ok(()),
+            Some(NodeSpace::Store(path)) => {
                 let key = path.as_str().to_owned();
                 if self.store.v2_importer().put_node(&Node { key, ..node }) {
                     return Ok(());
                 }
-                Err(Malformed::new(format!(
+                Err(MalformedV2::new(format!(
                     "node {path} has impossible indexes, or a path that is too long"
                 )))
             }
-            Some(Space::Cluster(path)) => {
-                self.decoder.members.read(&path, &node).map_err(Malformed::new)
+            Some(NodeSpace::Cluster(path)) => {
+                self.decoder.members.read(&path, &node).map_err(MalformedV2::new)
             }
             None => Ok(()),
         }
     }
 
-    fn decode(&mut self, entry: &Entry) -> Result<Effect, Error> {
+    fn decode(&mut self, entry: &Entry) -> Result<EntryEffect, Error> {
         self.decoder.decode(entry).map_err(|reason| Error::Entry { index: entry.index, reason })
     }
 

@@ -9,23 +9,23 @@ use urd_store::Store;
 
 use super::effect::LearnerLimit;
 use super::error::Error;
-use super::replay::{Continuation, Replay, Report, Resumption};
+use super::replay::{Continuation, Replay, ReplayReport, Resumption};
 use crate::etcd::bolt::read::{Bucket, Database};
 use crate::etcd::buckets::{self, Member, cluster, meta};
 use crate::etcd::snap::{self, Snapshot};
 use crate::etcd::wal::message::{HardState, Position};
-use crate::etcd::wal::{self, Log};
+use crate::etcd::wal::{self, EtcdLog};
 use crate::etcd::{self, Unreadable, restore};
 
 /// The first version of etcd without the v2 API. From then on, a log that lacks its first entries needs no `.snap` file.
 const FIRST_WITHOUT_V2: (u64, u64) = (3, 6);
 
 /// The database, log and `.snap` file of a stopped etcd member, opened and checked against each other.
-pub struct Source {
+pub struct EtcdFiles {
     pub database: Database,
     /// The path of the database file.
     pub path: PathBuf,
-    pub log: Log,
+    pub log: EtcdLog,
     snapshot: Option<Snapshot>,
     /// Index of the last raft entry that etcd has applied to its database.
     consistent_index: u64,
@@ -33,7 +33,7 @@ pub struct Source {
     begin: u64,
 }
 
-impl Source {
+impl EtcdFiles {
     /// Opens the data directory `from` of a stopped member, or the folder `member` in it. `wal_dir`: the log's directory, if it
     /// is elsewhere.
     pub fn open(from: &Path, wal_dir: Option<&Path>) -> Result<Self, Error> {
@@ -56,7 +56,7 @@ impl Source {
         // Open etcd's database before its log, because the database's file lock shows whether etcd is still running.
         let database = open(&path).map_err(|source| Error::database(&path, source))?;
         let log_folder = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
-        let log = match Log::open(&log_folder) {
+        let log = match EtcdLog::open(&log_folder) {
             Err(wal::Error::Missing(path)) => return Err(Error::NoLog(path)),
             Err(wal::Error::Io(Unreadable { path, source }))
                 if source.kind() == io::ErrorKind::NotFound =>
@@ -119,7 +119,7 @@ impl Source {
     }
 
     /// Applies etcd's `.snap` file and whole log to `store`, into which etcd's database must already be imported.
-    pub fn complete(&self, store: &mut Store, now: i64) -> Result<Report, Error> {
+    pub fn complete(&self, store: &mut Store, now: i64) -> Result<ReplayReport, Error> {
         self.check_members(|_| false)?;
         self.replay()?.apply(store, now)
     }

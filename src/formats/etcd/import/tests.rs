@@ -10,15 +10,15 @@ use urd_proto::etcdserverpb::{
 };
 use urd_store::Store;
 use urd_store::command::Batch;
-use urd_store::v2::Path;
+use urd_store::v2::V2Path;
 
 use super::effect::LearnerLimit;
 use super::replay::Resumption;
-use super::{Continuation, Error, Replay, Report};
+use super::{Continuation, Error, Replay, ReplayReport};
 use crate::etcd::v2::request::EtcdV2Request;
-use crate::etcd::wal::Log;
+use crate::etcd::wal::EtcdLog;
 use crate::etcd::wal::message::{ConfChange, Entry, HardState, Owner, Position};
-use crate::etcd::wal::write::{Writer, file_name};
+use crate::etcd::wal::write::{EtcdLogWriter, file_name};
 
 const OWNER: Owner = Owner { member: 1, cluster: 9 };
 // Tags of an `InternalRaftRequest`.
@@ -40,8 +40,8 @@ fn put(key: &'static str) -> Vec<u8> {
 }
 
 /// A log that first adds so many members, and then has these requests.
-fn log(members: u64, requests: &[Vec<u8>], commit: u64) -> Log {
-    let mut writer = Writer::new(OWNER);
+fn log(members: u64, requests: &[Vec<u8>], commit: u64) -> EtcdLog {
+    let mut writer = EtcdLogWriter::new(OWNER);
     for id in 1..=members {
         let context = format!(r#"{{"id":{id},"peerURLs":["http://{id}"]}}"#);
         let change = ConfChange { kind: ConfChange::ADD, member: id, context: context.into() };
@@ -54,18 +54,18 @@ fn log(members: u64, requests: &[Vec<u8>], commit: u64) -> Log {
         writer.entry(&Entry { index, term: 2, kind: Entry::REQUEST, data });
     }
     writer.state(HardState { term: 2, vote: 1, commit });
-    Log::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap()
+    EtcdLog::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap()
 }
 
-fn apply(log: &Log, consistent_index: u64) -> Result<(Store, Report), Error> {
+fn apply(log: &EtcdLog, consistent_index: u64) -> Result<(Store, ReplayReport), Error> {
     apply_as(log, consistent_index, false)
 }
 
 fn apply_as(
-    log: &Log,
+    log: &EtcdLog,
     consistent_index: u64,
     is_before_3_5: bool,
-) -> Result<(Store, Report), Error> {
+) -> Result<(Store, ReplayReport), Error> {
     let snapshot = None;
     let begin = 0;
     let known_members = Vec::new();
@@ -87,7 +87,7 @@ fn each_entry_is_applied_to_the_data_before_it() {
     let view = store.view();
     assert_eq!((view.revision(), view.live_keys()), (Revision(2), 1));
     // Adding the member has used the index before.
-    let node = view.v2_get(&Path::new("/a"), false, 0).unwrap().node;
+    let node = view.v2_get(&V2Path::new("/a"), false, 0).unwrap().node;
     assert_eq!((node.created_index, view.v2_index()), (2, 2));
 }
 
@@ -102,7 +102,7 @@ fn a_killed_member_may_not_have_written_its_commit_index() {
     assert!(matches!(error, Error::LogEnds { last: 4, committed: 5 }) && error.is_damage());
 }
 
-fn resume(log: &Log, consistent_index: u64, accepted: &[u64]) -> (Store, Continuation) {
+fn resume(log: &EtcdLog, consistent_index: u64, accepted: &[u64]) -> (Store, Continuation) {
     let snapshot = None;
     let known_members = Vec::new();
     let is_before_3_5 = false;
@@ -115,13 +115,13 @@ fn resume(log: &Log, consistent_index: u64, accepted: &[u64]) -> (Store, Continu
 }
 
 /// A log with these entries from index 1 on: term, kind and data.
-fn log_of(entries: &[(u64, u64, Vec<u8>)], state: HardState) -> Log {
-    let mut writer = Writer::new(OWNER);
+fn log_of(entries: &[(u64, u64, Vec<u8>)], state: HardState) -> EtcdLog {
+    let mut writer = EtcdLogWriter::new(OWNER);
     for ((term, kind, data), index) in entries.iter().cloned().zip(1..) {
         writer.entry(&Entry { index, term, kind, data: data.into() });
     }
     writer.state(state);
-    Log::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap()
+    EtcdLog::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap()
 }
 
 fn change(kind: u64, id: u64, more: &str) -> (u64, u64, Vec<u8>) {
@@ -166,7 +166,7 @@ fn translated_entries_have_the_same_result_as_committed_ones() {
         }
         let view = store.publish();
         assert_eq!(store.check(), []);
-        let node = view.v2_get(&Path::new("/despite-the-alarm"), false, 0).unwrap().node;
+        let node = view.v2_get(&V2Path::new("/despite-the-alarm"), false, 0).unwrap().node;
         (view.members().clone(), view.removed_members(), view.revision(), node.created_index)
     });
     let results: Vec<_> = results.collect();
@@ -189,14 +189,14 @@ fn the_database_shows_which_learners_etcd_has_accepted() {
 #[test]
 fn replaced_entries_after_a_snapshot_are_not_in_the_log() {
     for is_overwritten in [false, true] {
-        let mut writer = Writer::new(OWNER);
+        let mut writer = EtcdLogWriter::new(OWNER);
         let entry = |index, term| Entry { index, term, ..Entry::default() };
         (1..=4).for_each(|index| writer.entry(&entry(index, 1)));
         match is_overwritten {
             true => writer.entry(&entry(2, 2)),
             false => writer.snapshot(Position { index: 2, term: 2 }, &[1]),
         }
-        let log = Log::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap();
+        let log = EtcdLog::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap();
         assert_eq!((log.entries_after(2).unwrap().len(), log.term(2)), (0, Some(2)));
     }
 }

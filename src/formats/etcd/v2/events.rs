@@ -1,10 +1,10 @@
 //! The newest events of etcd's v2 store, for watchers that continue at an index.
 
 use serde::{Deserialize, Serialize};
-use urd_base::rfc3339::Time;
-use urd_store::v2::{Event, EventAction, Node};
+use urd_base::rfc3339::Rfc3339Time;
+use urd_store::v2::{EventAction, Node, V2Event};
 
-use super::fields::{CLUSTER, IsRefresh, Space, etcd_path, expiration, node};
+use super::fields::{CLUSTER, IsRefresh, NodeSpace, etcd_path, expiration, node};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -54,7 +54,7 @@ struct StoredNode {
 
 impl Hub {
     /// The v2 events, oldest first; `None` for one that clients do not see. Empty unless they reach index `last` without a gap.
-    pub(super) fn events(self, last: u64) -> Vec<Option<(Event, IsRefresh)>> {
+    pub(super) fn events(self, last: u64) -> Vec<Option<(V2Event, IsRefresh)>> {
         let Queue { mut events, size, front } = self.event_history.queue;
         if front >= events.len() || size > events.len() {
             return Vec::new();
@@ -73,7 +73,7 @@ impl Hub {
 
 impl Stored {
     /// Converts a v2 event to etcd's form. An event that is hidden from clients gets the key `/0`, etcd's internal directory.
-    pub(super) fn new(event: &Event, refresh: IsRefresh) -> Self {
+    pub(super) fn new(event: &V2Event, refresh: IsRefresh) -> Self {
         Self {
             action: event.action.name().to_owned(),
             node: StoredNode::new(&event.node),
@@ -83,7 +83,7 @@ impl Stored {
     }
 
     /// Converts the event to one of Urd's store. `None` if clients do not see the event.
-    fn read(self) -> Option<(Event, IsRefresh)> {
+    fn read(self) -> Option<(V2Event, IsRefresh)> {
         let Self { action, node, prev_node, refresh } = self;
         let actions = [
             EventAction::Set,
@@ -98,7 +98,7 @@ impl Stored {
         let index = node.modified_index;
         let node = node.read()?;
         let prev_node = prev_node.and_then(StoredNode::read);
-        Some((Event { action, node, prev_node, index }, refresh))
+        Some((V2Event { action, node, prev_node, index }, refresh))
     }
 }
 
@@ -109,7 +109,7 @@ impl StoredNode {
             key: if node.key == "/" { CLUSTER.to_owned() } else { etcd_path(&node.key) },
             value,
             dir: node.dir,
-            expiration: node.expiration.map(|time| Time(time).to_string()),
+            expiration: node.expiration.map(|time| Rfc3339Time(time).to_string()),
             ttl: node.ttl,
             modified_index: node.modified_index,
             created_index: node.created_index,
@@ -117,7 +117,7 @@ impl StoredNode {
     }
 
     fn read(self) -> Option<Node> {
-        let Space::Store(path) = Space::of(&self.key)? else { return None };
+        let NodeSpace::Store(path) = NodeSpace::of(&self.key)? else { return None };
         let expiration = self.expiration.and_then(|text| expiration(&text).ok()?);
         let indexes = [self.created_index, self.modified_index];
         let node = node(path.as_str().to_owned(), self.value, expiration, indexes);

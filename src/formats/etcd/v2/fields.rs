@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use urd_base::rfc3339::Time;
-use urd_store::v2::{Node, Path};
+use urd_base::rfc3339::Rfc3339Time;
+use urd_store::v2::{Node, V2Path};
 
 /// The directory of etcd's v2 store that holds the members and the cluster version.
 pub const CLUSTER: &str = "/0";
@@ -18,9 +18,9 @@ pub(super) const NEVER: &str = "0001-01-01T00:00:00Z";
 /// The error for invalid JSON of etcd's v2 store.
 #[derive(Debug, thiserror::Error)]
 #[error("v2's keys are not readable: {0}")]
-pub struct Malformed(String);
+pub struct MalformedV2(String);
 
-impl Malformed {
+impl MalformedV2 {
     pub(crate) fn new(what: impl fmt::Display) -> Self {
         Self(what.to_string())
     }
@@ -31,22 +31,22 @@ pub type IsRefresh = bool;
 
 /// Whether a node of etcd's v2 store holds v2 data or cluster metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Space {
+pub enum NodeSpace {
     /// A client's key, a user or a role, with its path in Urd's store.
-    Store(Path),
+    Store(V2Path),
     /// A node about members or the cluster version, with its path below [`CLUSTER`].
     Cluster(String),
 }
 
-impl Space {
+impl NodeSpace {
     /// Classifies a path of etcd's store. `None` outside of the directories `/0`, `/1` and `/2`.
     pub fn of(path: &str) -> Option<Self> {
         let below = |directory: &str| {
             path.strip_prefix(directory).filter(|rest| rest.is_empty() || rest.starts_with('/'))
         };
         below(CLIENTS)
-            .map(|path| Self::Store(Path::new(path)))
-            .or_else(|| below(AUTH).map(|path| Self::Store(Path::auth(path))))
+            .map(|path| Self::Store(V2Path::new(path)))
+            .or_else(|| below(AUTH).map(|path| Self::Store(V2Path::auth(path))))
             .or_else(|| below(CLUSTER).map(|path| Self::Cluster(path.to_owned())))
     }
 }
@@ -58,11 +58,12 @@ pub(super) fn etcd_path(path: &str) -> String {
 }
 
 /// Parses an expiration time into nanoseconds of Unix time. `None` if the node never expires.
-pub(super) fn expiration(text: &str) -> Result<Option<i64>, Malformed> {
+pub(super) fn expiration(text: &str) -> Result<Option<i64>, MalformedV2> {
     if text == NEVER {
         return Ok(None);
     }
-    let time = Time::parse(text).ok_or_else(|| Malformed::new(format!("{text:?} is no time")))?;
+    let time =
+        Rfc3339Time::parse(text).ok_or_else(|| MalformedV2::new(format!("{text:?} is no time")))?;
     Ok(Some(time.0))
 }
 

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use urd_base::limits::NUMBER_MAX;
-use urd_store::v2::{Counts, Ends, Event};
+use urd_store::v2::{Counts, Ends, V2Event};
 
 pub(crate) mod events;
 mod fields;
@@ -26,13 +26,13 @@ pub(crate) mod nodes;
 pub mod request;
 pub mod write;
 
-pub use self::fields::{CLUSTER, IsRefresh, Malformed, Space};
+pub use self::fields::{CLUSTER, IsRefresh, MalformedV2, NodeSpace};
 
 /// The v2 store in a `.snap` file.
-pub struct Contents<'a> {
+pub struct V2Contents<'a> {
     pub index: u64,
     /// The newest v2 events, one for each v2 index up to `index`. `None` for a change of members or of the cluster version.
-    pub events: Vec<Option<(Event, IsRefresh)>>,
+    pub events: Vec<Option<(V2Event, IsRefresh)>>,
     pub counts: Counts,
     pub root: nodes::Stored<'a>,
 }
@@ -49,12 +49,12 @@ struct Parts<'a> {
     stats: BTreeMap<String, u64>,
 }
 
-impl<'a> Contents<'a> {
-    pub fn read(json: &'a [u8]) -> Result<Self, Malformed> {
+impl<'a> V2Contents<'a> {
+    pub fn read(json: &'a [u8]) -> Result<Self, MalformedV2> {
         let Parts { root, watcher_hub, current_index: index, stats } =
-            serde_json::from_slice(json).map_err(Malformed::new)?;
+            serde_json::from_slice(json).map_err(MalformedV2::new)?;
         if index > NUMBER_MAX {
-            return Err(Malformed::new(format!("CurrentIndex {index} is out of range")));
+            return Err(MalformedV2::new(format!("CurrentIndex {index} is out of range")));
         }
         let events = watcher_hub.map(|hub| hub.events(index)).unwrap_or_default();
         let count = |name: &str| stats.get(name).copied().unwrap_or_default();

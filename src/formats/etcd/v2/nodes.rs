@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use urd_store::v2::Node;
 
-use super::fields::{Malformed, expiration, node};
+use super::fields::{MalformedV2, expiration, node};
 
 /// A key or directory in the JSON of etcd's v2 store. Paths and values borrow from the JSON text, to save memory.
 #[derive(Default, Deserialize)]
@@ -32,11 +32,11 @@ impl Stored<'_> {
     pub fn read(
         self,
         path: &str,
-        show: &mut dyn FnMut(Node) -> Result<(), Malformed>,
-    ) -> Result<(), Malformed> {
+        show: &mut dyn FnMut(Node) -> Result<(), MalformedV2>,
+    ) -> Result<(), MalformedV2> {
         if self.path != path {
             let found = self.path;
-            return Err(Malformed::new(format!("node {found:?} is in the place of {path:?}")));
+            return Err(MalformedV2::new(format!("node {found:?} is in the place of {path:?}")));
         }
         let value = if self.children.is_none() { Some(self.value.into_owned()) } else { None };
         for (name, child) in self.children.into_iter().flatten() {

@@ -6,7 +6,7 @@
 use prost::Message;
 use urd_store::v2::{Action, V2Request};
 
-use super::fields::{CLUSTER, Space};
+use super::fields::{CLUSTER, NodeSpace};
 
 /// etcd's `etcdserverpb.Request`.
 #[derive(Clone, PartialEq, Message)]
@@ -47,7 +47,7 @@ pub struct EtcdV2Request {
 
 /// The effect that a v2 request in etcd's log has when it is applied.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Change {
+pub enum V2Effect {
     /// A change of v2's keys, users or roles.
     Store(V2Request),
     /// Removes nodes that have expired at this time, in nanoseconds of Unix time.
@@ -69,21 +69,21 @@ impl EtcdV2Request {
 
     /// Converts etcd's v2 request to the change that Urd applies. `now` is the time from which v2 watch events compute their
     /// remaining TTLs, and `history` is the number of such events to keep.
-    pub fn change(self, now: i64, history: u64) -> Change {
+    pub fn change(self, now: i64, history: u64) -> V2Effect {
         if self.method == "SYNC" {
-            return Change::Expire(self.time);
+            return V2Effect::Expire(self.time);
         }
-        let (path, auth) = match Space::of(&self.path) {
-            Some(Space::Cluster(path)) => return self.cluster(&path),
-            Some(Space::Store(path)) => match path.as_str().strip_prefix('/') {
+        let (path, auth) = match NodeSpace::of(&self.path) {
+            Some(NodeSpace::Cluster(path)) => return self.cluster(&path),
+            Some(NodeSpace::Store(path)) => match path.as_str().strip_prefix('/') {
                 Some(_) => (path.as_str().to_owned(), false),
                 // etcd keeps v2's users and roles in the directory `2`. Remove that prefix from the path.
                 None => (path.as_str().trim_start_matches(|it| it != '/').to_owned(), true),
             },
-            None => return Change::None,
+            None => return V2Effect::None,
         };
-        let Some(action) = self.action() else { return Change::None };
-        Change::Store(V2Request {
+        let Some(action) = self.action() else { return V2Effect::None };
+        V2Effect::Store(V2Request {
             is_guest: false,
             action: action.into(),
             path,
@@ -114,12 +114,12 @@ impl EtcdV2Request {
         })
     }
 
-    fn cluster(self, path: &str) -> Change {
+    fn cluster(self, path: &str) -> V2Effect {
         let member = path.strip_prefix("/members/").and_then(|it| it.strip_suffix("/attributes"));
         match member.and_then(|id| u64::from_str_radix(id, 16).ok()) {
-            Some(member) => Change::Attributes { member, json: self.value },
-            None if path == "/version" => Change::ClusterVersion,
-            None => Change::None,
+            Some(member) => V2Effect::Attributes { member, json: self.value },
+            None if path == "/version" => V2Effect::ClusterVersion,
+            None => V2Effect::None,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Loads a store that etcd 3.4 has written into Urd's, and writes it again.
 
 use urd_store::Store;
-use urd_store::v2::{Action, EventAction, Node, Path};
+use urd_store::v2::{Action, EventAction, Node, V2Path};
 
 use super::*;
 
@@ -26,7 +26,7 @@ const EXPIRATION: i64 = 2_000_000_000_500_000_000;
 
 fn load(json: &[u8]) -> (Store, Vec<Node>) {
     let mut store = Store::new();
-    let Contents { index, events, counts, root } = Contents::read(json).unwrap();
+    let V2Contents { index, events, counts, root } = V2Contents::read(json).unwrap();
     assert!(store.v2_importer().begin(index - events.len() as u64, counts));
     for event in events {
         let (event, refresh) = event.map_or((None, false), |(event, it)| (Some(event), it));
@@ -34,9 +34,9 @@ fn load(json: &[u8]) -> (Store, Vec<Node>) {
     }
     let mut cluster = Vec::new();
     root.read("/", &mut |node| {
-        match Space::of(&node.key) {
-            Some(Space::Store(path)) if path.is_root() => {}
-            Some(Space::Store(path)) => {
+        match NodeSpace::of(&node.key) {
+            Some(NodeSpace::Store(path)) if path.is_root() => {}
+            Some(NodeSpace::Store(path)) => {
                 assert!(
                     store.v2_importer().put_node(&Node { key: path.to_string(), ..node }),
                     "{path}"
@@ -59,11 +59,11 @@ fn a_store_of_etcd_is_loaded() {
     assert_eq!((view.v2_index(), view.v2_first_event(), view.v2_auth_enabled()), (9, 7, true));
     let counts = view.v2_statistics();
     assert_eq!((counts.sets.success, counts.deletes.fail, counts.expired), (5, 2, 4));
-    let hidden = view.v2_get(&Path::new("/a/_b"), false, EXPIRATION - 1).unwrap().node;
+    let hidden = view.v2_get(&V2Path::new("/a/_b"), false, EXPIRATION - 1).unwrap().node;
     assert_eq!(hidden.value.as_deref(), Some("<\u{2028}é\n".as_bytes()));
     assert_eq!((hidden.created_index, hidden.modified_index, hidden.ttl), (6, 8, 1));
     assert_eq!(view.v2_first_expiration(), Some(EXPIRATION));
-    assert!(view.v2_get(&Path::new("/c"), false, 0).unwrap().node.dir);
+    assert!(view.v2_get(&V2Path::new("/c"), false, 0).unwrap().node.dir);
     let keys: Vec<&str> = cluster.iter().map(|node| node.key.as_str()).collect();
     assert_eq!(keys, ["/0/version", "/0"]);
     let mut events = Vec::new();
@@ -105,7 +105,7 @@ fn a_written_store_is_read_back() {
 #[test]
 fn events_without_an_order_are_omitted() {
     let other = STORE.replace(r#""modifiedIndex":9"#, r#""modifiedIndex":10"#);
-    let contents = Contents::read(other.as_bytes()).unwrap();
+    let contents = V2Contents::read(other.as_bytes()).unwrap();
     assert_eq!((contents.index, contents.events.len()), (9, 0));
 }
 
@@ -121,7 +121,7 @@ fn invalid_stores_are_refused() {
     ] {
         let json = STORE.replace(from, to);
         assert_ne!(json, STORE);
-        let contents = Contents::read(json.as_bytes());
+        let contents = V2Contents::read(json.as_bytes());
         let read = contents.and_then(|contents| contents.root.read("/", &mut |_| Ok(())));
         assert!(read.is_err(), "{to}");
     }
@@ -140,14 +140,14 @@ fn invalid_stores_are_refused() {
 
 #[test]
 fn requests_are_distinguished_as_in_etcd() {
-    use request::{Change, EtcdV2Request};
+    use request::{EtcdV2Request, V2Effect};
     let put = |path: &str| EtcdV2Request {
         method: "PUT".into(),
         path: path.into(),
         ..EtcdV2Request::default()
     };
     let action = |request: EtcdV2Request| match request.change(5, 7) {
-        Change::Store(request) => (request.action(), request.path, request.auth),
+        V2Effect::Store(request) => (request.action(), request.path, request.auth),
         other => panic!("{other:?}"),
     };
     assert_eq!(action(put("/1/a")), (Action::Set, "/a".into(), false));
@@ -166,9 +166,9 @@ fn requests_are_distinguished_as_in_etcd() {
     let post = EtcdV2Request { method: "POST".into(), ..put("/1") };
     assert_eq!(action(post), (Action::CreateInOrder, "/".into(), false));
     let sync = EtcdV2Request { method: "SYNC".into(), time: 3, ..EtcdV2Request::default() };
-    assert_eq!(sync.change(5, 7), Change::Expire(3));
-    assert_eq!(put("/0/version").change(5, 7), Change::ClusterVersion);
-    let attributes = Change::Attributes { member: 10, json: bytes::Bytes::new() };
+    assert_eq!(sync.change(5, 7), V2Effect::Expire(3));
+    assert_eq!(put("/0/version").change(5, 7), V2Effect::ClusterVersion);
+    let attributes = V2Effect::Attributes { member: 10, json: bytes::Bytes::new() };
     assert_eq!(put("/0/members/a/attributes").change(5, 7), attributes);
-    assert_eq!(put("/3").change(5, 7), Change::None);
+    assert_eq!(put("/3").change(5, 7), V2Effect::None);
 }

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use urd_base::limits::V2_HISTORY_EVENTS_DEFAULT as CAPACITY;
-use urd_base::rfc3339::Time;
+use urd_base::rfc3339::Rfc3339Time;
 use urd_store::View;
 use urd_store::v2::{Counts, Ends, Node};
 
@@ -82,7 +82,8 @@ impl Nodes {
         string(json, &node.key);
         let created = node.created_index;
         let modified = node.modified_index;
-        let expires = node.expiration.map_or(NEVER.to_owned(), |time| Time(time).to_string());
+        let expires =
+            node.expiration.map_or(NEVER.to_owned(), |time| Rfc3339Time(time).to_string());
         write(
             json,
             format_args!(

@@ -13,7 +13,7 @@
 //! records so far. Each file begins with a record that has the checksum of the file before.
 //!
 //! A crash may leave an incomplete record at the end of the last file. etcd removes it at its next start, and this reader
-//! skips it ([`Log::torn`]). Any other damage is an error.
+//! skips it ([`EtcdLog::torn`]). Any other damage is an error.
 //!
 //! - [`message`]: the records' data. [`mod@write`]: writes a log.
 
@@ -81,7 +81,7 @@ pub struct Torn {
 
 /// A verified log. Its entries' data stay in the files, which are mapped into memory.
 #[derive(Debug, Default)]
-pub struct Log {
+pub struct EtcdLog {
     /// All raft entries in the order of writing. Each replaces those written before it that have the same or a higher index.
     entries: Vec<Entry>,
     pub owner: Owner,
@@ -102,7 +102,7 @@ enum Found {
     CutShort,
 }
 
-impl Log {
+impl EtcdLog {
     pub fn open(directory: &Path) -> Result<Self, Error> {
         let files = files(directory, |name| number(name).is_some())?;
         if files.is_empty() {

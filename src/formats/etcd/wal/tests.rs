@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::write::{Writer, file_name};
+use super::write::{EtcdLogWriter, file_name};
 use super::*;
 
 const OWNER: Owner = Owner { member: 7, cluster: 8 };
@@ -13,7 +13,7 @@ fn entry(index: u64, term: u64, data: &[u8]) -> Entry {
 
 /// Two files. The first has entries 1 to 4; the second replaces 4 and adds 5.
 fn files() -> Vec<(String, Vec<u8>)> {
-    let mut writer = Writer::new(OWNER);
+    let mut writer = EtcdLogWriter::new(OWNER);
     writer.snapshot(Position::default(), &[]);
     for index in 1..5 {
         writer.entry(&entry(index, 1, &[b'a'; 1000]));
@@ -27,11 +27,11 @@ fn files() -> Vec<(String, Vec<u8>)> {
     vec![(file_name(0, 0), first), (file_name(1, 5), writer.finish())]
 }
 
-fn read(files: Vec<(String, Vec<u8>)>) -> Result<Log, Error> {
-    Log::read(files.into_iter().map(|(name, bytes)| (name, bytes.into())).collect())
+fn read(files: Vec<(String, Vec<u8>)>) -> Result<EtcdLog, Error> {
+    EtcdLog::read(files.into_iter().map(|(name, bytes)| (name, bytes.into())).collect())
 }
 
-fn indexes(log: &Log, after: u64) -> Vec<(u64, u64)> {
+fn indexes(log: &EtcdLog, after: u64) -> Vec<(u64, u64)> {
     let entries = log.entries_after(after).unwrap();
     entries.iter().map(|entry| (entry.index, entry.term)).collect()
 }
@@ -113,8 +113,8 @@ fn missing_files_and_entries_are_reported() {
     let log = read(files.split_off(1)).unwrap();
     assert_eq!(indexes(&log, 3), [(4, 2), (5, 2)]);
     assert!(matches!(log.entries_after(1), Err(Error::Entry { expected: 2, found: 4 })));
-    assert!(matches!(Log::open(Path::new("/nowhere")), Err(Error::Io { .. })));
+    assert!(matches!(EtcdLog::open(Path::new("/nowhere")), Err(Error::Io { .. })));
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("0.tmp"), "").unwrap();
-    assert!(matches!(Log::open(directory.path()), Err(Error::Missing(_))));
+    assert!(matches!(EtcdLog::open(directory.path()), Err(Error::Missing(_))));
 }

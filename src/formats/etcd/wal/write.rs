@@ -27,12 +27,12 @@ pub fn put_record(file: &mut Vec<u8>, before: u32, kind: u64, data: Option<Bytes
 
 /// Builds one file of etcd's write-ahead log in memory.
 #[derive(Clone, Debug)]
-pub struct Writer {
+pub struct EtcdLogWriter {
     bytes: Vec<u8>,
     checksum: u32,
 }
 
-impl Writer {
+impl EtcdLogWriter {
     /// Begins the first file of a log.
     pub fn new(owner: Owner) -> Self {
         Self::after(0, owner)

@@ -12,15 +12,15 @@ use std::task::Poll;
 
 use raft::eraftpb::Entry;
 use urd_base::ids::{Index, MemberId, Term};
-use urd_store::Outcome;
+use urd_store::CommandOutcome;
 use urd_store::members::Members;
 use urd_wal::disk::Disk;
 
 use super::super::fatal::Fatal;
 use super::super::{conf_state, replay};
-use super::node::Stage;
-use super::state::{AppliedState, Prepared};
-use super::{Driver, Output};
+use super::node::MembershipStage;
+use super::state::{AppliedState, PreparedEntry};
+use super::{Driver, DriverOutput};
 
 /// While so many bytes of committed entries wait to be applied, a member takes no further entries from its peers.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
@@ -35,8 +35,8 @@ pub(crate) struct ApplyQueue {
     /// Bytes of data in `entries`.
     bytes: usize,
     /// The decoded requests of the next entry to apply, kept while it is paused or waits for earlier entries to be published.
-    first: Option<Prepared>,
-    prepared: BTreeMap<Index, (Term, Prepared)>,
+    first: Option<PreparedEntry>,
+    prepared: BTreeMap<Index, (Term, PreparedEntry)>,
     /// Whether the entry that is being applied has changed the table of members so far.
     has_changed_members: bool,
     /// Index of the last entry that may be applied. Later ones are held back, for example until their pages are prefetched.
@@ -96,7 +96,7 @@ impl ApplyQueue {
     }
 
     /// Takes the decoded batch and key look-ups that were prefetched for `entry`. Drops those of earlier entries.
-    fn take_prepared(&mut self, entry: &Entry) -> Option<Prepared> {
+    fn take_prepared(&mut self, entry: &Entry) -> Option<PreparedEntry> {
         loop {
             let first = self.prepared.first_entry().filter(|first| first.key().0 <= entry.index)?;
             let (index, (term, prepared)) = first.remove_entry();
@@ -134,7 +134,7 @@ impl ApplyQueue {
     }
 
     /// Keeps an entry's decoded batch and key look-ups until it is applied. They are ignored if a new leader overwrites it.
-    pub(crate) fn add_prepared(&mut self, index: Index, term: Term, new: Prepared) {
+    pub(crate) fn add_prepared(&mut self, index: Index, term: Term, new: PreparedEntry) {
         match self.prepared.get_mut(&index) {
             Some((of, prepared)) if *of == term => prepared.look_ups.extend(new.look_ups),
             _ => drop(self.prepared.insert(index, (term, new))),
@@ -145,7 +145,7 @@ impl ApplyQueue {
         &mut self,
         state: &mut AppliedState,
         entry: &Entry,
-    ) -> Result<Poll<Vec<Outcome>>, Fatal> {
+    ) -> Result<Poll<Vec<CommandOutcome>>, Fatal> {
         let mut prepared = match self.first.take() {
             Some(prepared) => prepared,
             None => {
@@ -156,7 +156,8 @@ impl ApplyQueue {
                 );
                 replay::check_next(state.store(), entry)?;
                 let decode = || replay::decode_batch(entry.clone()).map(Arc::new);
-                let unprepared = || decode().map(|batch| Prepared { batch, look_ups: Vec::new() });
+                let unprepared =
+                    || decode().map(|batch| PreparedEntry { batch, look_ups: Vec::new() });
                 self.take_prepared(entry).map_or_else(unprepared, Ok)?
             }
         };
@@ -201,7 +202,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let log = &self.node.raw.raft.raft_log;
         // Until the next `Ready`, the window may have entries that a leader has replaced.
         let is_window_current = log.unstable.entries.is_empty() && log.unstable.snapshot.is_none();
-        if !is_window_current || self.node.stage != Stage::Member {
+        if !is_window_current || self.node.stage != MembershipStage::Member {
             return false;
         }
         let applied = self.applied();
@@ -222,7 +223,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// Applies queued committed entries to the store while the work budget lasts, and reports the applied index to raft-rs.
-    pub(super) fn apply(&mut self, output: &mut Output<P, R>) -> Result<(), Fatal> {
+    pub(super) fn apply(&mut self, output: &mut DriverOutput<P, R>) -> Result<(), Fatal> {
         while self.queue.has_turn()
             && self.has_entry_to_apply()
             && let Some(entry) = self.queue.entries.pop_front()
@@ -239,8 +240,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     fn end_entry(
         &mut self,
         entry: &Entry,
-        outcomes: Vec<Outcome>,
-        output: &mut Output<P, R>,
+        outcomes: Vec<CommandOutcome>,
+        output: &mut DriverOutput<P, R>,
     ) -> Result<(), Fatal> {
         self.queue.bytes -= entry.data.len();
         debug_assert!(
@@ -277,12 +278,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Adapts raft's configuration after a change of the table of members was applied. If this member was removed, raft-rs
     /// keeps the former configuration: it cannot lead a group without itself.
-    fn update_configuration(&mut self, output: &mut Output<P, R>) -> Result<(), Fatal> {
-        if self.node.stage != Stage::Member {
+    fn update_configuration(&mut self, output: &mut DriverOutput<P, R>) -> Result<(), Fatal> {
+        if self.node.stage != MembershipStage::Member {
             return Ok(());
         }
         if self.members().get(MemberId(self.node.raw.raft.id)).is_none() {
-            self.node.stage = Stage::Removed(self.applied());
+            self.node.stage = MembershipStage::Removed(self.applied());
             output.unknown_outcomes.extend(self.pending.fail_all());
             output.failed_reads.extend(self.reads.take_unconfirmed());
             return Ok(());

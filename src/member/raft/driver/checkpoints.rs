@@ -1,7 +1,7 @@
 //! Checkpoints, and the part of the log that they replace.
 
 use urd_base::ids::Index;
-use urd_engine::{Done, Failure, Finished, Job, Kind, Wanted};
+use urd_engine::{AllowedJobs, EngineError, EngineJob, JobKind, JobResult, JobStatistics};
 use urd_wal::Log;
 use urd_wal::disk::Disk;
 
@@ -59,7 +59,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     }
 
     /// The engine's next background job, such as a checkpoint or a merge, if one is due. All applied entries must be published.
-    pub(crate) fn next_job(&mut self, wanted: Wanted) -> Option<Job> {
+    pub(crate) fn next_job(&mut self, wanted: AllowedJobs) -> Option<EngineJob> {
         assert!(!self.store().is_applying(), "invariant: no job begins within an entry");
         debug_assert_eq!(
             self.published().applied(),
@@ -67,7 +67,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             "invariant: a job begins after all applied entries are published"
         );
         let job = self.state.for_jobs().next_job(wanted)?;
-        if job.kind() == Kind::Checkpoint {
+        if job.kind() == JobKind::Checkpoint {
             let since = &mut self.since_checkpoint;
             since.covered = (std::mem::take(&mut since.size), self.state.store().applied());
         }
@@ -79,8 +79,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     ///
     /// # Errors
     /// The job has failed, was canceled or found no space ([`Engine::finish`](urd_engine::Engine::finish)).
-    pub(crate) fn finish_job(&mut self, done: Done) -> Result<Finished, Failure> {
-        let is_checkpoint = done.kind() == Kind::Checkpoint;
+    pub(crate) fn finish_job(&mut self, done: JobResult) -> Result<JobStatistics, EngineError> {
+        let is_checkpoint = done.kind() == JobKind::Checkpoint;
         let finished = self.state.finish_job(done);
         let since = &mut self.since_checkpoint;
         let (size, index) = since.covered;
@@ -96,9 +96,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     ///
     /// # Errors
     /// The job has failed, was canceled or found no space ([`Engine::finish`](urd_engine::Engine::finish)).
-    pub async fn write_checkpoint(&mut self, disk: &impl Disk) -> Result<(), Failure> {
+    pub async fn write_checkpoint(&mut self, disk: &impl Disk) -> Result<(), EngineError> {
         self.publish();
-        let job = self.next_job(Wanted { checkpoint: true, ..Wanted::default() });
+        let job = self.next_job(AllowedJobs { checkpoint: true, ..AllowedJobs::default() });
         let done = job.expect("invariant: no job is under way").run(disk).await;
         self.finish_job(done).map(drop)
     }

@@ -1,6 +1,6 @@
 //! The driver's time and timeouts, in ticks.
 
-use crate::raft::options::Options;
+use crate::raft::options::DriverOptions;
 
 pub(super) struct Clock {
     pub(super) now: u64,
@@ -9,7 +9,7 @@ pub(super) struct Clock {
 }
 
 impl Clock {
-    pub(super) fn new(options: &Options) -> Self {
+    pub(super) fn new(options: &DriverOptions) -> Self {
         let read_timeout = options.election_ticks as u64;
         Self { now: 0, request_timeout: options.request_ticks, read_timeout }
     }

@@ -5,8 +5,8 @@ use urd_base::random::SplitMix64;
 use urd_wal::disk::Disk;
 
 use super::super::fatal::Fatal;
-use super::super::options::Options;
-use super::super::window::Window;
+use super::super::options::DriverOptions;
+use super::super::window::EntryWindow;
 use super::Driver;
 
 /// Draws the election timeouts. raft-rs would use a random generator without a seed, and tests could not be repeated.
@@ -20,8 +20,8 @@ pub(super) struct ElectionTimeout {
 }
 
 impl ElectionTimeout {
-    pub(super) fn new(options: &Options) -> Self {
-        let Options { member, start_id, is_reluctant, .. } = *options;
+    pub(super) fn new(options: &DriverOptions) -> Self {
+        let DriverOptions { member, start_id, is_reluctant, .. } = *options;
         // Hash the member id first: a plain XOR with `start_id` could give two members the same seed, and so equal timeouts.
         let random = SplitMix64::new(SplitMix64::new(member.0).draw() ^ start_id);
         Self { random, role: (u64::MAX, StateRole::Follower, false), ticks: 0, is_reluctant }
@@ -29,7 +29,7 @@ impl ElectionTimeout {
 
     /// Sets the election timeout, replacing the one that raft-rs draws at each change of role. A member with a slow disk or
     /// priority 0 draws from the upper half of the range, so that other members are elected first.
-    fn apply(&mut self, raft: &mut Raft<Window>, is_disk_slow: bool) {
+    fn apply(&mut self, raft: &mut Raft<EntryWindow>, is_disk_slow: bool) {
         let role = (raft.term, raft.state, is_disk_slow);
         if self.role != role {
             self.role = role;

@@ -7,11 +7,11 @@ use urd_wal::disk::Disk;
 
 use super::super::fatal::{Fatal, InvalidEntry};
 use super::super::replay;
-use super::node::Node;
+use super::node::RaftNode;
 use super::writes::LogWriter;
 
 /// Fails if the leader's log contradicts entries that this member has committed or acknowledged.
-pub(super) fn check_history(message: &Message, node: &Node) -> Result<(), Fatal> {
+pub(super) fn check_history(message: &Message, node: &RaftNode) -> Result<(), Fatal> {
     if message.term < node.raw.raft.term {
         return Ok(());
     }
@@ -48,7 +48,11 @@ pub(super) fn check_history(message: &Message, node: &Node) -> Result<(), Fatal>
 }
 
 /// Whether `message` must be dropped: no correct member sends it, or raft-rs cannot safely handle it in its current state.
-pub(super) fn must_ignore(message: &Message, node: &Node, writer: &LogWriter<impl Disk>) -> bool {
+pub(super) fn must_ignore(
+    message: &Message,
+    node: &RaftNode,
+    writer: &LogWriter<impl Disk>,
+) -> bool {
     use MessageType::{
         MsgAppendResponse, MsgHeartbeatResponse, MsgPropose, MsgRequestPreVoteResponse,
         MsgRequestVoteResponse, MsgTimeoutNow,

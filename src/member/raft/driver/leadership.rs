@@ -10,7 +10,7 @@ use raft::{Progress, StateRole};
 use urd_base::ids::{Index, MemberId};
 use urd_store::members::{Members, is_started};
 
-use super::node::Node;
+use super::node::RaftNode;
 use super::stall::Disks;
 use crate::condition::{Condition, Rank};
 
@@ -23,7 +23,7 @@ const CALM: u64 = 3600;
 
 /// This member and its peers, as its connections show them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Surroundings {
+pub(crate) struct PeerSurvey {
     pub(crate) own: Condition,
     /// This member's `--leader-priority`.
     pub(crate) priority: u32,
@@ -91,7 +91,7 @@ impl Reason {
 /// All times are in ticks.
 #[derive(Default)]
 pub(super) struct Leadership {
-    pub(super) surroundings: Surroundings,
+    pub(super) surroundings: PeerSurvey,
     /// The voters that rank higher than this leader, each with the reason and the time since which it holds.
     higher: BTreeMap<MemberId, (Reason, u64)>,
     /// The commit index of one to two election timeouts ago. A voter that lacks it lags.
@@ -105,7 +105,13 @@ pub(super) struct Leadership {
 
 impl Leadership {
     /// On a leader, transfers leadership if another voter has ranked higher for long enough.
-    pub(super) fn tick(&mut self, node: &mut Node, disks: &mut Disks, members: &Members, now: u64) {
+    pub(super) fn tick(
+        &mut self,
+        node: &mut RaftNode,
+        disks: &mut Disks,
+        members: &Members,
+        now: u64,
+    ) {
         let before = std::mem::take(&mut self.higher);
         if node.raw.raft.state != StateRole::Leader || self.surroundings.own.is_stopping {
             return;
@@ -142,11 +148,11 @@ impl Leadership {
     }
 
     /// The best voter for a leader that must go, whatever its rank. `None` if none can take over, or this member does not lead.
-    pub(super) fn successor(&self, node: &Node, disks: &Disks) -> Option<MemberId> {
+    pub(super) fn successor(&self, node: &RaftNode, disks: &Disks) -> Option<MemberId> {
         if node.raw.raft.state != StateRole::Leader {
             return None;
         }
-        let Surroundings { reached, unreached, .. } = &self.surroundings;
+        let PeerSurvey { reached, unreached, .. } = &self.surroundings;
         let mut best = None;
         for (id, progress) in node.other_voters() {
             let id = MemberId(id);
@@ -169,13 +175,13 @@ impl Leadership {
         self.sample = Some((committed, now));
     }
 
-    fn own_rank(&self, disks: &Disks, node: &Node) -> Rank {
+    fn own_rank(&self, disks: &Disks, node: &RaftNode) -> Rank {
         let condition = Condition { disk: disks.state_as_leader(node), ..self.surroundings.own };
         Rank::new(condition, self.surroundings.priority)
     }
 
-    fn rank_of(&self, id: MemberId, progress: &Progress, disks: &Disks, node: &Node) -> Rank {
-        let Surroundings { own, priority, reached, .. } = &self.surroundings;
+    fn rank_of(&self, id: MemberId, progress: &Progress, disks: &Disks, node: &RaftNode) -> Rank {
+        let PeerSurvey { own, priority, reached, .. } = &self.surroundings;
         let (priority, reported) = reached.get(&id).copied().unwrap_or((*priority, None));
         let reported = reported.unwrap_or(Condition { reach: own.reach, ..Condition::default() });
         let disk = reported.disk.max(disks.state_of_follower(id, progress, node));
@@ -183,8 +189,8 @@ impl Leadership {
     }
 
     /// Whether a voter has caught up, has a disk that works, and reaches a majority as far as that is known.
-    fn can_lead(&self, id: MemberId, progress: &Progress, rank: Rank, node: &Node) -> bool {
-        let Surroundings { reached, unreached, .. } = &self.surroundings;
+    fn can_lead(&self, id: MemberId, progress: &Progress, rank: Rank, node: &RaftNode) -> bool {
+        let PeerSurvey { reached, unreached, .. } = &self.surroundings;
         let voters = node.other_voters().count() + 1;
         let has_majority = !reached.contains_key(&id) || 2 * rank.reach as usize > voters;
         rank.has_working_disk
@@ -208,7 +214,7 @@ impl Leadership {
         now >= since + wait && self.last_transfer.is_none_or(|last| now >= last + pause)
     }
 
-    fn transfer(&mut self, node: &mut Node, disks: &mut Disks, to: MemberId, now: u64) {
+    fn transfer(&mut self, node: &mut RaftNode, disks: &mut Disks, to: MemberId, now: u64) {
         let (reason, _) = self.higher[&to];
         reason.log(to);
         match reason {

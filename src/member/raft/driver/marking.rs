@@ -8,7 +8,7 @@ use urd_store::command::{BatchBuilder, Command};
 use urd_store::history::{Identify, Mark};
 use urd_wal::disk::Disk;
 
-use super::super::options::Options;
+use super::super::options::DriverOptions;
 use super::Driver;
 
 pub(super) struct Marking {
@@ -18,7 +18,7 @@ pub(super) struct Marking {
 }
 
 impl Marking {
-    pub(super) fn new(options: &Options) -> Self {
+    pub(super) fn new(options: &DriverOptions) -> Self {
         let seed = SplitMix64::new(options.start_id).draw() ^ options.member.0;
         Self { random: SplitMix64::new(seed), marked: 0 }
     }

@@ -7,19 +7,19 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, RawNode, StateRole};
 use urd_base::ids::{Index, MemberId, Term};
 
-use crate::raft::window::Window;
+use crate::raft::window::EntryWindow;
 
 /// This member's raft-rs node, with its role, term and entries. Only `Driver` changes it.
-pub struct Node {
-    pub(super) raw: RawNode<Window>,
-    pub(super) stage: Stage,
+pub struct RaftNode {
+    pub(super) raw: RawNode<EntryWindow>,
+    pub(super) stage: MembershipStage,
     /// Id of the leader at the last [`Driver::advance`](super::Driver::advance); 0 for none.
     pub(super) last_leader: u64,
 }
 
 /// Whether this member belongs to the cluster, was removed but still runs raft, or has stopped raft.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum MembershipStage {
     Member,
     /// This member has applied its own removal, in the entry at this index or an earlier one.
     Removed(Index),
@@ -29,7 +29,7 @@ pub(super) enum Stage {
 
 /// Another member's log, as the leader knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Follower {
+pub struct FollowerProgress {
     /// Last entry known to be the same in the follower's log and the leader's.
     pub matched: Index,
     /// Whether the follower responded within an election timeout.
@@ -38,7 +38,7 @@ pub struct Follower {
     pub is_voter: bool,
 }
 
-impl Node {
+impl RaftNode {
     pub fn term(&self) -> Term {
         Term(self.raw.raft.term)
     }
@@ -63,7 +63,7 @@ impl Node {
 
     /// Whether this member is the leader and has committed an entry of its term, so that it can serve clients.
     pub fn leads(&self) -> bool {
-        self.stage == Stage::Member
+        self.stage == MembershipStage::Member
             && self.raw.raft.state == StateRole::Leader
             && self.is_ready_to_serve()
     }
@@ -71,7 +71,9 @@ impl Node {
     /// Whether a read index can be requested. Without a leader, or before the leader's first commit of its term, raft-rs
     /// would drop the request silently.
     pub fn can_read(&self) -> bool {
-        self.stage == Stage::Member && self.raw.raft.leader_id != 0 && self.is_ready_to_serve()
+        self.stage == MembershipStage::Member
+            && self.raw.raft.leader_id != 0
+            && self.is_ready_to_serve()
     }
 
     /// Whether there is a leader to accept a proposal. A leader accepts none during a leadership transfer.
@@ -86,20 +88,20 @@ impl Node {
 
     /// Whether this member has applied its own removal, but still runs raft until other members know of the removal.
     pub(crate) fn is_leaving(&self) -> bool {
-        matches!(self.stage, Stage::Removed(_))
+        matches!(self.stage, MembershipStage::Removed(_))
     }
 
     pub(super) fn has_stopped(&self) -> bool {
-        self.stage == Stage::Stopped
+        self.stage == MembershipStage::Stopped
     }
 
     /// The replication progress of `member`. `None` if this member does not lead, or the id is unknown.
-    pub(crate) fn follower(&self, member: MemberId) -> Option<Follower> {
+    pub(crate) fn follower(&self, member: MemberId) -> Option<FollowerProgress> {
         let raft = &self.raw.raft;
         if raft.state != StateRole::Leader {
             return None;
         }
-        raft.prs().get(member.0).map(|progress| Follower {
+        raft.prs().get(member.0).map(|progress| FollowerProgress {
             matched: Index(progress.matched),
             is_active: progress.recent_active || member.0 == raft.id,
             is_voter: raft.prs().conf().voters().contains(member.0),
@@ -145,7 +147,7 @@ impl Node {
     /// Whether this member is a voter that does not lead, and whose campaigns begin with a pre-vote.
     pub(crate) fn may_suspect(&self) -> bool {
         let raft = &self.raw.raft;
-        self.stage == Stage::Member
+        self.stage == MembershipStage::Member
             && raft.state != StateRole::Leader
             && raft.pre_vote
             && raft.promotable()
@@ -242,7 +244,7 @@ impl Node {
 
     /// Stops raft after this member's removal. A leader asks another voter to campaign at once. Returns the messages to send.
     pub(super) fn leave(&mut self) -> Vec<Message> {
-        self.stage = Stage::Stopped;
+        self.stage = MembershipStage::Stopped;
         if self.raw.raft.state == StateRole::Leader
             && let Some(successor) = self.longest_log()
         {

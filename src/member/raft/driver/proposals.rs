@@ -12,7 +12,7 @@ use urd_wal::disk::Disk;
 
 use super::super::{conf_state, pending};
 use super::Driver;
-use super::node::Stage;
+use super::node::MembershipStage;
 
 impl<D: Disk, P, R> Driver<D, P, R> {
     /// Proposes a batch as one entry. The log must have space for it. The caller gets `proposal` back later: in
@@ -70,8 +70,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let batch = pending::change_batch(&context).and_then(|batch| Batch::decode(batch).ok());
         let Some([command]) = batch.as_ref().map(Batch::commands) else { return refused };
         let Some(change) = conf_state::proposed_change(command) else { return refused };
-        let leads =
-            self.node.stage == Stage::Member && self.node.raw.raft.state == StateRole::Leader;
+        let leads = self.node.stage == MembershipStage::Member
+            && self.node.raw.raft.state == StateRole::Leader;
         if !leads || self.node.has_pending_change() {
             return refused;
         }

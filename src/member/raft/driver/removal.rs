@@ -6,17 +6,17 @@ use urd_base::ids::{Index, MemberId, Term};
 use urd_store::Store;
 
 use super::super::conf_state;
-use super::node::{Node, Stage};
+use super::node::{MembershipStage, RaftNode};
 
 /// Whether this member starts as removed, and raft's initial configuration. A removed member still lists itself as a voter,
 /// because peers that do not know of the removal may need its vote or its entries.
-pub(super) fn at_start(own: MemberId, store: &Store) -> (Stage, ConfState) {
+pub(super) fn at_start(own: MemberId, store: &Store) -> (MembershipStage, ConfState) {
     let mut conf = conf_state::of_members(store.members());
     if !store.is_removed(own) {
-        return (Stage::Member, conf);
+        return (MembershipStage::Member, conf);
     }
     conf.voters.push(own.0);
-    (Stage::Removed(store.applied()), conf)
+    (MembershipStage::Removed(store.applied()), conf)
 }
 
 /// Decides when this member may propose its own removal, and when it may leave afterwards.
@@ -36,8 +36,8 @@ impl Removal {
 
     /// Whether this member was removed and may stop. Its vote may be needed until other voters know that the removal is
     /// committed: a majority of them if this member leads, otherwise one, which informs the rest.
-    pub(super) fn may_leave(&self, node: &Node) -> bool {
-        let Stage::Removed(index) = node.stage else { return false };
+    pub(super) fn may_leave(&self, node: &RaftNode) -> bool {
+        let MembershipStage::Removed(index) = node.stage else { return false };
         if node.raw.raft.state != StateRole::Leader {
             return self.reported_commit >= index;
         }
@@ -46,7 +46,11 @@ impl Removal {
     }
 
     /// Starts a leadership transfer before this leader is removed. Returns false if it must propose its own removal instead.
-    pub(super) fn transfers_first(&mut self, node: &mut Node, successor: Option<MemberId>) -> bool {
+    pub(super) fn transfers_first(
+        &mut self,
+        node: &mut RaftNode,
+        successor: Option<MemberId>,
+    ) -> bool {
         let others = node.other_voters().count();
         // If a leadership transfer was already tried in this term, this leader proposes its own removal: maybe no other member
         // can lead. With two voters it keeps trying, since no third one could inform the remaining voter of the removal.

@@ -12,9 +12,9 @@ use urd_wal::disk::Disk;
 use super::super::conf_state;
 use super::super::fatal::Fatal;
 use super::checkpoints::LogSize;
-use super::node::Node;
+use super::node::RaftNode;
 use super::state::AppliedState;
-use super::{Driver, Output};
+use super::{Driver, DriverOutput};
 
 /// Bytes of applied entries kept in memory by the only member of a cluster.
 const WINDOW_BYTES_MAX_ALONE: usize = 1 << 20;
@@ -58,7 +58,7 @@ impl Retention {
         &mut self,
         messages: Vec<Message>,
         state: &AppliedState,
-        output: &mut Output<P, R>,
+        output: &mut DriverOutput<P, R>,
     ) {
         for message in messages {
             if message.get_msg_type() != MessageType::MsgSnapshot {
@@ -79,7 +79,7 @@ impl Retention {
     }
 
     /// Drops old applied entries from memory, except for those that followers need to catch up after a snapshot.
-    pub(super) fn shrink_window(&mut self, node: &mut Node, state: &AppliedState) {
+    pub(super) fn shrink_window(&mut self, node: &mut RaftNode, state: &AppliedState) {
         let applied = state.published().applied().min(state.store().applied());
         // Entries that were applied ahead of the disk stay: raft-rs reads them until they are durable.
         let applied = applied.min(Index(node.raw.raft.raft_log.applied));

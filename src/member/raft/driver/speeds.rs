@@ -11,7 +11,7 @@ use raft::{ProgressState, StateRole};
 use urd_base::ids::{MemberId, Term};
 use urd_wal::WriteNumber;
 
-use super::node::Node;
+use super::node::RaftNode;
 
 /// After this many raft ticks without a write, a disk's count of ticks with an overdue write falls by one.
 const IDLE_TICKS: u32 = 10;
@@ -101,7 +101,7 @@ impl Speeds {
     }
 
     /// Updates whether this member's disk and, on the leader, its followers' disks count as slow. Called at each raft tick.
-    pub(super) fn observe(&mut self, node: &Node, durable: WriteNumber, write_ticks: u64) {
+    pub(super) fn observe(&mut self, node: &RaftNode, durable: WriteNumber, write_ticks: u64) {
         let own = node.raw.raft.id;
         let timeout = election_ticks(node);
         let has_written = std::mem::replace(&mut self.durable, durable) != durable;
@@ -131,7 +131,7 @@ impl Speeds {
     }
 
     /// Updates which followers' disks count as slow, if this member leads. Returns whether that has changed.
-    fn observe_followers(&mut self, node: &Node, timeout: u32) -> bool {
+    fn observe_followers(&mut self, node: &RaftNode, timeout: u32) -> bool {
         let raft = &node.raw.raft;
         let last_index = std::mem::replace(&mut self.last_index, raft.raft_log.last_index());
         let mut has_changed = false;
@@ -176,17 +176,17 @@ impl Speeds {
     }
 
     /// Whether this member's log writes are persistently late. A disk counts as slow for a while longer.
-    pub(super) fn is_own_late(&self, node: &Node) -> bool {
+    pub(super) fn is_own_late(&self, node: &RaftNode) -> bool {
         self.own.is_late(election_ticks(node))
     }
 
     /// Whether the follower `member` has shown by several writes that its disk is fast.
-    pub(super) fn is_proven(&self, member: u64, node: &Node) -> bool {
+    pub(super) fn is_proven(&self, member: u64, node: &RaftNode) -> bool {
         self.followers.get(&member).is_some_and(|it| it.speed.is_proven(election_ticks(node)))
     }
 }
 
-fn election_ticks(node: &Node) -> u32 {
+fn election_ticks(node: &RaftNode) -> u32 {
     u32::try_from(node.raw.raft.election_timeout()).unwrap_or(u32::MAX / 4)
 }
 

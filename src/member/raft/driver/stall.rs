@@ -21,7 +21,7 @@ use urd_wal::WriteNumber;
 use urd_wal::disk::Disk;
 
 use super::clock::Clock;
-use super::node::Node;
+use super::node::RaftNode;
 use super::speeds::Speeds;
 use super::writes::LogWriter;
 use crate::condition::DiskState;
@@ -88,7 +88,7 @@ impl Disks {
     }
 
     /// The state of this leader's disk. A slow one that has begun to recover is no reason to give up leadership.
-    pub(super) fn state_as_leader(&self, node: &Node) -> DiskState {
+    pub(super) fn state_as_leader(&self, node: &RaftNode) -> DiskState {
         match self.state() {
             DiskState::Slow if !self.speeds.is_own_late(node) => DiskState::Fast,
             state => state,
@@ -100,7 +100,7 @@ impl Disks {
         &self,
         id: MemberId,
         progress: &Progress,
-        node: &Node,
+        node: &RaftNode,
     ) -> DiskState {
         let is_better = match self.oldest_write.stuck_at {
             Some(stuck_at) => progress.matched > stuck_at.0 && self.speeds.is_in_time(id.0),
@@ -111,7 +111,12 @@ impl Disks {
     }
 
     /// Ticks raft-rs, unless a WAL write stalls. During a stall a leader only sends heartbeats.
-    pub(super) fn tick(&mut self, node: &mut Node, writer: &LogWriter<impl Disk>, clock: &Clock) {
+    pub(super) fn tick(
+        &mut self,
+        node: &mut RaftNode,
+        writer: &LogWriter<impl Disk>,
+        clock: &Clock,
+    ) {
         self.observe_oldest_write(node, writer);
         let stalls = (1..clock.request_timeout).contains(&self.oldest_write.ticks);
         if !stalls || node.is_transferring() {
@@ -122,7 +127,7 @@ impl Disks {
         self.speeds.observe(node, writer.durable(), self.oldest_write.ticks);
     }
 
-    fn observe_oldest_write(&mut self, node: &mut Node, writer: &LogWriter<impl Disk>) {
+    fn observe_oldest_write(&mut self, node: &mut RaftNode, writer: &LogWriter<impl Disk>) {
         let oldest = writer.oldest();
         if oldest != Some(self.oldest_write.write) {
             let write = oldest.unwrap_or_default();
@@ -139,7 +144,7 @@ impl Disks {
 }
 
 /// On the leader, proposes an empty entry to find the followers with working disks: only they acknowledge it.
-fn test_other_disks(node: &mut Node, writer: &LogWriter<impl Disk>) {
+fn test_other_disks(node: &mut RaftNode, writer: &LogWriter<impl Disk>) {
     let leads = node.raw.raft.state == StateRole::Leader;
     if leads && !node.is_alone() && !node.is_transferring() && writer.has_space(1, 0) {
         // If raft drops this empty entry, ignore it: the next client write also shows which followers' disks work.

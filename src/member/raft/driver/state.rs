@@ -5,16 +5,16 @@ use std::task::{Poll, ready};
 
 use raft::eraftpb::Entry;
 use urd_base::ids::{Index, Term};
-use urd_engine::{Done, Failure, Finished};
+use urd_engine::{EngineError, JobResult, JobStatistics};
 use urd_store::command::Batch;
 use urd_store::members::Member;
-use urd_store::{LookUp, Outcome, Store, View};
+use urd_store::{CommandOutcome, LookUp, Store, View};
 
 use super::super::replay::{self, ApplyObserver};
 
 /// An entry's decoded batch and the look-ups of its keys, which any thread can compute before the entry is applied.
 #[derive(Debug)]
-pub struct Prepared {
+pub struct PreparedEntry {
     pub(crate) batch: Arc<Batch>,
     pub(crate) look_ups: Vec<LookUp>,
 }
@@ -48,10 +48,10 @@ impl AppliedState {
     pub(super) fn apply(
         &mut self,
         entry: &Entry,
-        prepared: &mut Prepared,
+        prepared: &mut PreparedEntry,
         work: &mut usize,
-    ) -> Poll<Vec<Outcome>> {
-        let Prepared { batch, look_ups } = prepared;
+    ) -> Poll<Vec<CommandOutcome>> {
+        let PreparedEntry { batch, look_ups } = prepared;
         if !look_ups.is_empty() {
             self.store.offer(std::mem::take(look_ups));
         }
@@ -96,7 +96,7 @@ impl AppliedState {
         &mut self.store
     }
 
-    pub(super) fn finish_job(&mut self, done: Done) -> Result<Finished, Failure> {
+    pub(super) fn finish_job(&mut self, done: JobResult) -> Result<JobStatistics, EngineError> {
         self.has_changed = true;
         self.store.finish_job(done)
     }

@@ -11,13 +11,13 @@ use bytes::Bytes;
 use raft::ProgressState;
 use raft::eraftpb::{Message, MessageType};
 
-use super::node::Node;
+use super::node::RaftNode;
 
 const MARK: &[u8] = &[1];
 
 /// Marks the appends among `messages` that need no response. A leader that may be removed marks none: it stays until the
 /// responses show which voters know of its removal.
-pub(super) fn mark(node: &Node, messages: &mut [Message]) {
+pub(super) fn mark(node: &RaftNode, messages: &mut [Message]) {
     if !node.leads() || node.has_pending_change() {
         return;
     }
@@ -33,7 +33,7 @@ pub(super) fn mark(node: &Node, messages: &mut [Message]) {
 }
 
 /// Passes `message` to raft-rs, and drops the acknowledgement if its sender wants none.
-pub(super) fn step(node: &mut Node, message: Message) -> raft::Result<()> {
+pub(super) fn step(node: &mut RaftNode, message: Message) -> raft::Result<()> {
     let is_marked = message.get_msg_type() == MessageType::MsgAppend && message.context == MARK;
     let is_current = message.term == node.raw.raft.term;
     let before = node.raw.raft.msgs.len();

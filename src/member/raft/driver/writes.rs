@@ -6,11 +6,11 @@ use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::limits;
 use urd_wal::disk::Disk;
-use urd_wal::{CloseError, Completed, Log, WriteNumber};
+use urd_wal::{CloseError, CompletedWrite, Log, WriteNumber};
 
 use crate::raft::entry;
 use crate::raft::fatal::Fatal;
-use crate::raft::output::Write;
+use crate::raft::output::PendingLogWrite;
 use crate::raft::pending::ProposalId;
 
 /// Raft ticks without a log write after which a sync marker is written; equal to the default election timeout. With fewer, a
@@ -118,16 +118,16 @@ impl<D: Disk> LogWriter<D> {
         entries: &[Entry],
         must_write: bool,
         now: u64,
-    ) -> Result<Option<Write>, Fatal> {
+    ) -> Result<Option<PendingLogWrite>, Fatal> {
         if entries.is_empty() && !must_write {
             return Ok(None);
         }
         let hard_state = self.unwritten.take().map(|it| entry::encode_hard_state(&it));
         let heads: Vec<Vec<u8>> = entries.iter().map(entry::encode_head).collect();
-        let records: Vec<urd_wal::Entry<'_>> = entries
+        let records: Vec<urd_wal::NewEntry<'_>> = entries
             .iter()
             .zip(&heads)
-            .map(|(entry, head)| urd_wal::Entry {
+            .map(|(entry, head)| urd_wal::NewEntry {
                 index: entry.index,
                 payload: [head, &entry.data],
             })
@@ -136,11 +136,11 @@ impl<D: Disk> LogWriter<D> {
         let write = self.log.append(hard_state, &records)?;
         self.begin(write.number, now);
         let bytes = entries.iter().map(|entry| entry.data.len()).sum();
-        Ok(Some(Write { bytes, done: Box::pin(write.done) }))
+        Ok(Some(PendingLogWrite { bytes, done: Box::pin(write.done) }))
     }
 
     /// After `SYNC_MARKER_TICKS` idle ticks, starts a sync marker: an empty log write that proves the earlier writes durable.
-    pub(super) fn write_sync_marker(&mut self, now: u64) -> Option<Write> {
+    pub(super) fn write_sync_marker(&mut self, now: u64) -> Option<PendingLogWrite> {
         if now.saturating_sub(self.newest_tick) < SYNC_MARKER_TICKS || !self.is_idle() {
             return None;
         }
@@ -149,7 +149,7 @@ impl<D: Disk> LogWriter<D> {
         let write = marker.number;
         let messages = Vec::new();
         self.in_flight.push_back(InFlight { write, ready: None, has_vote: false, messages });
-        Some(Write { bytes: 0, done: Box::pin(marker.done) })
+        Some(PendingLogWrite { bytes: 0, done: Box::pin(marker.done) })
     }
 
     /// Records that `write` has begun at the tick `now`.
@@ -184,7 +184,7 @@ impl<D: Disk> LogWriter<D> {
     }
 
     /// Records a completed write. Returns the number of the last `Ready` that became durable, and the messages to send.
-    pub(super) fn complete(&mut self, completed: Completed) -> (Option<u64>, Vec<Message>) {
+    pub(super) fn complete(&mut self, completed: CompletedWrite) -> (Option<u64>, Vec<Message>) {
         let durable = self.log.completed(completed);
         assert!(durable >= self.durable, "invariant: a durable write stays durable");
         debug_assert!(durable <= self.newest, "invariant: only the driver writes to its log");

@@ -75,7 +75,12 @@ impl Run {
             }
             936..940 => self.group.crash(id),
             952..958
-                if !self.group.driver(id).store().engine().runs(urd_engine::Kind::Checkpoint) =>
+                if !self
+                    .group
+                    .driver(id)
+                    .store()
+                    .engine()
+                    .is_job_running(urd_engine::JobKind::Checkpoint) =>
             {
                 self.group.checkpoint(id)
             }

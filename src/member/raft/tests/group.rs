@@ -15,12 +15,12 @@ use urd_base::version::UNDERSTOOD;
 use urd_proto::etcdserverpb::{Member, PutRequest, RangeRequest};
 use urd_store::command::{BatchBuilder, Command, MemberAdd};
 use urd_store::watch::{event, for_each_change};
-use urd_store::{Outcome, Response, Store, View};
+use urd_store::{CommandOutcome, CommandResponse, Store, View};
 use urd_wal::Log;
 use urd_wal::disk::memory::MemoryDisk;
 
 use crate::raft::message;
-use crate::raft::{Driver, Flow, Options, Output, Write};
+use crate::raft::{Driver, DriverOptions, DriverOutput, Flow, PendingLogWrite};
 
 const BLOCK: u32 = 4096;
 const SEGMENT_BYTES: u32 = 1 << 20;
@@ -40,7 +40,7 @@ pub(super) struct Node {
 
 struct Running {
     driver: GroupDriver,
-    writes: VecDeque<Write>,
+    writes: VecDeque<PendingLogWrite>,
 }
 
 /// The drivers of a test, and the messages between them.
@@ -138,7 +138,7 @@ impl Group {
         let first = self.first.clone();
         let node = self.nodes.get_mut(&id).expect("a member");
         node.starts += 1;
-        let options = urd_wal::Options { segment_bytes: SEGMENT_BYTES, salt: node.starts };
+        let options = urd_wal::LogOptions { segment_bytes: SEGMENT_BYTES, salt: node.starts };
         let (log, recovered) = block_on(Log::open(node.disk.clone(), options)).expect("a log");
         let opened = block_on(urd_engine::open(&node.disk)).expect("sound files");
         let is_new = opened.statistics().checkpoint == 0;
@@ -147,7 +147,7 @@ impl Group {
         if is_new && is_first {
             store.bootstrap(&first);
         }
-        let options = Options {
+        let options = DriverOptions {
             member: MemberId(id),
             election_ticks: ELECTION_TICKS,
             pre_vote: true,
@@ -326,7 +326,7 @@ impl Group {
         true
     }
 
-    fn handle_output(&mut self, id: u64, output: Output<String, String>) {
+    fn handle_output(&mut self, id: u64, output: DriverOutput<String, String>) {
         self.send(output.messages);
         for (message, view) in output.snapshots {
             self.snapshots.push((message.clone(), view));
@@ -376,10 +376,10 @@ impl Group {
         self.record(format_args!("{id}: gave up on {proposal}: {reason}"));
     }
 
-    fn record_outcome(&mut self, id: u64, proposal: &str, outcome: &Outcome) {
+    fn record_outcome(&mut self, id: u64, proposal: &str, outcome: &CommandOutcome) {
         match outcome {
             Ok(response) => {
-                if let (Response::Put(put), ["put", key, value]) =
+                if let (CommandResponse::Put(put), ["put", key, value]) =
                     (response, &proposal.split(' ').collect::<Vec<_>>()[..])
                 {
                     let revision = put.header.as_ref().expect("a header").revision;
@@ -455,7 +455,8 @@ impl Group {
         while self.finish_write(to) {}
         let disk = self.node(to).disk.clone();
         let opened = block_on(async {
-            let mut import = urd_engine::Import::begin(disk).await.expect("a disk that works");
+            let mut import =
+                urd_engine::EngineImport::begin(disk).await.expect("a disk that works");
             let mut export = view.export();
             while let Some(chunk) = export.next_chunk().expect("sound files") {
                 import = import.write(&chunk).await.expect("a disk that works");

@@ -10,7 +10,7 @@ use futures_lite::future::{block_on, poll_once};
 use urd_base::error::Unavailable;
 use urd_base::ids::{Index, MemberId, Revision};
 use urd_base::limits;
-use urd_engine::{Kind, Wanted};
+use urd_engine::{AllowedJobs, JobKind};
 use urd_proto::etcdserverpb::{Member, PutRequest, RangeRequest};
 use urd_store::Store;
 use urd_store::command::{BatchBuilder, Command};
@@ -18,7 +18,7 @@ use urd_wal::disk::memory::{MemoryDisk, Survival};
 use urd_wal::{Log, Offline};
 
 use crate::raft::driver::writes::SYNC_MARKER_TICKS;
-use crate::raft::{Driver, Fatal, Flow, Options, Output, Write, replay};
+use crate::raft::{Driver, DriverOptions, DriverOutput, Fatal, Flow, PendingLogWrite, replay};
 
 const BLOCK: u32 = 4096;
 const SEGMENT_BYTES: u32 = 256 << 10;
@@ -36,8 +36,8 @@ fn first_store() -> Store {
     store
 }
 
-fn options_of(start: u64) -> Options {
-    Options {
+fn options_of(start: u64) -> DriverOptions {
+    DriverOptions {
         member: MemberId(1),
         election_ticks: 10,
         pre_vote: true,
@@ -51,7 +51,7 @@ fn options_of(start: u64) -> Options {
 }
 
 fn open(disk: &MemoryDisk, start: u64) -> TestDriver {
-    let options = urd_wal::Options { segment_bytes: SEGMENT_BYTES, salt: start };
+    let options = urd_wal::LogOptions { segment_bytes: SEGMENT_BYTES, salt: start };
     let (log, recovered) = block_on(Log::open(disk.clone(), options)).unwrap();
     let mut driver = Driver::open(&options_of(start), log, &recovered, first_store()).unwrap();
     driver.campaign_if_alone().unwrap();
@@ -77,7 +77,7 @@ fn put(key: u32) -> Bytes {
 }
 
 /// Advances the driver and completes its writes until nothing is left to do.
-fn settle(driver: &mut TestDriver) -> Vec<Output<u32, u32>> {
+fn settle(driver: &mut TestDriver) -> Vec<DriverOutput<u32, u32>> {
     let mut outputs = Vec::new();
     while let Some(mut output) = driver.advance().unwrap() {
         if let Some(write) = output.write.take() {
@@ -88,12 +88,12 @@ fn settle(driver: &mut TestDriver) -> Vec<Output<u32, u32>> {
     outputs
 }
 
-fn complete(driver: &mut TestDriver, write: Write) {
+fn complete(driver: &mut TestDriver, write: PendingLogWrite) {
     let messages = driver.write_completed(block_on(write.done).unwrap());
     assert!(messages.is_empty(), "there is no other member");
 }
 
-fn acknowledged(outputs: &[Output<u32, u32>]) -> Vec<u32> {
+fn acknowledged(outputs: &[DriverOutput<u32, u32>]) -> Vec<u32> {
     outputs.iter().flat_map(|output| &output.outcomes).map(|(proposal, _)| *proposal).collect()
 }
 
@@ -271,7 +271,7 @@ fn acknowledged_puts_survive_power_cuts() {
 /// Opens a member with its log and its checkpoint. `None` if the disk crashes first.
 fn open_both(disk: &MemoryDisk, start: u64) -> Option<Result<TestDriver, Fatal>> {
     let opened = unless_crashed(disk, urd_engine::open(disk))?.unwrap();
-    let options = urd_wal::Options { segment_bytes: SEGMENT_BYTES, salt: start };
+    let options = urd_wal::LogOptions { segment_bytes: SEGMENT_BYTES, salt: start };
     let (log, recovered) = unless_crashed(disk, Log::open(disk.clone(), options))?.unwrap();
     let mut store = Store::open(opened).unwrap();
     if store.statistics().checkpoint == 0 {
@@ -295,7 +295,7 @@ fn run_with_checkpoints(disk: &MemoryDisk, start: u64, from: u32, puts: u32) -> 
         if settle_unless_crashed(disk, &mut driver, &mut count).is_none() {
             return count;
         }
-        if proposed % 10 == 9 && !driver.store().engine().runs(Kind::Checkpoint) {
+        if proposed % 10 == 9 && !driver.store().engine().is_job_running(JobKind::Checkpoint) {
             let Some(written) = unless_crashed(disk, driver.write_checkpoint(disk)) else {
                 return count;
             };
@@ -369,7 +369,10 @@ fn a_restart_needs_the_checkpoint_and_the_rest_of_the_log() {
     );
     driver.publish();
     let written = block_on(
-        driver.next_job(Wanted { checkpoint: true, ..Wanted::default() }).unwrap().run(&disk),
+        driver
+            .next_job(AllowedJobs { checkpoint: true, ..AllowedJobs::default() })
+            .unwrap()
+            .run(&disk),
     );
     assert_eq!(driver.log_since_checkpoint().entries, 0);
     let before = driver.log().first_index();
@@ -431,7 +434,7 @@ fn settle_unless_crashed(
 
 /// Proposes twenty puts until the disk crashes. Returns the number of acknowledged ones.
 fn run_until_crash(disk: &MemoryDisk) -> u32 {
-    let options = urd_wal::Options { segment_bytes: SEGMENT_BYTES, salt: 1 };
+    let options = urd_wal::LogOptions { segment_bytes: SEGMENT_BYTES, salt: 1 };
     let Some(opened) = unless_crashed(disk, Log::open(disk.clone(), options)) else { return 0 };
     let (log, recovered) = opened.unwrap();
     let mut driver = TestDriver::open(&options_of(1), log, &recovered, first_store()).unwrap();
@@ -495,7 +498,7 @@ fn an_idle_log_gets_a_sync_marker() {
         let (name, at) = names.iter().find_map(|name| Some((name, value(name)?))).unwrap();
         disk.corrupt(name, at, 1);
     };
-    let options = || urd_wal::Options { segment_bytes: SEGMENT_BYTES, salt: 2 };
+    let options = || urd_wal::LogOptions { segment_bytes: SEGMENT_BYTES, salt: 2 };
     let before = disk.copy();
     flip_last(&before);
     assert!(block_on(Log::open(before, options())).is_ok(), "the damage is not recognized yet");

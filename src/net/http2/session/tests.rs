@@ -3,7 +3,7 @@
 use urd_proto::http2::hpack::put_literal;
 use urd_rpc::Encoded;
 
-use super::super::guard::{Guard, Limits};
+use super::super::guard::{FloodLimits, Guard};
 use super::super::incoming::KEPT_BYTES;
 use super::*;
 use crate::options::BODIES_BYTES_MAX;
@@ -12,7 +12,7 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const CALL: u8 = flag::END_HEADERS;
 
 fn session() -> Session {
-    let limits = Limits {
+    let limits = FloodLimits {
         idle_frames_per_second: 100,
         resets_at_once: 100,
         resets_per_second: 100,
@@ -55,7 +55,7 @@ fn call(stream: u32, message: &[u8]) -> Vec<u8> {
     [frame(kind::HEADERS, CALL, stream, &block(&[])), data].concat()
 }
 
-fn feed(session: &mut Session, mut bytes: &[u8]) -> Result<Vec<Event>, Failure> {
+fn feed(session: &mut Session, mut bytes: &[u8]) -> Result<Vec<SessionEvent>, Http2Failure> {
     let mut events = Vec::new();
     while !bytes.is_empty() {
         events.extend(session.receive(&mut bytes)?);
@@ -164,16 +164,16 @@ fn protocol_errors_end_the_connection() {
     ];
     for (what, bytes, code) in cases {
         match feed(&mut session_with_settings(), &bytes) {
-            Err(Failure::Protocol(found, _)) => assert_eq!(found, code, "{what}"),
+            Err(Http2Failure::Protocol(found, _)) => assert_eq!(found, code, "{what}"),
             other => panic!("{what}: {other:?}"),
         }
     }
     let wide = frame(kind::WINDOW_UPDATE, 0, 0, &[0x7f, 0xff, 0xff, 0xff]);
     assert!(
-        matches!(feed(&mut session_with_settings(), &wide), Err(Failure::Protocol(code, _)) if code == flow)
+        matches!(feed(&mut session_with_settings(), &wide), Err(Http2Failure::Protocol(code, _)) if code == flow)
     );
     let first = feed(&mut session(), &frame(kind::PING, 0, 0, &[0; 8]));
-    assert!(matches!(first, Err(Failure::Protocol(code, _)) if code == protocol));
+    assert!(matches!(first, Err(Http2Failure::Protocol(code, _)) if code == protocol));
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn malformed_requests_reset_their_stream() {
         assert!(session.open.is_empty(), "{what}");
         // Other streams go on, and the header table is still correct.
         let events = feed(&mut session, &call(3, b"x")).unwrap();
-        assert!(matches!(events.last(), Some(Event::Whole(_))), "{what}: {events:?}");
+        assert!(matches!(events.last(), Some(SessionEvent::Whole(_))), "{what}: {events:?}");
     }
 }
 
@@ -240,7 +240,7 @@ fn frames_for_a_closed_stream_are_skipped() {
     ] {
         assert!(feed(&mut session, &late).unwrap().is_empty());
     }
-    assert!(matches!(feed(&mut session, &call(3, b"y")).unwrap()[..], [_, Event::Whole(0)]));
+    assert!(matches!(feed(&mut session, &call(3, b"y")).unwrap()[..], [_, SessionEvent::Whole(0)]));
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn streams_above_the_limit_are_refused() {
         assert!(session.take_request(nth).unwrap().1.is_ok());
         session.streams[nth].call.handed = true;
         let reset = frame(kind::RST_STREAM, 0, 2 * nth as u32 + 1, &[0; 4]);
-        assert!(matches!(feed(&mut session, &reset).unwrap()[..], [Event::Reset(_)]));
+        assert!(matches!(feed(&mut session, &reset).unwrap()[..], [SessionEvent::Reset(_)]));
     }
     for nth in 5..9 {
         assert_eq!(feed(&mut session, &call(2 * nth + 1, b"x")).unwrap().len(), 2);
@@ -315,7 +315,7 @@ fn a_status_never_follows_half_a_message() {
         for (announced, is_whole) in [(100, true), (101, false), (200_000, false)] {
             let mut session = session_with_settings();
             let events = feed(&mut session, &call(1, b"")).unwrap();
-            let Some(&Event::Whole(key)) = events.last() else { panic!("{events:?}") };
+            let Some(&SessionEvent::Whole(key)) = events.last() else { panic!("{events:?}") };
             session.begin_stream(key);
             session.begin_message(key, announced);
             session.send_part(key, vec![7; 100.max(announced as usize / 2)].into());
@@ -363,7 +363,7 @@ fn requests_of_a_stream_that_the_service_does_not_read_are_bounded() {
     let gone = (0..10_000).any(|_| {
         let events = feed(&mut session, &piece).unwrap();
         most = most.max(session.bodies_bytes);
-        matches!(events[..], [Event::Reset(0)])
+        matches!(events[..], [SessionEvent::Reset(0)])
     });
     assert!(gone && most <= BODIES_BYTES_MAX + 16_000, "{most}");
     assert_eq!(session.bodies_bytes, 0);
@@ -378,7 +378,7 @@ fn a_refused_body_does_not_count() {
     assert_eq!(session.bodies_bytes, 8);
     // A unary call has only one message.
     let events = feed(&mut session, &whole).unwrap();
-    let [Event::Refused(0, status)] = &events[..] else { panic!("{events:?}") };
+    let [SessionEvent::Refused(0, status)] = &events[..] else { panic!("{events:?}") };
     session.respond_status(0, StatusCode::OK, status);
     session.release(0);
     assert_eq!((session.bodies_bytes, session.streams.len()), (0, 0));
@@ -469,17 +469,17 @@ fn counters_are_right_after_random_frames() {
             let Ok(events) = feed(&mut session, &bytes) else { break };
             for event in events {
                 match event {
-                    Event::Whole(key) => {
+                    SessionEvent::Whole(key) => {
                         session.take_request(key);
                         session.streams[key].call.handed = true;
                     }
                     // The slot may be free already.
-                    Event::Reset(key)
+                    SessionEvent::Reset(key)
                         if session.streams.get(key).is_some_and(|s| !s.call.handed) =>
                     {
                         session.release(key);
                     }
-                    Event::Refused(key, status) => {
+                    SessionEvent::Refused(key, status) => {
                         session.respond_status(key, StatusCode::OK, &status);
                         session.release(key);
                     }

@@ -12,7 +12,7 @@ use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::mvccpb::Event;
 
 use crate::grpc::namespace::Namespace;
-use crate::grpc::users::Identity;
+use crate::grpc::users::WatchIdentity;
 
 /// Bytes of recent events that a shared watch buffers for watchers that lag or begin in the past.
 pub(super) const WINDOW_BYTES_MAX: usize = 1 << 20;
@@ -34,7 +34,7 @@ pub(super) struct Topic {
     pub(super) no_put: bool,
     pub(super) no_delete: bool,
     /// The user that the watch is for. Different users share no watch, because their permissions differ.
-    pub(super) identity: Identity,
+    pub(super) identity: WatchIdentity,
 }
 
 impl Topic {
@@ -61,7 +61,7 @@ impl Topic {
 }
 
 /// Events of one or more whole revisions, encoded as fields of a `WatchResponse`.
-pub(super) struct Batch {
+pub(super) struct EventBatch {
     bytes: Bytes,
     /// For each event of the batch: its revision, and the offset in `bytes` at which it ends.
     ends: Vec<(Revision, usize)>,
@@ -91,12 +91,12 @@ impl Arriving {
         self.bytes.len()
     }
 
-    pub(super) fn finish(self) -> Batch {
-        Batch { bytes: self.bytes.freeze(), ends: self.ends }
+    pub(super) fn finish(self) -> EventBatch {
+        EventBatch { bytes: self.bytes.freeze(), ends: self.ends }
     }
 }
 
-impl Batch {
+impl EventBatch {
     /// The first revision after this batch.
     pub(super) fn next(&self) -> Revision {
         self.ends.last().map_or(Revision(0), |(revision, _)| revision.next())
@@ -126,7 +126,7 @@ impl Batch {
 
 /// The state of a shared watch at the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum FeedState {
     /// The proxy has requested the watch, and the cluster has not confirmed it yet.
     Opening,
     /// The cluster sends the watch's events, under this watch id.
@@ -137,7 +137,7 @@ pub(super) enum State {
 
 pub(super) struct Feed {
     pub(super) topic: Topic,
-    pub(super) state: State,
+    pub(super) state: FeedState,
     /// The first revision from which this shared watch has, or will get, all events. `None`: it starts at the cluster's current
     /// revision, which is not known yet.
     pub(super) begin: Option<Revision>,
@@ -150,7 +150,7 @@ pub(super) struct Feed {
     pub(super) caught_up_after: Revision,
     pub(super) watchers: BTreeSet<usize>,
     pub(super) arriving: Arriving,
-    window: VecDeque<Rc<Batch>>,
+    window: VecDeque<Rc<EventBatch>>,
     /// The sequence number of the oldest buffered batch of events.
     first: u64,
     bytes: usize,
@@ -161,7 +161,7 @@ impl Feed {
     pub(super) fn new(topic: Topic, start: Revision) -> Feed {
         Feed {
             topic,
-            state: State::Opening,
+            state: FeedState::Opening,
             begin: if start > FROM_NOW { Some(start) } else { None },
             next: start,
             is_confirmed: false,
@@ -195,7 +195,7 @@ impl Feed {
     }
 
     /// The batch of events with this sequence number. `None` if it has not arrived yet, an error if it is no longer buffered.
-    pub(super) fn read(&self, number: u64) -> Result<Option<Rc<Batch>>, Lagging> {
+    pub(super) fn read(&self, number: u64) -> Result<Option<Rc<EventBatch>>, Lagging> {
         let place = number.checked_sub(self.first).ok_or(Lagging)?;
         Ok(usize::try_from(place).ok().and_then(|place| self.window.get(place)).cloned())
     }
@@ -204,7 +204,7 @@ impl Feed {
     /// no watcher has read. `read` maps a watcher's id to the sequence number of its next batch.
     pub(super) fn push(
         &mut self,
-        batch: Rc<Batch>,
+        batch: Rc<EventBatch>,
         bytes_max: usize,
         read: impl Fn(usize) -> u64,
     ) -> bool {

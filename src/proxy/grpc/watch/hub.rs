@@ -26,9 +26,9 @@ use urd_proto::etcdserverpb::{
 use urd_rpc::waker::WakerSlot;
 use urd_rpc::{Encoded, Status};
 
-use super::feed::{Arriving, FROM_NOW, Feed, Lagging, State, Topic};
+use super::feed::{Arriving, FROM_NOW, Feed, FeedState, Lagging, Topic};
 use crate::grpc::namespace::Namespace;
-use crate::grpc::users::Identity;
+use crate::grpc::users::WatchIdentity;
 
 /// The watch id of responses that belong to no watcher, or to all: etcd's `InvalidWatchID`.
 pub(super) const NO_WATCH_ID: i64 = -1;
@@ -38,7 +38,7 @@ const RESPONSES_MAX: usize = 1024;
 /// Size at which a watch response is split into fragments, if the watcher has asked for them. It matches a member's default.
 const FRAGMENT_BYTES: usize = 2 << 20;
 
-pub(super) struct Watcher {
+pub(super) struct ProxyWatcher {
     pub(super) stream: usize,
     pub(super) id: i64,
     pub(super) feed: usize,
@@ -57,7 +57,7 @@ pub(super) struct Watcher {
 }
 
 #[derive(Default)]
-pub(super) struct Stream {
+pub(super) struct ProxyWatchStream {
     pub(super) upstream: usize,
     pub(super) watchers: BTreeMap<i64, usize>,
     pub(super) id_next: i64,
@@ -74,7 +74,7 @@ pub(super) struct Stream {
 /// A watch stream to the cluster, which all client streams of one user or auth token share.
 #[derive(Default)]
 pub(super) struct Upstream {
-    pub(super) identity: Identity,
+    pub(super) identity: WatchIdentity,
     pub(super) streams: usize,
     pub(super) requests: VecDeque<WatchRequest>,
     /// Shared watches that the cluster will confirm, in the order of their requests. `None`: the watch has ended meanwhile.
@@ -92,7 +92,7 @@ impl Upstream {
 
 /// Counts of the proxy's watches, for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Watched {
+pub struct ProxyWatchCounts {
     /// Number of watches that clients have at the proxy.
     pub watchers: usize,
     /// Number of watches that the proxy has at the cluster.
@@ -102,30 +102,30 @@ pub struct Watched {
 }
 
 #[derive(Default)]
-pub struct Hub {
+pub struct ProxyWatchHub {
     pub(super) namespace: Namespace,
-    pub(super) streams: Slab<Stream>,
-    pub(super) watchers: Slab<Watcher>,
+    pub(super) streams: Slab<ProxyWatchStream>,
+    pub(super) watchers: Slab<ProxyWatcher>,
     pub(super) feeds: Slab<Feed>,
     pub(super) topics: BTreeMap<Topic, Vec<usize>>,
     pub(super) upstreams: Slab<Upstream>,
-    pub(super) by_identity: BTreeMap<Identity, usize>,
+    pub(super) by_identity: BTreeMap<WatchIdentity, usize>,
     /// The newest response header received from the cluster. Its revision is the newest one that the proxy knows of.
     pub(super) header: ResponseHeader,
     pub(super) events_saved: u64,
     pub(super) bytes: usize,
 }
 
-impl Hub {
+impl ProxyWatchHub {
     /// Creates a hub without streams, whose clients see only the keys of `namespace`.
-    pub fn new(namespace: Namespace) -> Hub {
-        Hub { namespace, ..Hub::default() }
+    pub fn new(namespace: Namespace) -> ProxyWatchHub {
+        ProxyWatchHub { namespace, ..ProxyWatchHub::default() }
     }
 
-    pub fn watched(&self) -> Watched {
+    pub fn watched(&self) -> ProxyWatchCounts {
         let watchers = self.watchers.len();
         let feeds = self.feeds.len();
-        Watched { watchers, feeds, events_saved: self.events_saved }
+        ProxyWatchCounts { watchers, feeds, events_saved: self.events_saved }
     }
 
     /// Raises the newest revision that the proxy knows of. New watchers without a start revision begin after it.
@@ -140,7 +140,7 @@ impl Hub {
 
     /// Adds a client's watch stream, and returns its index in `streams`. The second value is an index in `upstreams` if the
     /// caller must open that stream to the cluster.
-    pub fn open(&mut self, identity: Identity, needs_leader: bool) -> (usize, Option<usize>) {
+    pub fn open(&mut self, identity: WatchIdentity, needs_leader: bool) -> (usize, Option<usize>) {
         let known = self.by_identity.get(&identity).copied();
         let upstream = known.unwrap_or_else(|| {
             let upstream = Upstream { identity: identity.clone(), ..Upstream::default() };
@@ -149,7 +149,11 @@ impl Hub {
             upstream
         });
         self.upstreams[upstream].streams += 1;
-        let stream = self.streams.insert(Stream { upstream, needs_leader, ..Stream::default() });
+        let stream = self.streams.insert(ProxyWatchStream {
+            upstream,
+            needs_leader,
+            ..ProxyWatchStream::default()
+        });
         let to_open = if known.is_none() { Some(upstream) } else { None };
         (stream, to_open)
     }
@@ -204,7 +208,7 @@ impl Hub {
             no_delete: has(FilterType::Nodelete),
             identity: self.upstreams[self.streams[stream].upstream].identity.clone(),
         };
-        let watcher = self.watchers.insert(Watcher {
+        let watcher = self.watchers.insert(ProxyWatcher {
             stream,
             id,
             feed: usize::MAX,
@@ -281,7 +285,7 @@ impl Hub {
     /// Creates a shared watch at the cluster, from the first revision whose events have not arrived.
     pub(super) fn reopen(&mut self, feed: usize) {
         let Feed { topic, next, state, arriving, .. } = &mut self.feeds[feed];
-        *state = State::Opening;
+        *state = FeedState::Opening;
         *arriving = Arriving::default();
         let upstream = self.by_identity.get(&topic.identity);
         let upstream = upstream.and_then(|upstream| self.upstreams.get_mut(*upstream));
@@ -301,7 +305,7 @@ impl Hub {
         }
         watcher.batch = if watcher.next == FROM_NOW { feed.end() } else { feed.find(watcher.next) };
         let has_events = watcher.batch < feed.end();
-        if !has_events && feed.state == State::Paused {
+        if !has_events && feed.state == FeedState::Paused {
             self.reopen(place);
         }
         if self.feeds[place].is_confirmed {
@@ -314,7 +318,7 @@ impl Hub {
 
     /// Queues the `created` response for watcher `key`, unless it was queued before.
     pub(super) fn confirm(&mut self, key: usize) {
-        let Watcher { stream, id, is_created, .. } = &mut self.watchers[key];
+        let ProxyWatcher { stream, id, is_created, .. } = &mut self.watchers[key];
         if std::mem::replace(is_created, true) {
             return;
         }
@@ -341,11 +345,12 @@ impl Hub {
     /// Builds the next response with events for watcher `key`, from its shared watch. `None` if it has no events now.
     fn read(&mut self, key: usize) -> Option<Outgoing> {
         loop {
-            let Watcher { stream, id, feed: place, next, batch: number, .. } = self.watchers[key];
+            let ProxyWatcher { stream, id, feed: place, next, batch: number, .. } =
+                self.watchers[key];
             let batch = match self.feeds[place].read(number) {
                 Ok(Some(batch)) => batch,
                 Ok(None) => {
-                    if self.feeds[place].state == State::Paused {
+                    if self.feeds[place].state == FeedState::Paused {
                         self.reopen(place);
                     }
                     return None;
@@ -388,7 +393,7 @@ impl Hub {
 
     /// Requests the progress of a stream's watchers from the cluster.
     pub fn progress(&mut self, stream: usize) {
-        let Stream { upstream, watchers, wants_progress, .. } = &mut self.streams[stream];
+        let ProxyWatchStream { upstream, watchers, wants_progress, .. } = &mut self.streams[stream];
         // Forward a progress request even if an earlier one is unanswered: the cluster ignores them while a watcher lags.
         if !watchers.is_empty() {
             *wants_progress = true;
@@ -399,7 +404,7 @@ impl Hub {
 
     pub(super) fn remove(&mut self, key: usize) {
         self.detach(key);
-        let Watcher { stream, id, is_ready, .. } = self.watchers.remove(key);
+        let ProxyWatcher { stream, id, is_ready, .. } = self.watchers.remove(key);
         let stream = &mut self.streams[stream];
         stream.watchers.remove(&id);
         if is_ready {
@@ -436,24 +441,28 @@ impl Hub {
         let upstream = self.by_identity.get(&feed.topic.identity).copied();
         let Some(upstream) = upstream.and_then(|key| self.upstreams.get_mut(key)) else { return };
         match feed.state {
-            State::Opening => {
+            FeedState::Opening => {
                 for creating in &mut upstream.creating {
                     if *creating == Some(place) {
                         *creating = None;
                     }
                 }
             }
-            State::Open(watch_id) => {
+            FeedState::Open(watch_id) => {
                 upstream.open.remove(&watch_id);
                 upstream.request(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
             }
-            State::Paused => {}
+            FeedState::Paused => {}
         }
     }
 }
 
 /// Adds a watcher to its stream's list of watchers with events.
-pub(super) fn make_ready(watchers: &mut Slab<Watcher>, streams: &mut Slab<Stream>, key: usize) {
+pub(super) fn make_ready(
+    watchers: &mut Slab<ProxyWatcher>,
+    streams: &mut Slab<ProxyWatchStream>,
+    key: usize,
+) {
     let watcher = &mut watchers[key];
     if !std::mem::replace(&mut watcher.is_ready, true) {
         let stream = &mut streams[watcher.stream];

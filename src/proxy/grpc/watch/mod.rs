@@ -19,15 +19,15 @@ use urd_api::node::after;
 use urd_api::v3::requests::decode;
 use urd_api::v3::watch::{send, watched_keys};
 use urd_base::error::Unavailable;
-use urd_client::{Metadata, Raw, Responses};
+use urd_client::{Metadata, Raw, ResponseReceiver};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use urd_rpc::{Code, Method, ReplyStream, Status};
 use urd_runtime as runtime;
 
-use self::hub::Hub;
+use self::hub::ProxyWatchHub;
 use super::proxy::{Proxy, is_transient};
-use super::users::Identity;
+use super::users::WatchIdentity;
 
 /// Most requests that one poll of a client's watch stream handles.
 const POLL_REQUESTS: usize = 64;
@@ -56,7 +56,7 @@ pub(super) async fn watch(proxy: &Rc<Proxy>, metadata: Metadata, mut stream: Box
 }
 
 struct Client {
-    identity: Identity,
+    identity: WatchIdentity,
     token: Option<Bytes>,
 }
 
@@ -184,7 +184,7 @@ async fn check(proxy: &Proxy, client: &Client, create: &WatchCreateRequest) -> R
 }
 
 /// Keeps a stream to the cluster for the watches of one user, until no client needs it.
-async fn keep_upstream(proxy: Rc<Proxy>, upstream: usize, identity: Identity) {
+async fn keep_upstream(proxy: Rc<Proxy>, upstream: usize, identity: WatchIdentity) {
     let mut broken_since = None;
     loop {
         if !poll_fn(|context| proxy.hub.borrow_mut().poll_needed(upstream, context)).await {
@@ -232,7 +232,7 @@ async fn keep_upstream(proxy: Rc<Proxy>, upstream: usize, identity: Identity) {
 
 /// Prepares to recreate the watches of a broken stream to the cluster. A permanent error ends the streams of all its clients. An
 /// outage longer than `LEADERLESS_MAX` ends those that require a leader.
-fn restart(hub: &mut Hub, upstream: usize, end: &Status, broken_since: Instant) {
+fn restart(hub: &mut ProxyWatchHub, upstream: usize, end: &Status, broken_since: Instant) {
     hub.lost(upstream);
     if !is_transient(end) {
         hub.end_streams(upstream, false, end);
@@ -260,7 +260,7 @@ enum Next {
 fn poll_upstream(
     proxy: &Proxy,
     upstream: usize,
-    responses: &mut Responses<Raw>,
+    responses: &mut ResponseReceiver<Raw>,
     context: &mut Context<'_>,
 ) -> Poll<Next> {
     if let Poll::Ready(is_needed) = proxy.hub.borrow_mut().poll_needed(upstream, context) {

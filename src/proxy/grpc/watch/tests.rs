@@ -9,8 +9,8 @@ use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use urd_proto::mvccpb::{Event, KeyValue};
 
-use super::hub::Hub;
-use crate::grpc::users::Identity;
+use super::hub::ProxyWatchHub;
+use crate::grpc::users::WatchIdentity;
 
 const UPSTREAM: usize = 0;
 
@@ -37,7 +37,7 @@ impl Cluster {
         self.events.push(self.revision);
     }
 
-    fn serve(&mut self, hub: &mut Hub) {
+    fn serve(&mut self, hub: &mut ProxyWatchHub) {
         while let Some(request) = hub.next_request(UPSTREAM) {
             match request.request_union.unwrap() {
                 RequestUnion::CreateRequest(create) => {
@@ -89,21 +89,21 @@ impl Cluster {
         }
     }
 
-    fn response(&mut self, hub: &mut Hub) -> bool {
+    fn response(&mut self, hub: &mut ProxyWatchHub) -> bool {
         let Some(response) = self.responses.pop_front() else { return false };
         hub.take(UPSTREAM, response);
         true
     }
 
     /// Delivers messages until there are none.
-    fn settle(&mut self, hub: &mut Hub) {
+    fn settle(&mut self, hub: &mut ProxyWatchHub) {
         self.serve(hub);
         while self.response(hub) {
             self.serve(hub);
         }
     }
 
-    fn lose_connection(&mut self, hub: &mut Hub) {
+    fn lose_connection(&mut self, hub: &mut ProxyWatchHub) {
         self.responses.clear();
         self.watches.clear();
         hub.lost(UPSTREAM);
@@ -120,7 +120,7 @@ fn request(start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest { key: "a".into(), start_revision, ..WatchCreateRequest::default() }
 }
 
-fn next(hub: &mut Hub, stream: usize) -> Option<WatchResponse> {
+fn next(hub: &mut ProxyWatchHub, stream: usize) -> Option<WatchResponse> {
     let mut payload = hub.pop(stream)?.into_payload();
     let bytes = payload.copy_to_bytes(payload.remaining());
     Some(WatchResponse::decode(bytes).unwrap())
@@ -131,16 +131,16 @@ fn revisions(response: &WatchResponse) -> Vec<i64> {
 }
 
 /// The revisions of all events that are ready for a stream.
-fn seen(hub: &mut Hub, stream: usize) -> Vec<i64> {
+fn seen(hub: &mut ProxyWatchHub, stream: usize) -> Vec<i64> {
     std::iter::from_fn(|| next(hub, stream)).flat_map(|response| revisions(&response)).collect()
 }
 
 #[test]
 fn fragments_of_the_cluster_are_joined_and_divided_as_each_client_wants() {
-    let mut hub = Hub::default();
+    let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster { revision: 7, ..Cluster::default() };
     let mut watch = |fragment| {
-        let stream = hub.open(Identity::Guest, false).0;
+        let stream = hub.open(WatchIdentity::Guest, false).0;
         hub.create(stream, &WatchCreateRequest { fragment, ..request(0) });
         stream
     };
@@ -168,9 +168,9 @@ fn fragments_of_the_cluster_are_joined_and_divided_as_each_client_wants() {
 
 #[test]
 fn watchers_of_the_same_keys_share_a_watch() {
-    let mut hub = Hub::default();
+    let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster { revision: 7, ..Cluster::default() };
-    let streams: Vec<usize> = (0..100).map(|_| hub.open(Identity::Guest, false).0).collect();
+    let streams: Vec<usize> = (0..100).map(|_| hub.open(WatchIdentity::Guest, false).0).collect();
     for stream in &streams {
         hub.create(*stream, &request(0));
     }
@@ -182,8 +182,8 @@ fn watchers_of_the_same_keys_share_a_watch() {
     cluster.put();
     cluster.settle(&mut hub);
     // One watcher begins in the past, and one after the newest revision that the proxy knows.
-    let past = hub.open(Identity::Guest, false).0;
-    let now = hub.open(Identity::Guest, false).0;
+    let past = hub.open(WatchIdentity::Guest, false).0;
+    let now = hub.open(WatchIdentity::Guest, false).0;
     hub.create(past, &request(8));
     hub.raise_revision(Revision(9));
     hub.create(now, &request(0));
@@ -199,11 +199,11 @@ fn watchers_of_the_same_keys_share_a_watch() {
 
 #[test]
 fn an_older_start_gets_its_own_watch_until_it_has_caught_up() {
-    let mut hub = Hub::default();
+    let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster::default();
     (0..5).for_each(|_| cluster.put());
-    let now = hub.open(Identity::Guest, false).0;
-    let past = hub.open(Identity::Guest, false).0;
+    let now = hub.open(WatchIdentity::Guest, false).0;
+    let past = hub.open(WatchIdentity::Guest, false).0;
     hub.create(now, &request(0));
     cluster.settle(&mut hub);
     hub.create(past, &request(3));
@@ -220,11 +220,11 @@ fn an_older_start_gets_its_own_watch_until_it_has_caught_up() {
 
 #[test]
 fn a_compacted_start_ends_only_the_watchers_that_need_it() {
-    let mut hub = Hub::default();
+    let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster::default();
     (0..9).for_each(|_| cluster.put());
     cluster.compacted = 5;
-    let stream = hub.open(Identity::Guest, false).0;
+    let stream = hub.open(WatchIdentity::Guest, false).0;
     hub.create(stream, &request(2));
     hub.create(stream, &request(7));
     cluster.settle(&mut hub);
@@ -237,10 +237,10 @@ fn a_compacted_start_ends_only_the_watchers_that_need_it() {
 
 #[test]
 fn a_compacted_start_does_not_end_other_watchers() {
-    let mut hub = Hub::default();
+    let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster { revision: 10, ..Cluster::default() };
-    let live = hub.open(Identity::Guest, false).0;
-    let old = hub.open(Identity::Guest, false).0;
+    let live = hub.open(WatchIdentity::Guest, false).0;
+    let old = hub.open(WatchIdentity::Guest, false).0;
     hub.create(live, &request(0));
     cluster.settle(&mut hub);
     // Other keys were written since.
@@ -256,10 +256,10 @@ fn a_compacted_start_does_not_end_other_watchers() {
 
 #[test]
 fn a_start_in_the_future_does_not_delay_others() {
-    let mut hub = Hub::default();
+    let mut hub = ProxyWatchHub::default();
     let mut cluster = Cluster { revision: 3, ..Cluster::default() };
-    let future = hub.open(Identity::Guest, false).0;
-    let now = hub.open(Identity::Guest, false).0;
+    let future = hub.open(WatchIdentity::Guest, false).0;
+    let now = hub.open(WatchIdentity::Guest, false).0;
     hub.create(future, &request(6));
     cluster.settle(&mut hub);
     hub.create(now, &request(0));
@@ -276,11 +276,11 @@ fn a_start_in_the_future_does_not_delay_others() {
 fn no_event_is_lost_or_repeated() {
     for seed in 0..40 {
         let mut random = fastrand::Rng::with_seed(seed);
-        let mut hub = Hub::default();
+        let mut hub = ProxyWatchHub::default();
         let mut cluster = Cluster { revision: 3, ..Default::default() };
         // Start and next expected revision of each watcher. 0: known when the watcher is created.
         let mut watchers: BTreeMap<usize, i64> = BTreeMap::new();
-        let keeper = hub.open(Identity::Guest, false).0;
+        let keeper = hub.open(WatchIdentity::Guest, false).0;
         let check =
             |watchers: &mut BTreeMap<usize, i64>, stream: usize, response: &WatchResponse| {
                 let expected = watchers.get_mut(&stream).unwrap();
@@ -296,7 +296,7 @@ fn no_event_is_lost_or_repeated() {
             match random.u8(..100) {
                 0..30 => cluster.put(),
                 30..40 if watchers.len() < 8 => {
-                    let stream = hub.open(Identity::Guest, false).0;
+                    let stream = hub.open(WatchIdentity::Guest, false).0;
                     let start =
                         if random.bool() { 0 } else { random.i64(4..=cluster.revision.max(4)) };
                     hub.create(stream, &request(start));

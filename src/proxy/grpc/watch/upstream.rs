@@ -1,4 +1,4 @@
-//! The half of the [`Hub`] that faces the cluster.
+//! The half of the [`ProxyWatchHub`] that faces the cluster.
 
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -8,10 +8,10 @@ use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCancelRequest, WatchRequest, WatchResponse};
 use urd_rpc::Status;
 
-use super::feed::{ALL_BYTES_MAX, BATCH_BYTES_MAX, FROM_NOW, State, WINDOW_BYTES_MAX};
-use super::hub::{Hub, NO_WATCH_ID, Watcher, make_ready};
+use super::feed::{ALL_BYTES_MAX, BATCH_BYTES_MAX, FROM_NOW, FeedState, WINDOW_BYTES_MAX};
+use super::hub::{NO_WATCH_ID, ProxyWatchHub, ProxyWatcher, make_ready};
 
-impl Hub {
+impl ProxyWatchHub {
     pub fn next_request(&mut self, upstream: usize) -> Option<WatchRequest> {
         self.upstreams[upstream].requests.pop_front()
     }
@@ -110,7 +110,7 @@ impl Hub {
         }
         upstream.open.insert(response.watch_id, place);
         let feed = &mut self.feeds[place];
-        feed.state = State::Open(response.watch_id);
+        feed.state = FeedState::Open(response.watch_id);
         if feed.begin.is_none() {
             feed.begin = Some(revision.next());
             feed.next = revision.next();
@@ -136,7 +136,7 @@ impl Hub {
     fn fail(&mut self, place: usize, response: &WatchResponse) {
         let feed = &mut self.feeds[place];
         // Mark the ended watch so that no watcher joins it, and no cancel request is sent for it.
-        feed.state = State::Paused;
+        feed.state = FeedState::Paused;
         feed.is_confirmed = false;
         feed.begin = Some(Revision(i64::MAX));
         let topic = feed.topic.clone();
@@ -170,7 +170,7 @@ impl Hub {
     /// Adds the events that have arrived from the cluster to the buffer of the shared watch `place`, and wakes its watchers.
     fn publish(&mut self, place: usize) {
         let batch = Rc::new(std::mem::take(&mut self.feeds[place].arriving).finish());
-        let Hub { feeds, watchers, streams, .. } = self;
+        let ProxyWatchHub { feeds, watchers, streams, .. } = self;
         let feed = &mut feeds[place];
         let before = feed.bytes();
         let bytes_max = if self.bytes > ALL_BYTES_MAX { 0 } else { WINDOW_BYTES_MAX };
@@ -180,7 +180,7 @@ impl Hub {
             // The shared watch's event buffer is full, and all its watchers lag. Stop watching the cluster until one catches up.
             self.stop(place);
             let paused = &mut self.feeds[place];
-            paused.state = State::Paused;
+            paused.state = FeedState::Paused;
             paused.caught_up_after = Revision(self.header.revision);
             return;
         }
@@ -225,9 +225,9 @@ impl Hub {
                 continue;
             }
             let has_all = |key: &usize| {
-                let Watcher { feed, batch, next, .. } = self.watchers[*key];
+                let ProxyWatcher { feed, batch, next, .. } = self.watchers[*key];
                 let feed = &self.feeds[feed];
-                let is_open = matches!(feed.state, State::Open(_));
+                let is_open = matches!(feed.state, FeedState::Open(_));
                 is_open && batch == feed.end() && next <= revision.next()
             };
             if stream.watchers.values().all(has_all) {
@@ -266,7 +266,7 @@ impl Hub {
     fn can_replace(&self, from: usize, to: usize) -> bool {
         let from = &self.feeds[from];
         let to = &self.feeds[to];
-        let is_running = to.is_confirmed && to.state != State::Paused;
+        let is_running = to.is_confirmed && to.state != FeedState::Paused;
         is_running
             && to.next >= from.next
             && from.watchers.iter().all(|key| match self.watchers[*key].next {

@@ -85,10 +85,10 @@ impl Site {
         let fresh = if is_first { Some(StoredIdentity::new(3, 4, Vec::new())) } else { None };
         create(&config, &mut data_dir, fresh.as_ref())?;
         // The opening of the log and of the store.
-        for file in [config.log_dir().join(SEGMENT), config.tree_dir().join(CHECKPOINT_FILE)] {
+        for file in [config.log_dir().join(SEGMENT), config.engine_dir().join(CHECKPOINT_FILE)] {
             fs::File::options().append(true).create(true).open(file).unwrap();
         }
-        log_end::LogEndFile::create(&config.state_dir(), urd_wal::Position::default()).unwrap();
+        log_end::LogEndFile::create(&config.state_dir(), urd_wal::LogPosition::default()).unwrap();
         log_owner::renew(&config.state_dir(), &config.log_dir(), &config.data_dir)?;
         Ok(is_first)
     }

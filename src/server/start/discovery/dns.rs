@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use urd_base::url::{Url, texts};
-use urd_client::dns::{self, Server};
+use urd_client::dns::{self, SrvTarget};
 use urd_config::discovery::Domain;
 use urd_config::{Config, InitialCluster};
 use urd_system::stop::Stop;
@@ -63,7 +63,7 @@ pub fn members(
 }
 
 /// The URLs of the servers that the SRV records name, sorted and without duplicates.
-fn urls(servers: &[Server]) -> Result<Vec<Url>, String> {
+fn urls(servers: &[SrvTarget]) -> Result<Vec<Url>, String> {
     let urls = servers.iter().map(|server| Url::parse(&server.to_string()));
     let mut urls = urls.collect::<Result<Vec<Url>, String>>()?;
     urls.sort_by_cached_key(|url| (url.host().to_owned(), url.port(), url.scheme()));
@@ -100,9 +100,9 @@ mod tests {
     use super::*;
 
     fn found(own: &[&str], records: &[(bool, &str, u16)]) -> String {
-        let servers: Vec<Server> = records
+        let servers: Vec<SrvTarget> = records
             .iter()
-            .map(|(is_encrypted, host, port)| Server {
+            .map(|(is_encrypted, host, port)| SrvTarget {
                 is_encrypted: *is_encrypted,
                 host: (*host).to_owned(),
                 port: *port,

@@ -7,8 +7,8 @@ use futures_lite::future::block_on;
 use serde::Deserialize;
 use urd_base::tls;
 use urd_base::url::Url;
-use urd_client::tls::Identity;
-use urd_client::{Client, Source, Timing};
+use urd_client::tls::TlsIdentity;
+use urd_client::{Client, SourceCluster, Timing};
 use urd_system::stop::Stop;
 
 use crate::error::RunError;
@@ -38,7 +38,7 @@ pub(crate) fn ask_versions(endpoints: Vec<Url>, tls: tls::Settings) -> Result<Re
     if endpoints.is_empty() {
         return Err("there is no peer URL".to_owned());
     }
-    let source = Source { endpoints, tls, login: None, ca_flag: "--peer-trusted-ca-file" };
+    let source = SourceCluster { endpoints, tls, login: None, ca_flag: "--peer-trusted-ca-file" };
     let timing = Timing { dial_timeout: PATIENCE, ..Timing::default() };
     let client = Client::start_timed(&source, timing).map_err(|error| error.to_string())?;
     let parse = |page: Bytes| serde_json::from_slice(&page).map_err(|error| error.to_string());
@@ -52,7 +52,7 @@ pub(crate) fn ask_versions(endpoints: Vec<Url>, tls: tls::Settings) -> Result<Re
 /// A signal ended the start.
 pub(super) fn find(
     endpoints: Vec<Url>,
-    identity: &Identity,
+    identity: &TlsIdentity,
     stop: &Stop,
 ) -> Result<Option<(String, String)>, RunError> {
     let tls = identity.settings().clone();

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use thiserror::Error;
-use urd_store::{Fault, storage};
+use urd_store::{StoreFault, storage};
 
 use crate::data_dir::{DataDirError, listed};
 
@@ -19,9 +19,9 @@ pub enum Error {
     )]
     NotEmpty { directory: PathBuf, names: Vec<String> },
     #[error(transparent)]
-    Checkpoint(#[from] storage::Failure),
+    Checkpoint(#[from] storage::EngineError),
     #[error(transparent)]
-    Store(#[from] Fault),
+    Store(#[from] StoreFault),
     #[error("{}: write the log: {reason}", directory.display())]
     Log { directory: PathBuf, reason: String },
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::auth::Change;
+use crate::auth::TokenChange;
 
 /// The error, and by how much the auth revision has grown.
 fn apply(feed: &mut Feed, command: &Command) -> (Option<Rejected>, u64) {
@@ -139,19 +139,19 @@ fn logins_and_ended_tokens_are_reported() {
     let revision = 11;
     let ann = || "ann".into();
     let token = "t.1".to_owned();
-    let logged_in = vec![Change::Login { user: ann(), token }];
+    let logged_in = vec![TokenChange::Login { user: ann(), token }];
     assert_eq!(changes(&login("ann", "t.1", revision)), (None, logged_in));
     assert_eq!(changes(&login("ann", "", revision)), (None, vec![]));
     // The password was verified at an older revision, and may have changed.
     let old = Some(Rejected::AuthOldRevision);
     assert_eq!(changes(&login("ann", "t.2", revision - 1)), (old, vec![]));
     assert_eq!(changes(&login("eve", "t.2", revision)), (Some(Rejected::AuthFailed), vec![]));
-    let ended = vec![Change::Logout { user: ann() }];
+    let ended = vec![TokenChange::Logout { user: ann() }];
     assert_eq!(changes(&change_password("ann", HASHED)), (None, ended.clone()));
     assert_eq!(changes(&delete_user("ann")), (None, ended));
     assert_eq!(changes(&enable()), (None, vec![]));
-    assert_eq!(changes(&disable()), (None, vec![Change::Disabled]));
-    assert_eq!(changes(&enable()), (None, vec![Change::Enabled]));
+    assert_eq!(changes(&disable()), (None, vec![TokenChange::Disabled]));
+    assert_eq!(changes(&enable()), (None, vec![TokenChange::Enabled]));
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn debug_output_has_no_secrets() {
         format!("{:?}", add_user("ann")),
         format!("{:?}", login("ann", "secret", 1)),
         format!("{:?}", Authenticate { token: "secret".to_owned(), ..Authenticate::default() }),
-        format!("{:?}", Change::Login { user: "ann".into(), token: "secret".to_owned() }),
+        format!("{:?}", TokenChange::Login { user: "ann".into(), token: "secret".to_owned() }),
         format!("{auth:?} {:?} {:?}", auth.user("ann"), feed.store),
     ];
     for text in shown {

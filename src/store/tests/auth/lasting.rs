@@ -34,7 +34,7 @@ fn a_checkpoint_with_users_has_another_format() {
 #[test]
 fn another_member_gets_users_with_a_snapshot() {
     let mut feed = guarded();
-    let store = receive(storage::Stream::of(&feed.view()));
+    let store = receive(storage::SnapshotExport::of(&feed.view()));
     assert_eq!(store.auth(), feed.store.auth());
 }
 

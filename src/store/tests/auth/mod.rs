@@ -17,7 +17,7 @@ use urd_proto::etcdserverpb::{
 };
 
 use super::{Feed, bytes, ok};
-use crate::Outcome;
+use crate::CommandOutcome;
 use crate::auth::{AuthRequest, Authenticate, Caller};
 use crate::command::{Batch, BatchBuilder, Command};
 
@@ -111,19 +111,20 @@ fn caller(feed: &Feed, user: &str) -> Caller {
 }
 
 impl Feed {
-    fn apply_by(&mut self, caller: &Caller, command: &Command) -> Outcome {
+    fn apply_by(&mut self, caller: &Caller, command: &Command) -> CommandOutcome {
         let mut batch = BatchBuilder::default();
         batch.append_caller(caller);
         batch.append_command(command);
         assert_eq!(batch.len(), 1);
         self.index = self.index.next();
         let batch = Batch::decode(batch.finish()).expect("own bytes");
-        let [outcome] = <[Outcome; 1]>::try_from(self.store.apply(self.index, Term(1), &batch))
-            .expect("one outcome");
+        let [outcome] =
+            <[CommandOutcome; 1]>::try_from(self.store.apply(self.index, Term(1), &batch))
+                .expect("one outcome");
         outcome
     }
 
-    fn apply_as(&mut self, user: &str, command: &Command) -> Outcome {
+    fn apply_as(&mut self, user: &str, command: &Command) -> CommandOutcome {
         self.apply_by(&caller(self, user), command)
     }
 

@@ -12,7 +12,7 @@ use urd_proto::etcdserverpb::{
 use super::*;
 use crate::command::{ClusterVersion, LeaseCheckpoints, LeaseExpiry};
 use crate::tests::{compact, delete, op, put, range, txn_of};
-use crate::{Response, v2};
+use crate::{CommandResponse, v2};
 
 const DENIED: Option<Rejected> = Some(Rejected::PermissionDenied);
 
@@ -216,7 +216,7 @@ fn a_guest_of_v2_is_rejected_after_authentication_was_enabled() {
     let mut feed = guarded();
     assert_eq!(feed.apply(&write), Err(Rejected::UserNameEmpty));
     feed.manage(&[disable()]);
-    assert!(matches!(feed.apply(&write), Ok(Response::V2(outcome)) if outcome.is_ok()));
+    assert!(matches!(feed.apply(&write), Ok(CommandResponse::V2(outcome)) if outcome.is_ok()));
     feed.finish();
 }
 
@@ -237,7 +237,7 @@ fn members_alarms_and_users_need_root() {
     // Every user may list alarms.
     let action = AlarmAction::Get as i32;
     let list = Command::Alarm(AlarmRequest { action, ..AlarmRequest::default() });
-    assert!(matches!(feed.apply_as("ann", &list), Ok(Response::Alarm(_))));
+    assert!(matches!(feed.apply_as("ann", &list), Ok(CommandResponse::Alarm(_))));
 }
 
 #[test]

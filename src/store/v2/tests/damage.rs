@@ -8,9 +8,9 @@ use super::{Feed, SECOND, START, request, set};
 use crate::command::{Batch, BatchBuilder, DecodeError};
 use crate::compactions::Compactions;
 use crate::keys::V2_NUMBERS_KEY;
-use crate::state::State;
+use crate::state::StoreState;
 use crate::v2::{Action, Numbers, V2Request};
-use crate::view::Parts;
+use crate::view::ViewParts;
 use crate::{View, check};
 
 #[test]
@@ -70,9 +70,13 @@ impl Bench {
             engine.insert(key, value);
         }
         change(&mut engine);
-        check(&View::new(Parts {
+        check(&View::new(ViewParts {
             snapshot: engine.publish(),
-            state: State { meta: *self.view.meta(), v2: *self.view.v2(), ..State::default() },
+            state: StoreState {
+                meta: *self.view.meta(),
+                v2: *self.view.v2(),
+                ..StoreState::default()
+            },
             compactions: Compactions { started: self.view.started_compaction(), last: None },
         }))
         .len()

@@ -5,11 +5,11 @@ use urd_base::limits;
 
 use super::{Feed, SECOND, all_below, delete, first_event, request, set};
 use crate::command::{Batch, Command};
-use crate::v2::{Action, ErrorCode, EventSearch, Expiry, Interest, Path, V2Request};
-use crate::{Response, Store};
+use crate::v2::{Action, ErrorCode, EventSearch, Expiry, Interest, V2Path, V2Request};
+use crate::{CommandResponse, Store};
 
 fn exactly(path: &str) -> Interest {
-    Interest { path: Path::new(path), recursive: false, hidden: false }
+    Interest { path: V2Path::new(path), recursive: false, hidden: false }
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn the_number_of_expired_nodes_is_limited() {
     assert_eq!(feed.expire(9), 2);
     let view = feed.view();
     assert_eq!(view.v2_statistics().expired, 3);
-    let left = view.v2_get(&Path::root(), true, feed.now).expect("it is there").node.nodes;
+    let left = view.v2_get(&V2Path::root(), true, feed.now).expect("it is there").node.nodes;
     assert_eq!(left.iter().map(|node| node.key.as_str()).collect::<Vec<_>>(), ["/late"]);
     assert_eq!(left[0].ttl, 4);
     feed.finish();
@@ -194,12 +194,12 @@ fn alarms_affect_v2() {
     let refused = feed.command(&Command::V2(set("/a", "2")));
     assert_eq!(refused, Err(Rejected::NoSpace));
     assert!(
-        matches!(feed.command(&Command::V2(delete("/a"))), Ok(Response::V2(outcome)) if outcome.is_ok())
+        matches!(feed.command(&Command::V2(delete("/a"))), Ok(CommandResponse::V2(outcome)) if outcome.is_ok())
     );
     feed.command(&alarm(2)).expect("it is raised");
     assert_eq!(feed.command(&Command::V2(delete("/a"))), Err(Rejected::Corrupt));
     let expiry = Expiry { cutoff: i64::MAX, nodes_max: 1, history: 1 };
-    assert_eq!(feed.command(&Command::V2Expiry(expiry)), Ok(Response::V2Expiry(0)));
+    assert_eq!(feed.command(&Command::V2Expiry(expiry)), Ok(CommandResponse::V2Expiry(0)));
     feed.finish();
 }
 

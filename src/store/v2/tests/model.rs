@@ -9,8 +9,8 @@ use urd_wal::disk::memory::MemoryDisk;
 use super::oracle::Oracle;
 use super::{Feed, SECOND, START, first_event};
 use crate::command::{Batch, BatchBuilder, Command};
-use crate::v2::{Action, ErrorCode, Expiry, Interest, Listing, Node, Outcome, Path, V2Request};
-use crate::{Store, TreeHash, View};
+use crate::v2::{Action, ErrorCode, Expiry, Interest, Node, Outcome, V2Listing, V2Path, V2Request};
+use crate::{Store, StoreHash, View};
 
 const REQUESTS: usize = 600;
 const SEEDS: u64 = 12;
@@ -98,8 +98,8 @@ fn content_bytes(node: &Node) -> usize {
 }
 
 /// Reads in slices, as a shard does.
-fn listed(view: &View, path: &Path, recursive: bool, now: i64, slice: usize) -> Outcome {
-    let mut listing = Listing::new(view.clone(), path, recursive, now)?;
+fn listed(view: &View, path: &V2Path, recursive: bool, now: i64, slice: usize) -> Outcome {
+    let mut listing = V2Listing::new(view.clone(), path, recursive, now)?;
     loop {
         if let Some(event) = listing.step(slice) {
             assert!(listing.bytes() >= content_bytes(&event.node), "{}", event.node.key);
@@ -128,7 +128,7 @@ fn run(seed: u64) {
         }
         let view = feed.view();
         assert_eq!(view.v2_index(), oracle.index, "{at}");
-        let wanted = Path::new(path(&mut rng));
+        let wanted = V2Path::new(path(&mut rng));
         let recursive = rng.bool();
         let expected = oracle.get(wanted.as_str(), recursive, feed.now);
         assert_eq!(view.v2_get(&wanted, recursive, feed.now), expected, "{at}: {wanted}");
@@ -191,7 +191,7 @@ fn outcomes(seed: u64, publish: impl Fn(usize) -> bool) -> (Vec<String>, u32, u3
     let view = store.publish();
     assert_eq!(store.check(), []);
     assert_eq!(view.revision(), Revision(1), "v3 knows nothing of it");
-    let all = TreeHash::new(view.clone()).step(usize::MAX).expect("there is no bound");
+    let all = StoreHash::new(view.clone()).step(usize::MAX).expect("there is no bound");
     (outcomes, all, view.hash_kv(Revision(0)).expect("the newest").hash)
 }
 

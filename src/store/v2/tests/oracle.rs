@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::SECOND;
 use crate::v2::{
-    Action, Error, ErrorCode, Event, EventAction, Interest, Node, Outcome, Path, V2Request,
+    Action, Error, ErrorCode, EventAction, Interest, Node, Outcome, V2Event, V2Path, V2Request,
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -23,7 +23,7 @@ pub(super) struct Oracle {
     nodes: BTreeMap<String, Own>,
     pub(super) index: u64,
     /// Each with whether it is a refresh.
-    events: Vec<(Event, bool)>,
+    events: Vec<(V2Event, bool)>,
 }
 
 type Refusal = (ErrorCode, String);
@@ -38,7 +38,7 @@ impl Oracle {
             Action::CreateInOrder => format!("{}/{:020}", request.path, self.index + 1),
             _ => request.path.clone(),
         };
-        let path = Path::new(&path);
+        let path = V2Path::new(&path);
         let result = self.event(request, path.as_str());
         let (event, refresh) =
             result.map_err(|(code, cause)| Error { code, cause, index: self.index })?;
@@ -47,14 +47,14 @@ impl Oracle {
         Ok(event)
     }
 
-    fn keep(&mut self, event: Event, refresh: bool, bound: usize) {
+    fn keep(&mut self, event: V2Event, refresh: bool, bound: usize) {
         self.events.push((event, refresh));
         while self.events.len() > bound {
             self.events.remove(0);
         }
     }
 
-    fn event(&mut self, request: &V2Request, path: &str) -> Result<(Event, bool), Refusal> {
+    fn event(&mut self, request: &V2Request, path: &str) -> Result<(V2Event, bool), Refusal> {
         use Action::{
             CompareAndDelete, CompareAndSwap, Create, CreateInOrder, Delete, Set, Update,
         };
@@ -129,7 +129,7 @@ impl Oracle {
             _ => EventAction::CompareAndSwap,
         };
         let written = Node { modified_index: next, ..node(path, &own, request.now) };
-        Ok((Event { action, node: written, prev_node, index: next }, refresh))
+        Ok((V2Event { action, node: written, prev_node, index: next }, refresh))
     }
 
     /// As in etcd, from the root to the first part that is missing or not a directory.
@@ -150,16 +150,16 @@ impl Oracle {
     }
 
     fn has_children(&self, path: &str) -> bool {
-        self.nodes.keys().any(|other| other != path && Path::new(other).is_within(path))
+        self.nodes.keys().any(|other| other != path && V2Path::new(other).is_within(path))
     }
 
     fn remove(&mut self, path: &str) -> Own {
         let own = self.nodes.get(path).expect("it was found").clone();
-        self.nodes.retain(|other, _| !Path::new(other).is_within(path));
+        self.nodes.retain(|other, _| !V2Path::new(other).is_within(path));
         own
     }
 
-    fn removal(&self, action: EventAction, path: &str, own: &Own, now: i64) -> Event {
+    fn removal(&self, action: EventAction, path: &str, own: &Own, now: i64) -> V2Event {
         let index = self.index + 1;
         let left = Node {
             key: path.to_owned(),
@@ -168,7 +168,7 @@ impl Oracle {
             modified_index: index,
             ..Node::default()
         };
-        Event { action, node: left, prev_node: Some(node(path, own, now)), index }
+        V2Event { action, node: left, prev_node: Some(node(path, own, now)), index }
     }
 
     /// Returns the number of events.
@@ -200,7 +200,7 @@ impl Oracle {
         let own = own.map_err(|(code, cause)| Error { code, cause, index: self.index })?;
         let mut found = node(path, &own, now);
         found.nodes = self.children(path, recursive, now);
-        Ok(Event { action: EventAction::Get, node: found, prev_node: None, index: self.index })
+        Ok(V2Event { action: EventAction::Get, node: found, prev_node: None, index: self.index })
     }
 
     fn children(&self, path: &str, recursive: bool, now: i64) -> Vec<Node> {
@@ -229,14 +229,14 @@ impl Oracle {
         interest: &Interest,
         since: u64,
         bound: u64,
-    ) -> Result<Option<Event>, ()> {
+    ) -> Result<Option<V2Event>, ()> {
         // As in etcd, earlier writes count.
         let first = if self.events.is_empty() { 1 } else { (self.index + 1).saturating_sub(bound) };
         if since < first.max(1) {
             return Err(());
         }
         let path = interest.path.as_str();
-        let concerns = |event: &Event| {
+        let concerns = |event: &V2Event| {
             let key = &event.node.key;
             let removed_dir = event.prev_node.as_ref().is_some_and(|node| node.dir)
                 && matches!(event.action, EventAction::Delete | EventAction::Expire);

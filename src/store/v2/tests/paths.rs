@@ -1,6 +1,6 @@
 //! Paths of clients, and keys in the tree.
 
-use super::super::{Path, keys};
+use super::super::{V2Path, keys};
 
 #[test]
 fn paths_are_cleaned_as_by_go() {
@@ -16,20 +16,20 @@ fn paths_are_cleaned_as_by_go() {
         ("/a/...", "/a/..."),
         ("/..a/.b", "/..a/.b"),
     ] {
-        assert_eq!(Path::new(raw).as_str(), clean, "{raw:?}");
-        assert_eq!(Path::new(clean).as_str(), clean);
+        assert_eq!(V2Path::new(raw).as_str(), clean, "{raw:?}");
+        assert_eq!(V2Path::new(clean).as_str(), clean);
     }
 }
 
 #[test]
 fn parts_and_ancestors() {
-    let path = Path::new("/a/bc/d");
+    let path = V2Path::new("/a/bc/d");
     assert_eq!(path.parts().collect::<Vec<_>>(), ["a", "bc", "d"]);
     assert_eq!(path.ancestors().collect::<Vec<_>>(), ["/a", "/a/bc"]);
     assert_eq!(path.name(), "d");
-    assert_eq!(Path::root().ancestors().count(), 0);
-    assert_eq!(Path::new("/a").ancestors().count(), 0);
-    assert_eq!(Path::root().name(), "");
+    assert_eq!(V2Path::root().ancestors().count(), 0);
+    assert_eq!(V2Path::new("/a").ancestors().count(), 0);
+    assert_eq!(V2Path::root().name(), "");
     for (path, above, is_within) in [
         ("/a/b", "/a", true),
         ("/a/b", "/", true),
@@ -38,7 +38,7 @@ fn parts_and_ancestors() {
         ("/ab", "/a", false),
         ("/a", "/a/b", false),
     ] {
-        assert_eq!(Path::new(path).is_within(above), is_within, "{path} {above}");
+        assert_eq!(V2Path::new(path).is_within(above), is_within, "{path} {above}");
     }
 }
 
@@ -56,7 +56,7 @@ fn keys_are_in_depth_first_order() {
         let begin = keys::content(&own);
         let end = keys::after(&own);
         for other in &ordered {
-            let is_content = path != other && Path::new(other).is_within(path);
+            let is_content = path != other && V2Path::new(other).is_within(path);
             let is_between = (begin.clone()..end.clone()).contains(&keys::node(other));
             assert_eq!(is_between, is_content, "{other} in {path}");
             assert_eq!(keys::is_within(&keys::node(other), &own), is_content, "{other} in {path}");
@@ -73,9 +73,9 @@ fn keys_are_in_depth_first_order() {
 #[test]
 fn long_paths_are_refused() {
     let deep = "/a".repeat(urd_base::limits::V2_PATH_PARTS_MAX);
-    assert!(!Path::new(&deep).is_too_long());
-    assert!(Path::new(&(deep + "/a")).is_too_long());
+    assert!(!V2Path::new(&deep).is_too_long());
+    assert!(V2Path::new(&(deep + "/a")).is_too_long());
     let long = format!("/{}", "a".repeat(urd_base::limits::V2_PATH_BYTES_MAX - 1));
-    assert!(!Path::new(&long).is_too_long());
-    assert!(Path::new(&(long + "a")).is_too_long());
+    assert!(!V2Path::new(&long).is_too_long());
+    assert!(V2Path::new(&(long + "a")).is_too_long());
 }

@@ -19,7 +19,7 @@ use std::fmt::Write as _;
 use urd_base::scripts;
 
 use super::{Feed, SECOND, first_event};
-use crate::v2::{Action, Error, Event, Interest, Node, Path, V2Request};
+use crate::v2::{Action, Error, Interest, Node, V2Event, V2Path, V2Request};
 
 #[test]
 fn scripts_match() {
@@ -48,7 +48,7 @@ fn answer(feed: &mut Feed, command: &str) -> String {
         "get" => {
             let now = feed.now;
             let view = feed.view();
-            return match view.v2_get(&Path::new(path), has("recursive"), now) {
+            return match view.v2_get(&V2Path::new(path), has("recursive"), now) {
                 Ok(event) => show_tree(&event.node, 0),
                 Err(error) => show_error(&error),
             };
@@ -56,7 +56,7 @@ fn answer(feed: &mut Feed, command: &str) -> String {
         "wait" => {
             let recursive = has("recursive");
             let hidden = has("hidden");
-            let interest = Interest { path: Path::new(path), recursive, hidden };
+            let interest = Interest { path: V2Path::new(path), recursive, hidden };
             let view = feed.view();
             return match first_event(&view, &interest, number(2).expect("an index")) {
                 Ok(Some(event)) => show(&event),
@@ -106,7 +106,7 @@ fn parse(words: &[&str], now: i64) -> V2Request {
     request
 }
 
-fn show(event: &Event) -> String {
+fn show(event: &V2Event) -> String {
     let mut line =
         format!("{} at {}: {}", event.action.name(), event.index, show_node(&event.node));
     if let Some(before) = &event.prev_node {

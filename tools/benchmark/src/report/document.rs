@@ -1,12 +1,12 @@
 //! The data of an HTML report. The report also embeds them as JSON, which `--report-compare` reads.
 
-use super::members::Member;
-use super::setup::Setup;
+use super::members::ServerUsage;
+use super::setup::RunSetup;
 use super::timeline::Timeline;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use urd_tools::report::{Report, latency_histogram};
+use urd_tools::report::{BenchmarkReport, latency_histogram};
 
 /// The opening tag of the benchmark results that an HTML report embeds as JSON. `END` is the closing tag.
 pub(super) const BEGIN: &str = "<script type=\"application/json\" id=\"runs\">";
@@ -29,22 +29,22 @@ pub(super) type Curve = Vec<u64>;
 pub(super) struct Run {
     /// The run's name: the file name of its HTML report, without the extension.
     pub(super) name: String,
-    pub(super) setup: Setup,
+    pub(super) setup: RunSetup,
     /// The benchmark run's results, with the histograms and the field `over_time` left out.
-    pub(super) report: Report,
+    pub(super) report: BenchmarkReport,
     pub(super) curve: Curve,
     /// The latency curve of each kind of request, in the order of `report.kinds`.
     pub(super) kind_curves: Vec<Curve>,
     pub(super) timeline: Timeline,
-    pub(super) members: Vec<Member>,
+    pub(super) members: Vec<ServerUsage>,
 }
 
 impl Run {
     pub(super) fn new(
         name: String,
-        mut report: Report,
+        mut report: BenchmarkReport,
         timeline: Timeline,
-        members: Vec<Member>,
+        members: Vec<ServerUsage>,
     ) -> Run {
         let curve = curve(&report.latency_histogram());
         let mut kind_curves = Vec::new();
@@ -61,7 +61,7 @@ impl Run {
         if let Some(failover) = &mut report.failover {
             failover.error_counts = most_frequent(&failover.error_counts);
         }
-        let setup = Setup::new(report.started_unix_seconds);
+        let setup = RunSetup::new(report.started_unix_seconds);
         Run { name, setup, report, curve, kind_curves, timeline, members }
     }
 
@@ -87,7 +87,7 @@ impl Run {
     pub(super) fn server_memory(&self) -> Option<u64> {
         let intervals = 0..self.timeline.rate.len();
         let sum = |nth: usize| {
-            let used = |member: &Member| member.memory_bytes.get(nth).copied().flatten();
+            let used = |member: &ServerUsage| member.memory_bytes.get(nth).copied().flatten();
             self.members.iter().map(used).sum::<Option<u64>>()
         };
         intervals.filter_map(sum).max().filter(|&bytes| bytes > 0)
@@ -134,12 +134,12 @@ mod tests {
     fn runs_are_read_from_pages() {
         let mut histogram = latency_histogram();
         (1..=1000).for_each(|nth| histogram.saturating_record(nth * 1000));
-        let report = Report {
+        let report = BenchmarkReport {
             requests: 1000,
             latency: Latency::of(&histogram),
             histogram: histogram_pairs(&histogram),
             error_counts: [("</script><b>".into(), 3)].into(),
-            ..Report::default()
+            ..BenchmarkReport::default()
         };
         let run = Run::new("a".into(), report, Timeline::default(), Vec::new());
         assert_eq!(run.curve.len(), 3 * POINTS_PER_NINE + 1);

@@ -1,6 +1,6 @@
 //! CPU and memory use of the servers. One thread per server reads them from `/metrics` every second.
 
-use crate::args::Common;
+use crate::args::CommonArgs;
 use crate::report::timeline::Timeline;
 use serde::{Deserialize, Serialize};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -17,7 +17,7 @@ const TIMEOUTS: Timeouts =
 /// CPU and memory use of one server during a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Member {
+pub(crate) struct ServerUsage {
     pub(crate) endpoint: String,
     /// The name and version of the server's software, if its metrics show them.
     pub(crate) program: String,
@@ -47,18 +47,21 @@ struct Sample {
     memory_bytes: f64,
 }
 
-/// The threads that sample the servers' metrics. They end when the `Watch` is finished or dropped.
-pub(crate) struct Watch {
+/// The threads that sample the servers' metrics. They end when the `UsageSampler` is finished or dropped.
+pub(crate) struct UsageSampler {
     stop: Vec<mpsc::Sender<()>>,
     threads: Vec<(String, JoinHandle<Samples>)>,
 }
 
-impl Watch {
+impl UsageSampler {
     /// Starts a sampling thread for each server. Returns once each has its first sample, or has failed to get it.
-    pub(crate) fn start(common: &Common, endpoints: &[Endpoint]) -> Result<Watch, String> {
+    pub(crate) fn start(
+        common: &CommonArgs,
+        endpoints: &[Endpoint],
+    ) -> Result<UsageSampler, String> {
         let tls = common.tls(HTTP_1)?;
         let (ready, all_ready) = mpsc::channel::<()>();
-        let mut watch = Watch { stop: Vec::new(), threads: Vec::new() };
+        let mut watch = UsageSampler { stop: Vec::new(), threads: Vec::new() };
         for (text, endpoint) in common.endpoints.iter().zip(endpoints) {
             let (stop, stopped) = mpsc::channel();
             let url = url(text, &endpoint.authority);
@@ -84,7 +87,7 @@ impl Watch {
     }
 
     /// Stops sampling. Returns each server's CPU and memory use in the intervals of `timeline`, which starts at `begin`.
-    pub(crate) fn finish(self, begin: Instant, timeline: &Timeline) -> Vec<Member> {
+    pub(crate) fn finish(self, begin: Instant, timeline: &Timeline) -> Vec<ServerUsage> {
         drop(self.stop);
         let member = |(endpoint, thread): (String, JoinHandle<Samples>)| {
             let samples = thread.join().unwrap_or_default();
@@ -123,7 +126,7 @@ impl Samples {
         }
     }
 
-    fn member(self, endpoint: String, begin: Instant, timeline: &Timeline) -> Member {
+    fn member(self, endpoint: String, begin: Instant, timeline: &Timeline) -> ServerUsage {
         let at = |seconds| self.at(begin + Duration::from_secs_f64(seconds));
         let cpu_between = |begin: f64, end: f64| {
             let used = at(end)?.cpu_seconds - at(begin)?.cpu_seconds;
@@ -136,7 +139,7 @@ impl Samples {
         });
         let memory = timeline.spans().map(|(_, end)| Some(at(end)?.memory_bytes as u64));
         let has_answered = self.samples.iter().any(|(_, sample)| sample.is_some());
-        Member {
+        ServerUsage {
             endpoint,
             cpu_seconds: cpu_between(0.0, timeline.seconds),
             cpu: cpu.collect(),

@@ -12,10 +12,10 @@ mod setup;
 pub(crate) mod timeline;
 mod unit;
 
-use crate::args::{Common, PageArgs};
-use crate::run::Finished;
+use crate::args::{CommonArgs, PageArgs};
+use crate::run::FinishedRun;
 use document::Run;
-use members::Watch;
+use members::UsageSampler;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use timeline::{Latencies, Timeline};
@@ -26,13 +26,16 @@ pub(crate) struct Page {
     file: PathBuf,
     /// The earlier run that `--report-compare` names.
     other: Option<Run>,
-    watch: Watch,
+    watch: UsageSampler,
 }
 
 impl Page {
     /// Prepares the HTML report, and starts sampling the servers. `None` without `--report`. Fails if its file is not writable,
     /// or if `--report-compare` is unusable.
-    pub(crate) fn prepare(common: &Common, endpoints: &[Endpoint]) -> Result<Option<Page>, String> {
+    pub(crate) fn prepare(
+        common: &CommonArgs,
+        endpoints: &[Endpoint],
+    ) -> Result<Option<Page>, String> {
         let PageArgs { report, report_compare } = &common.page;
         let Some(file) = report.clone() else {
             return match report_compare {
@@ -47,11 +50,11 @@ impl Page {
         };
         let other = report_compare.as_ref().map(read).transpose()?;
         check_writable(&file).map_err(|error| cannot_write(&file, &error))?;
-        Ok(Some(Page { file, other, watch: Watch::start(common, endpoints)? }))
+        Ok(Some(Page { file, other, watch: UsageSampler::start(common, endpoints)? }))
     }
 
-    pub(crate) fn write(mut self, finished: Finished) -> Result<(), String> {
-        let Finished { report, latencies, begin } = finished;
+    pub(crate) fn write(mut self, finished: FinishedRun) -> Result<(), String> {
+        let FinishedRun { report, latencies, begin } = finished;
         let latencies = latencies.unwrap_or_else(Latencies::new);
         let timeline = Timeline::new(&report.over_time, latencies, report.seconds);
         let members = self.watch.finish(begin, &timeline);

@@ -430,10 +430,12 @@ fn setup(runs: &[&Run]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::members::Member;
+    use super::super::members::ServerUsage;
     use super::super::timeline::{Latencies, Timeline};
     use super::*;
-    use urd_tools::report::{Kind, Latency, Report, Second, histogram_pairs, latency_histogram};
+    use urd_tools::report::{
+        BenchmarkReport, Latency, RequestKindReport, Second, histogram_pairs, latency_histogram,
+    };
 
     /// A run of `seconds` with a server. Its requests fail in the second second.
     fn run(name: &str, seconds: u64) -> Run {
@@ -456,14 +458,14 @@ mod tests {
         }
         let latency = Latency::of(&histogram);
         let pairs = histogram_pairs(&histogram);
-        let kind = |name: &str| Kind {
+        let kind = |name: &str| RequestKindReport {
             name: name.into(),
             count: 100 * seconds,
             histogram: pairs.clone(),
-            ..Kind::default()
+            ..RequestKindReport::default()
         };
         let timeline = Timeline::new(&over_time, latencies, seconds as f64);
-        let member = Member {
+        let member = ServerUsage {
             endpoint: "a:2379".into(),
             program: "etcd 3.7.1".into(),
             cpu: vec![Some(0.5); seconds as usize],
@@ -471,7 +473,7 @@ mod tests {
             cpu_seconds: Some(seconds as f64 / 2.0),
             error: None,
         };
-        let report = Report {
+        let report = BenchmarkReport {
             workload: "put".into(),
             requests: 100 * seconds,
             errors: 1,
@@ -482,7 +484,7 @@ mod tests {
             over_time,
             kinds: vec![kind("put"), kind("event")],
             histogram: pairs,
-            ..Report::default()
+            ..BenchmarkReport::default()
         };
         Run::new(name.into(), report, timeline, vec![member])
     }

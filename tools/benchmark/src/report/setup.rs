@@ -8,7 +8,7 @@ use std::thread;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Setup {
+pub(crate) struct RunSetup {
     /// The command line without passwords.
     pub(crate) command: String,
     /// Version of the load generator.
@@ -19,11 +19,11 @@ pub(crate) struct Setup {
     pub(crate) started: String,
 }
 
-impl Setup {
-    pub(crate) fn new(started_unix_seconds: u64) -> Setup {
+impl RunSetup {
+    pub(crate) fn new(started_unix_seconds: u64) -> RunSetup {
         let started = i64::try_from(started_unix_seconds).unwrap_or_default();
         let started = DateTime::from_timestamp(started, 0).unwrap_or_default();
-        Setup {
+        RunSetup {
             command: command(std::env::args_os().map(|word| word.to_string_lossy().into_owned())),
             version: format!("benchmark {}", env!("CARGO_PKG_VERSION")),
             machine: machine(),

@@ -148,16 +148,17 @@ async fn answer(
     stream.send_trailers(trailers).ok();
 }
 
-fn benchmark(server: &Server, line: &str) -> Result<Report, String> {
+fn benchmark(server: &Server, line: &str) -> Result<BenchmarkReport, String> {
     benchmark_all(&[server], line)
 }
 
-fn benchmark_all(servers: &[&Server], line: &str) -> Result<Report, String> {
+fn benchmark_all(servers: &[&Server], line: &str) -> Result<BenchmarkReport, String> {
     let endpoints: Vec<String> = servers.iter().map(|server| server.address.to_string()).collect();
     let line = format!("benchmark --endpoints={} {line}", endpoints.join(","));
     let cli = Cli::try_parse_from(line.split_whitespace()).unwrap();
     let endpoints = cli.checked_endpoints().unwrap();
-    run(&cli, &endpoints, &endpoints, Task::new(&cli).unwrap()).map(|finished| finished.report)
+    run(&cli, &endpoints, &endpoints, BenchmarkTask::new(&cli).unwrap())
+        .map(|finished| finished.report)
 }
 
 #[test]

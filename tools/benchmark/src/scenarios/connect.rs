@@ -6,8 +6,8 @@
 //! Each connection uses a port that the kernel does not give out again for a minute, and there are some 28,000. So a
 //! run without limits makes 10,000 connections.
 
-use super::Requests;
-use super::site::{Client, Site};
+use super::RequestScenario;
+use super::site::{LoadClient, ScenarioThread};
 use crate::args::Amount;
 use clap::Args;
 use std::time::Instant;
@@ -21,12 +21,17 @@ pub(crate) struct ConnectArgs {
     resume: bool,
 }
 
-impl Requests for ConnectArgs {
+impl RequestScenario for ConnectArgs {
     fn kind(&self, _: u64) -> &'static str {
         "connection"
     }
 
-    async fn send(&self, site: &Site, client: &Client, _: u64) -> Result<Instant, String> {
+    async fn send(
+        &self,
+        site: &ScenarioThread,
+        client: &LoadClient,
+        _: u64,
+    ) -> Result<Instant, String> {
         let mut dial = site.dial(client).clone();
         if !self.resume {
             dial.encryption = dial.encryption.map(|tls| tls.without_resumption());

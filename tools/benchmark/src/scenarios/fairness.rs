@@ -4,9 +4,9 @@
 //! (`put-alone`, `put-beside`) and the lists. The lists have a thread of their own, which drops the bytes as they arrive.
 
 use super::messages::{put, put_op};
-use super::site::{Method, Site};
-use super::{Running, Scenario};
-use crate::args::{Consistency, Limits};
+use super::site::{Method, ScenarioThread};
+use super::{Scenario, ScenarioFuture};
+use crate::args::{Consistency, LoadLimits};
 use crate::arrivals::Arrival;
 use crate::generate::value;
 use crate::start::{executor, try_join};
@@ -71,9 +71,9 @@ pub(crate) struct FairnessArgs {
 }
 
 impl FairnessArgs {
-    pub(crate) fn limits(&self) -> Limits {
+    pub(crate) fn limits(&self) -> LoadLimits {
         let puts = (self.half.as_secs_f64() * 2.0 * self.rate as f64).ceil() as u64;
-        Limits { rate: self.rate, total: Some(puts), total_default: None }
+        LoadLimits { rate: self.rate, total: Some(puts), total_default: None }
     }
 }
 
@@ -112,7 +112,7 @@ impl Fairness {
     }
 
     /// Writes the keys to list, unless exactly `--keys` exist already.
-    async fn fill(self: &Arc<Self>, site: &Rc<Site>) -> Result<(), String> {
+    async fn fill(self: &Arc<Self>, site: &Rc<ScenarioThread>) -> Result<(), String> {
         let count = RangeRequest { count_only: true, ..self.list() };
         let channel = site.channel(0);
         let (found, _): (RangeResponse, _) = site.call(&channel, Method::Range, &count).await?;
@@ -190,7 +190,7 @@ impl Fairness {
         }
     }
 
-    async fn put(&self, site: &Site, request: Arrival) {
+    async fn put(&self, site: &ScenarioThread, request: Arrival) {
         let kind = if self.is_alone(&request) { ALONE } else { BESIDE };
         let put = put(PUT_KEY.into(), request.number.to_string().into());
         let answered = site.call::<_, PutResponse>(&site.channel(0), Method::Put, &put).await;
@@ -206,7 +206,7 @@ impl Fairness {
     }
 
     /// Records the server's peak resident memory, separately for the time without and with listing clients. Runs until cancelled.
-    async fn watch_memory(self: Arc<Self>, site: Rc<Site>, listers: Arc<AtomicBool>) {
+    async fn watch_memory(self: Arc<Self>, site: Rc<ScenarioThread>, listers: Arc<AtomicBool>) {
         let Some(pid) = self.args.server_pid else { return };
         let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
         let mut peaks = [0_u64; 2];
@@ -218,7 +218,8 @@ impl Fairness {
             };
             let half = usize::from(listers.load(Ordering::SeqCst));
             let name = ["server-bytes-alone", "server-bytes-beside"][half];
-            // `Site::count` adds to a counter in the report. Add only the growth of the peak memory, so that the sum is the peak.
+            // `ScenarioThread::count` adds to a counter in the report. Add only the growth of the peak memory, so that the sum is
+            // the peak.
             site.count(name, bytes.saturating_sub(peaks[half]));
             peaks[half] = peaks[half].max(bytes);
             Timer::new(MEMORY_INTERVAL).await;
@@ -228,7 +229,7 @@ impl Fairness {
 
 impl Listers {
     /// Stops the listing clients, and records their latencies and errors.
-    async fn finish(self, site: &Site) -> Result<(), String> {
+    async fn finish(self, site: &ScenarioThread) -> Result<(), String> {
         self.stops.store(true, Ordering::SeqCst);
         self.begins.store(true, Ordering::SeqCst);
         while !self.thread.is_finished() {
@@ -254,7 +255,7 @@ async fn is_set(flag: &AtomicBool) {
 }
 
 impl Scenario for Fairness {
-    fn run(self: Arc<Self>, site: Rc<Site>) -> Running {
+    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             if site.thread > 0 {
                 // Thread 0 runs the whole scenario. The other threads only join the start barrier, so that the run can begin.

@@ -1,9 +1,9 @@
 //! `gateway`: puts or ranges as JSON over HTTP/1.1, through the server's JSON gateway. Each client keeps its own
 //! connection, without TLS.
 
-use super::site::{Client, Site, within};
-use super::{Running, Scenario};
-use crate::args::{Amount, Common};
+use super::site::{LoadClient, ScenarioThread, within};
+use super::{Scenario, ScenarioFuture};
+use crate::args::{Amount, CommonArgs};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum};
@@ -12,8 +12,8 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use urd_client::http1::{HttpRequest, Session};
-use urd_tools::grpc::transport::Address;
+use urd_client::http1::{HttpRequest, HttpSession};
+use urd_tools::grpc::transport::ResolvedAddress;
 use urd_tools::runtime::TcpStream;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -44,7 +44,7 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    pub(crate) fn new(args: &GatewayArgs, common: &Common) -> Gateway {
+    pub(crate) fn new(args: &GatewayArgs, common: &CommonArgs) -> Gateway {
         let value = STANDARD.encode(vec![b'v'; args.val_size as usize]);
         Gateway { args: args.clone(), timeout: common.dial_timeout(), value }
     }
@@ -61,9 +61,13 @@ impl Gateway {
         HttpRequest { body: body.into(), ..HttpRequest::new("POST", path) }
     }
 
-    async fn connect(&self, site: &Site, client: &Client) -> Result<Connection, String> {
+    async fn connect(
+        &self,
+        site: &ScenarioThread,
+        client: &LoadClient,
+    ) -> Result<Connection, String> {
         let dial = site.dial(client);
-        let Address::Tcp(address) = dial.address else {
+        let ResolvedAddress::Tcp(address) = dial.address else {
             return Err("the gateway is measured over TCP only".into());
         };
         if dial.encryption.is_some() {
@@ -73,14 +77,14 @@ impl Gateway {
             async { TcpStream::connect(address).await.map_err(|error| error.to_string()) };
         let stream = within(self.timeout, "a connection for each client", connected).await?;
         stream.set_nodelay(true).map_err(|error| error.to_string())?;
-        let session = Session::new(stream);
+        let session = HttpSession::new(stream);
         Ok(Connection { session: Cell::new(Some(session)), sent: Cell::new(client.number) })
     }
 }
 
 struct Connection {
     /// The client's HTTP/1.1 connection while it is idle. `None` during a request, and after a failed one.
-    session: Cell<Option<Session<TcpStream>>>,
+    session: Cell<Option<HttpSession<TcpStream>>>,
     /// The number that selects the key of this connection's next request.
     sent: Cell<u64>,
 }
@@ -100,7 +104,7 @@ impl Connection {
 }
 
 impl Scenario for Gateway {
-    fn run(self: Arc<Self>, site: Rc<Site>) -> Running {
+    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             let mut connections = Vec::new();
             for client in site.clients() {
@@ -111,7 +115,7 @@ impl Scenario for Gateway {
                 Operation::Range => "gateway-range",
             };
             site.begin()?;
-            site.drive(async move |_: &Site, client: &Client, _| {
+            site.drive(async move |_: &ScenarioThread, client: &LoadClient, _| {
                 let connection = &connections[client.nth];
                 let number = connection.sent.replace(connection.sent.get() + 1);
                 (kind, connection.ask(self.request(number)).await.map_err(|it| it.to_string()))

@@ -3,9 +3,9 @@
 //! Each client has a stream and a part of the leases, which take turns. The grants are a kind of their own in the
 //! report. One keepalive per client precedes the load and is not in the report.
 
-use super::site::{Client, Method, Site, within};
-use super::{Running, Scenario};
-use crate::args::{Amount, Common};
+use super::site::{LoadClient, Method, ScenarioThread, within};
+use super::{Scenario, ScenarioFuture};
+use crate::args::{Amount, CommonArgs};
 use crate::generate::share;
 use crate::start::try_join;
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use urd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
 };
-use urd_tools::grpc::channel::{Channel, Stream};
+use urd_tools::grpc::channel::{CallStream, Channel};
 use urd_tools::grpc::unary::framed;
 use urd_tools::runtime;
 
@@ -49,11 +49,11 @@ struct Keeper {
     /// Keepalives sent.
     sent: Cell<usize>,
     channel: Rc<Channel>,
-    stream: RefCell<Rc<Stream>>,
+    stream: RefCell<Rc<CallStream>>,
 }
 
 impl LeaseKeepalive {
-    pub(crate) fn new(args: &LeaseKeepaliveArgs, common: &Common) -> Result<Self, String> {
+    pub(crate) fn new(args: &LeaseKeepaliveArgs, common: &CommonArgs) -> Result<Self, String> {
         let clients = u64::from(common.clients);
         let leases = if args.leases == 0 { clients } else { args.leases };
         if leases < clients {
@@ -62,7 +62,7 @@ impl LeaseKeepalive {
         Ok(LeaseKeepalive { leases, clients, ttl: args.ttl, timeout: common.dial_timeout() })
     }
 
-    async fn grant(&self, site: &Site, client: &Client) -> Result<Keeper, String> {
+    async fn grant(&self, site: &ScenarioThread, client: &LoadClient) -> Result<Keeper, String> {
         let mut leases = Vec::new();
         for _ in 0..share(self.leases, self.clients, client.number) {
             let begin = Instant::now();
@@ -79,7 +79,11 @@ impl LeaseKeepalive {
 }
 
 /// Grants a lease and returns its id.
-pub(super) async fn grant(site: &Site, client: &Client, ttl: i64) -> Result<i64, String> {
+pub(super) async fn grant(
+    site: &ScenarioThread,
+    client: &LoadClient,
+    ttl: i64,
+) -> Result<i64, String> {
     let request = LeaseGrantRequest { ttl, id: 0 };
     let granted = site.call(&client.channel, Method::LeaseGrant, &request).await;
     let (response, _): (LeaseGrantResponse, _) =
@@ -90,7 +94,7 @@ pub(super) async fn grant(site: &Site, client: &Client, ttl: i64) -> Result<i64,
     }
 }
 
-fn open(channel: &Channel) -> Stream {
+fn open(channel: &Channel) -> CallStream {
     channel.open(Method::LeaseKeepAlive.path())
 }
 
@@ -125,9 +129,9 @@ impl Keeper {
 }
 
 impl Scenario for LeaseKeepalive {
-    fn run(self: Arc<Self>, site: Rc<Site>) -> Running {
+    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
-            let grant = |client: &Client| {
+            let grant = |client: &LoadClient| {
                 let this = self.clone();
                 let site = site.clone();
                 let client = client.clone();
@@ -135,7 +139,7 @@ impl Scenario for LeaseKeepalive {
             };
             let keepers = try_join(site.clients().iter().map(grant)).await?;
             site.begin()?;
-            site.drive(async move |_: &Site, client: &Client, _| {
+            site.drive(async move |_: &ScenarioThread, client: &LoadClient, _| {
                 ("keepalive", keepers[client.nth].keep_alive().await)
             })
             .await;

@@ -1,6 +1,6 @@
 //! Workloads with several steps or streams. Each file has the flags and the steps of one.
 //!
-//! A scenario checks its flags when it is created. Then it runs once on every thread, with that thread's [`Site`].
+//! A scenario checks its flags when it is created. Then it runs once on every thread, with that thread's [`ScenarioThread`].
 //! The scenario holds the state that threads share.
 
 pub(crate) mod connect;
@@ -20,36 +20,41 @@ pub(crate) mod watch_get;
 pub(crate) mod watch_latency;
 pub(crate) mod watching;
 
-use site::{Client, Site};
+use site::{LoadClient, ScenarioThread};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
 /// The future that runs one thread's part of a scenario.
-pub(crate) type Running = Pin<Box<dyn Future<Output = Result<(), String>>>>;
+pub(crate) type ScenarioFuture = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
 pub(crate) trait Scenario: Send + Sync {
-    /// Prepares this thread's part of the scenario, calls [`Site::begin`], and runs the load.
+    /// Prepares this thread's part of the scenario, calls [`ScenarioThread::begin`], and runs the load.
     ///
     /// Errors during the load are recorded for the report. Only errors that prevent its start are returned.
-    fn run(self: Arc<Self>, site: Rc<Site>) -> Running;
+    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture;
 }
 
 /// A scenario without preparation: its clients only send requests.
-pub(crate) trait Requests: Send + Sync + 'static {
+pub(crate) trait RequestScenario: Send + Sync + 'static {
     /// The name under which the report counts request `number`, such as `txn-put`.
     fn kind(&self, number: u64) -> &'static str;
 
     /// Sends request `number`. Returns the time of the response.
-    async fn send(&self, site: &Site, client: &Client, number: u64) -> Result<Instant, String>;
+    async fn send(
+        &self,
+        site: &ScenarioThread,
+        client: &LoadClient,
+        number: u64,
+    ) -> Result<Instant, String>;
 }
 
-impl<R: Requests> Scenario for R {
-    fn run(self: Arc<Self>, site: Rc<Site>) -> Running {
+impl<R: RequestScenario> Scenario for R {
+    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             site.begin()?;
-            site.drive(async move |site: &Site, client: &Client, request| {
+            site.drive(async move |site: &ScenarioThread, client: &LoadClient, request| {
                 (self.kind(request.number), self.send(site, client, request.number).await)
             })
             .await;

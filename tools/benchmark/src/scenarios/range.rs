@@ -1,7 +1,7 @@
 //! `range --paginate` and `range --stream`: a whole range as one request.
 
-use super::Requests;
-use super::site::{Client, Method, Site};
+use super::RequestScenario;
+use super::site::{LoadClient, Method, ScenarioThread};
 use crate::args::RangeArgs;
 use crate::workload::range_request;
 use bytes::Bytes;
@@ -21,7 +21,7 @@ pub(crate) struct Range {
 }
 
 /// Totals of reading a whole range, in pages or as a stream.
-pub(super) struct Read {
+pub(super) struct RangeTotals {
     pub(super) keys: u64,
     /// Number of pages or `RangeStream` chunks in which the range has arrived.
     pub(super) parts: u64,
@@ -44,12 +44,17 @@ impl Range {
     }
 }
 
-impl Requests for Range {
+impl RequestScenario for Range {
     fn kind(&self, _: u64) -> &'static str {
         if self.stream { "range-stream" } else { "range-pages" }
     }
 
-    async fn send(&self, site: &Site, client: &Client, _: u64) -> Result<Instant, String> {
+    async fn send(
+        &self,
+        site: &ScenarioThread,
+        client: &LoadClient,
+        _: u64,
+    ) -> Result<Instant, String> {
         let (counter, read) = match self.stream {
             true => ("chunks", stream(site, &client.channel, &self.request, &mut drop).await?),
             false => ("pages", pages(site, &client.channel, &self.request, &mut drop).await?),
@@ -62,11 +67,11 @@ impl Requests for Range {
 
 /// Reads a range in pages of `request.limit` keys, all at the revision of the first page.
 pub(super) async fn pages(
-    site: &Site,
+    site: &ScenarioThread,
     channel: &Channel,
     request: &RangeRequest,
     take: Take<'_>,
-) -> Result<Read, String> {
+) -> Result<RangeTotals, String> {
     let mut request = request.clone();
     let mut keys = 0;
     let mut parts = 0;
@@ -86,7 +91,7 @@ pub(super) async fn pages(
         }
         match next {
             Some(key) => request.key = key,
-            None => return Ok(Read { keys, parts, revision: request.revision, at }),
+            None => return Ok(RangeTotals { keys, parts, revision: request.revision, at }),
         }
     }
 }
@@ -98,13 +103,13 @@ fn after(key: &[u8]) -> Bytes {
 
 /// Reads all chunks of a RangeStream.
 pub(super) async fn stream(
-    site: &Site,
+    site: &ScenarioThread,
     channel: &Channel,
     request: &RangeRequest,
     take: Take<'_>,
-) -> Result<Read, String> {
+) -> Result<RangeTotals, String> {
     let stream = channel.stream(Method::RangeStream.path(), framed(request));
-    let mut read = Read { keys: 0, parts: 0, revision: 0, at: Instant::now() };
+    let mut read = RangeTotals { keys: 0, parts: 0, revision: 0, at: Instant::now() };
     loop {
         let message = match stream.next().await {
             Ok(Some(message)) => message,

@@ -1,6 +1,6 @@
 //! `--server-pid` of the workloads with many watchers: the server's memory per watcher.
 
-use super::site::Site;
+use super::site::ScenarioThread;
 use clap::Args;
 use rustix::process::Pid;
 use urd_tools::process::anonymous_bytes;
@@ -25,7 +25,7 @@ impl ServerMemory {
     }
 
     /// Reports the growth of the server's memory divided by `watchers`. Call it once all watchers exist.
-    pub(super) fn count(&self, site: &Site, watchers: u64) {
+    pub(super) fn count(&self, site: &ScenarioThread, watchers: u64) {
         if let Some((pid, before)) = self.0
             && site.thread == 0
             && let Ok(now) = anonymous_bytes(pid)

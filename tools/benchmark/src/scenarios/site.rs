@@ -2,7 +2,7 @@
 
 use crate::arrivals::{Arrival, Arrivals, Claim};
 use crate::failover::{self, FailoverPlan, TryElsewhere};
-use crate::record::Record;
+use crate::record::LoadMeasurements;
 use crate::start::{Gate, LinePlan, connect_all, round_robin};
 use bytes::Bytes;
 use futures_lite::FutureExt;
@@ -11,7 +11,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use urd_tools::grpc::channel::{Answer, Channel};
+use urd_tools::grpc::channel::{CallAnswer, Channel};
 use urd_tools::grpc::connection::Keep;
 use urd_tools::grpc::dial::Dial;
 use urd_tools::grpc::status::CallError;
@@ -61,14 +61,14 @@ pub(crate) struct ThreadPlan {
     /// The settings for `--survive-failover`. `None`: failed requests are not repeated at another member.
     pub(crate) failover: Option<FailoverPlan>,
     /// Collects the latencies, errors and counters of the load thread. It starts empty.
-    pub(crate) record: Record,
+    pub(crate) record: LoadMeasurements,
 }
 
-pub(crate) struct Site {
+pub(crate) struct ScenarioThread {
     pub(crate) thread: usize,
     pub(crate) threads: usize,
     pub(crate) arrivals: Arc<Arrivals>,
-    pub(crate) record: RefCell<Record>,
+    pub(crate) record: RefCell<LoadMeasurements>,
     gate: Arc<Gate>,
     begun: Cell<Begun>,
     /// Whether the scenario has ended this thread's load, so that its clients start no more requests.
@@ -77,7 +77,7 @@ pub(crate) struct Site {
     /// The server of each of the thread's connections.
     dials: Vec<Dial>,
     channels: RefCell<Vec<Rc<Channel>>>,
-    clients: Vec<Client>,
+    clients: Vec<LoadClient>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -90,7 +90,7 @@ enum Begun {
 
 /// A client, which has one open request at a time.
 #[derive(Clone)]
-pub(crate) struct Client {
+pub(crate) struct LoadClient {
     /// The client's index among the clients of its load thread.
     pub(crate) nth: usize,
     /// The client's number in the whole run.
@@ -98,22 +98,26 @@ pub(crate) struct Client {
     pub(crate) channel: Rc<Channel>,
 }
 
-impl Site {
+impl ScenarioThread {
     /// Opens the thread's connections, and distributes its clients over them.
     pub(crate) async fn open(
         plan: ThreadPlan,
         arrivals: Arc<Arrivals>,
         gate: Arc<Gate>,
-    ) -> Result<Rc<Site>, String> {
+    ) -> Result<Rc<ScenarioThread>, String> {
         let ThreadPlan { thread, threads, conns, lines, failover, record } = plan;
         let channels = connect_all(&lines, |dial| connect(dial, failover.clone())).await?;
         let channels: Vec<Rc<Channel>> = channels.into_iter().map(Rc::new).collect();
         let mut clients = Vec::new();
         for (round, line) in round_robin(lines.iter().map(|line| line.clients)) {
             let number = (thread + line * threads + round * conns) as u64;
-            clients.push(Client { nth: clients.len(), number, channel: channels[line].clone() });
+            clients.push(LoadClient {
+                nth: clients.len(),
+                number,
+                channel: channels[line].clone(),
+            });
         }
-        Ok(Rc::new(Site {
+        Ok(Rc::new(ScenarioThread {
             thread,
             threads,
             arrivals,
@@ -132,7 +136,7 @@ impl Site {
     pub(crate) async fn run(
         &self,
         part: impl Future<Output = Result<(), String>>,
-    ) -> Result<Option<Record>, String> {
+    ) -> Result<Option<LoadMeasurements>, String> {
         let outcome = part.await;
         match self.begun.get() {
             Begun::NotYet => {
@@ -142,7 +146,7 @@ impl Site {
             Begun::Never => return Ok(None),
             Begun::Yes => outcome?,
         }
-        let mut record = self.record.replace(Record::new());
+        let mut record = self.record.replace(LoadMeasurements::new());
         for channel in self.channels.borrow().iter() {
             let (sent, received) = channel.traffic();
             record.bytes_sent += sent;
@@ -191,7 +195,7 @@ impl Site {
     }
 
     /// The address and connection settings of the server that `client` uses.
-    pub(crate) fn dial(&self, client: &Client) -> &Dial {
+    pub(crate) fn dial(&self, client: &LoadClient) -> &Dial {
         &self.dials[client.nth % self.dials.len()]
     }
 
@@ -200,7 +204,7 @@ impl Site {
         (self.thread as u64..all).step_by(self.threads)
     }
 
-    pub(crate) fn clients(&self) -> &[Client] {
+    pub(crate) fn clients(&self) -> &[LoadClient] {
         &self.clients
     }
 
@@ -232,14 +236,19 @@ impl Site {
     }
 
     /// One attempt at a call. With `--survive-failover`, disconnects from a member that is silent for too long.
-    async fn answer(&self, channel: &Channel, method: Method, request: &impl Message) -> Answer {
+    async fn answer(
+        &self,
+        channel: &Channel,
+        method: Method,
+        request: &impl Message,
+    ) -> CallAnswer {
         let answer = channel.call(method.path(), framed(request), Keep::Message);
         let Some(failover) = &self.failover else { return answer.await };
         let silence = async {
             let waited = until_silent(channel).await;
             channel.leave();
             let error = format!("no response within {waited:?}");
-            Answer { at: Instant::now(), outcome: Err(CallError::Lost(error)) }
+            CallAnswer { at: Instant::now(), outcome: Err(CallError::Lost(error)) }
         };
         let answer = answer.or(silence).await;
         if answer.outcome.is_ok() && self.has_begun() {
@@ -274,10 +283,15 @@ impl Site {
     /// the request, and the time of the response or an error.
     pub(crate) async fn drive<F>(self: &Rc<Self>, operation: F)
     where
-        F: AsyncFn(&Site, &Client, Arrival) -> (&'static str, Result<Instant, String>) + 'static,
+        F: AsyncFn(
+                &ScenarioThread,
+                &LoadClient,
+                Arrival,
+            ) -> (&'static str, Result<Instant, String>)
+            + 'static,
     {
         let operation = Rc::new(operation);
-        let drive = |client: Client| {
+        let drive = |client: LoadClient| {
             let site = self.clone();
             let operation = operation.clone();
             runtime::spawn_local(async move {
@@ -331,7 +345,7 @@ impl Site {
         request: &Q,
     ) -> Result<(R, Instant), String> {
         let (at, response) = loop {
-            let Answer { at, outcome } = self.answer(channel, method, request).await;
+            let CallAnswer { at, outcome } = self.answer(channel, method, request).await;
             match outcome {
                 Ok(response) => break (at, response),
                 Err(error) => {

@@ -14,9 +14,9 @@
 //!
 //! etcd's lockers (`--stm-locker=lock-client`, `lock-rpc`) are not supported.
 
-use super::Requests;
+use super::RequestScenario;
 use super::messages::{changed_before, get, pair_read, put, put_op, range_op, unchanged_since};
-use super::site::{Client, Method, Site};
+use super::site::{LoadClient, Method, ScenarioThread};
 use crate::args::Amount;
 use crate::generate::{below, key, mixed, value};
 use bytes::Bytes;
@@ -152,7 +152,12 @@ impl Stm {
         transaction
     }
 
-    async fn read(&self, site: &Site, client: &Client, keys: &[Bytes]) -> Result<ReadSet, String> {
+    async fn read(
+        &self,
+        site: &ScenarioThread,
+        client: &LoadClient,
+        keys: &[Bytes],
+    ) -> Result<ReadSet, String> {
         let mut read = ReadSet::default();
         for (nth, key) in keys.iter().enumerate() {
             let pinned = nth > 0 && self.args.isolation.pins_revision();
@@ -169,13 +174,18 @@ impl Stm {
     }
 }
 
-impl Requests for Stm {
+impl RequestScenario for Stm {
     fn kind(&self, _: u64) -> &'static str {
         "stm"
     }
 
     /// Repeats STM transaction `number` until it commits, at most `ATTEMPTS_MAX` times. Returns the time of the last response.
-    async fn send(&self, site: &Site, client: &Client, number: u64) -> Result<Instant, String> {
+    async fn send(
+        &self,
+        site: &ScenarioThread,
+        client: &LoadClient,
+        number: u64,
+    ) -> Result<Instant, String> {
         let keys = self.keys(number);
         let mut read = None;
         for retries in 0..ATTEMPTS_MAX {

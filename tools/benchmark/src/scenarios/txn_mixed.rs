@@ -1,8 +1,8 @@
 //! `txn-mixed`: transactions with one range or one put each, in a ratio.
 
-use super::Requests;
+use super::RequestScenario;
 use super::messages::{put, put_op, range_op};
-use super::site::{Client, Method, Site};
+use super::site::{LoadClient, Method, ScenarioThread};
 use crate::args::{Amount, Consistency, Pairs};
 use crate::generate::{below, mixed};
 use bytes::Bytes;
@@ -79,12 +79,17 @@ impl TxnMixed {
     }
 }
 
-impl Requests for TxnMixed {
+impl RequestScenario for TxnMixed {
     fn kind(&self, number: u64) -> &'static str {
         if self.is_range(number) { "txn-range" } else { "txn-put" }
     }
 
-    async fn send(&self, site: &Site, client: &Client, number: u64) -> Result<Instant, String> {
+    async fn send(
+        &self,
+        site: &ScenarioThread,
+        client: &LoadClient,
+        number: u64,
+    ) -> Result<Instant, String> {
         let success = vec![self.operation(number)];
         let transaction = TxnRequest { success, ..TxnRequest::default() };
         let (_, at): (TxnResponse, _) =

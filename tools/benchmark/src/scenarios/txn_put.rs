@@ -2,9 +2,9 @@
 //!
 //! Newer versions of etcd's benchmark tool compare and retry here, as [`stm`](super::stm) does.
 
-use super::Requests;
+use super::RequestScenario;
 use super::messages::{put, put_op};
-use super::site::{Client, Method, Site};
+use super::site::{LoadClient, Method, ScenarioThread};
 use crate::args::{Amount, Pairs};
 use bytes::Bytes;
 use clap::Args;
@@ -47,12 +47,17 @@ impl TxnPut {
     }
 }
 
-impl Requests for TxnPut {
+impl RequestScenario for TxnPut {
     fn kind(&self, _: u64) -> &'static str {
         "txn"
     }
 
-    async fn send(&self, site: &Site, client: &Client, number: u64) -> Result<Instant, String> {
+    async fn send(
+        &self,
+        site: &ScenarioThread,
+        client: &LoadClient,
+        number: u64,
+    ) -> Result<Instant, String> {
         let transaction = self.transaction(number);
         let (response, at): (TxnResponse, _) =
             site.call(&client.channel, Method::Txn, &transaction).await?;

@@ -2,12 +2,12 @@
 
 use super::messages::put;
 use super::server_memory::{ServerMemory, ServerMemoryArgs};
-use super::site::{Client, Site};
+use super::site::{LoadClient, ScenarioThread};
 use super::watching::{
     Feed, Following, Measure, VALUE_BYTES_MIN, WatcherPlan, WatchingArgs, Writes, value_due,
 };
-use super::{Running, Scenario};
-use crate::args::Limits;
+use super::{Scenario, ScenarioFuture};
+use crate::args::LoadLimits;
 use crate::generate::{below, check_key_size, key, mixed, value};
 use crate::start::try_join;
 use bytes::Bytes;
@@ -63,8 +63,8 @@ pub(crate) struct WatchArgs {
 }
 
 impl WatchArgs {
-    pub(crate) fn limits(&self) -> Limits {
-        Limits { rate: self.put_rate, total: self.put_total, total_default: Some(1000) }
+    pub(crate) fn limits(&self) -> LoadLimits {
+        LoadLimits { rate: self.put_rate, total: self.put_total, total_default: Some(1000) }
     }
 }
 
@@ -131,7 +131,7 @@ impl Watch {
 }
 
 impl Scenario for Watch {
-    fn run(self: Arc<Self>, site: Rc<Site>) -> Running {
+    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             self.writes.writer_comes();
             let plans = |stream| self.watchers(stream);
@@ -142,7 +142,7 @@ impl Scenario for Watch {
             self.memory.count(&site, self.args.streams * self.args.watch_per_stream);
             let following = Following::begin(&site, &self.writes, feeds);
             let this = self.clone();
-            site.drive(async move |site: &Site, client: &Client, request| {
+            site.drive(async move |site: &ScenarioThread, client: &LoadClient, request| {
                 let (key, target) = this.key(request.number);
                 let put = put(key, value_due(request.due_ns, &this.value));
                 ("put", this.writes.put(site, &client.channel, target, &put).await)

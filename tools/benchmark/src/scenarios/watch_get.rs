@@ -5,10 +5,10 @@
 //! the time from each watcher's creation to its last event (catch-up).
 
 use super::messages::{get, put};
-use super::site::{Client, Method, Site};
+use super::site::{LoadClient, Method, ScenarioThread};
 use super::watching::{CREATE, Feed, Following, Measure, WatcherPlan, WatchingArgs, Writes};
-use super::{Running, Scenario};
-use crate::args::Limits;
+use super::{Scenario, ScenarioFuture};
+use crate::args::LoadLimits;
 use crate::generate::share;
 use clap::Args;
 use std::iter::repeat_n;
@@ -44,9 +44,9 @@ pub(crate) struct WatchGetArgs {
 }
 
 impl WatchGetArgs {
-    pub(crate) fn limits(&self) -> Limits {
+    pub(crate) fn limits(&self) -> LoadLimits {
         // The number of gets has no limit: the run ends when the watchers have all events.
-        Limits { rate: self.rate, total: None, total_default: None }
+        LoadLimits { rate: self.rate, total: None, total_default: None }
     }
 }
 
@@ -63,7 +63,7 @@ impl WatchGet {
         WatchGet { args: args.clone(), writes, revision: AtomicI64::new(0) }
     }
 
-    async fn put_events(&self, site: &Site, channel: &Channel) -> Result<(), String> {
+    async fn put_events(&self, site: &ScenarioThread, channel: &Channel) -> Result<(), String> {
         for nth in 0..self.args.events {
             let put = put(WATCHED_KEY.into(), nth.to_string().into());
             let (response, _): (PutResponse, _) = site.call(channel, Method::Put, &put).await?;
@@ -82,7 +82,7 @@ impl WatchGet {
     }
 
     /// Creates this thread's watchers and waits until they have all events.
-    async fn catch_up(self: Arc<Self>, site: Rc<Site>) {
+    async fn catch_up(self: Arc<Self>, site: Rc<ScenarioThread>) {
         let request = WatchCreateRequest {
             key: WATCHED_KEY.into(),
             start_revision: self.revision.load(Ordering::SeqCst),
@@ -104,7 +104,7 @@ impl WatchGet {
         site.stop();
     }
 
-    async fn get(&self, site: &Site, channel: &Channel) -> Result<Instant, String> {
+    async fn get(&self, site: &ScenarioThread, channel: &Channel) -> Result<Instant, String> {
         let get = RangeRequest { serializable: true, ..get(self.args.get_key.clone().into()) };
         let (_, at): (RangeResponse, _) = site.call(channel, Method::Range, &get).await?;
         Ok(at)
@@ -112,7 +112,7 @@ impl WatchGet {
 }
 
 impl Scenario for WatchGet {
-    fn run(self: Arc<Self>, site: Rc<Site>) -> Running {
+    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             let gets = site.another_channel().await?;
             if site.thread == 0 {
@@ -120,7 +120,7 @@ impl Scenario for WatchGet {
             }
             site.begin()?;
             let watching = runtime::spawn_local(self.clone().catch_up(site.clone()));
-            site.drive(async move |site: &Site, _: &Client, _| {
+            site.drive(async move |site: &ScenarioThread, _: &LoadClient, _| {
                 ("get", self.get(site, &gets).await)
             })
             .await;

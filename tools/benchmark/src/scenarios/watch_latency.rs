@@ -5,12 +5,12 @@
 
 use super::messages::put;
 use super::server_memory::{ServerMemory, ServerMemoryArgs};
-use super::site::Site;
+use super::site::ScenarioThread;
 use super::watching::{
     EVENT, Feed, Following, Measure, VALUE_BYTES_MIN, WatcherPlan, WatchingArgs, Writes, value_due,
 };
-use super::{Running, Scenario};
-use crate::args::Limits;
+use super::{Scenario, ScenarioFuture};
+use crate::args::LoadLimits;
 use crate::generate::value;
 use crate::start::try_join;
 use bytes::Bytes;
@@ -59,8 +59,8 @@ pub(crate) struct WatchLatencyArgs {
 }
 
 impl WatchLatencyArgs {
-    pub(crate) fn limits(&self) -> Limits {
-        Limits { rate: self.put_rate, total: self.put_total, total_default: Some(1000) }
+    pub(crate) fn limits(&self) -> LoadLimits {
+        LoadLimits { rate: self.put_rate, total: self.put_total, total_default: Some(1000) }
     }
 }
 
@@ -89,7 +89,7 @@ impl WatchLatency {
     }
 
     /// Sends the benchmark's puts on schedule, each only after all watchers have received the previous put's event.
-    async fn put_all(&self, site: &Site, channel: &Channel, following: &Following) {
+    async fn put_all(&self, site: &ScenarioThread, channel: &Channel, following: &Following) {
         let events_per_put = self.args.streams * self.args.watchers_per_stream;
         let mut expected = 0;
         while let Some(request) = site.next().await {
@@ -114,7 +114,7 @@ impl WatchLatency {
 }
 
 impl Scenario for WatchLatency {
-    fn run(self: Arc<Self>, site: Rc<Site>) -> Running {
+    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             let puts = match site.thread {
                 0 => Some(site.another_channel().await?),

@@ -6,7 +6,7 @@
 //! Every write has its own revision. So the events of a watcher must have ascending revisions, and their number must equal
 //! the number of acknowledged writes to its key or prefix.
 
-use super::site::{Method, Site, within};
+use super::site::{Method, ScenarioThread, within};
 use bytes::Bytes;
 use clap::Args;
 use prost::Message as _;
@@ -21,7 +21,7 @@ use urd_proto::etcdserverpb::{
     watch_request::RequestUnion,
 };
 use urd_proto::mvccpb::Event;
-use urd_tools::grpc::channel::{Channel, Message, Stream};
+use urd_tools::grpc::channel::{CallStream, Channel, StreamMessage};
 use urd_tools::grpc::unary::framed;
 use urd_tools::runtime::{self, Timer};
 
@@ -97,7 +97,7 @@ impl Writes {
     /// Sends a put, and records that the watchers of `target` must get one more event. Returns the time of the response.
     pub(super) async fn put(
         &self,
-        site: &Site,
+        site: &ScenarioThread,
         channel: &Channel,
         target: usize,
         put: &PutRequest,
@@ -180,7 +180,7 @@ pub(super) struct WatcherPlan {
 
 /// The watchers of one stream.
 pub(super) struct Feed {
-    stream: Stream,
+    stream: CallStream,
     watchers: RefCell<Vec<Watcher>>,
 }
 
@@ -195,7 +195,7 @@ struct Watcher {
 impl Feed {
     /// Opens this thread's share of the run's watch streams, each in a task that creates the watchers of `plans(stream)`.
     pub(super) fn open_all<P: Iterator<Item = WatcherPlan> + 'static>(
-        site: &Rc<Site>,
+        site: &Rc<ScenarioThread>,
         writes: &Arc<Writes>,
         streams: u64,
         args: WatchingArgs,
@@ -217,7 +217,7 @@ impl Feed {
     /// Creates a watcher on this stream for each of `plans`, one at a time, and records how long each creation takes.
     async fn create(
         &self,
-        site: &Site,
+        site: &ScenarioThread,
         writes: &Writes,
         plans: impl Iterator<Item = WatcherPlan>,
         timeout: Duration,
@@ -248,7 +248,7 @@ impl Feed {
     }
 
     /// Receives watch events until the stream ends or a check fails, such as for a duplicate event. Returns the error text.
-    pub(super) async fn receive_events(&self, site: &Site, writes: &Writes) -> String {
+    pub(super) async fn receive_events(&self, site: &ScenarioThread, writes: &Writes) -> String {
         loop {
             let taken = self.next().await.and_then(|message| self.absorb(site, writes, message));
             if let Err(error) = taken {
@@ -257,7 +257,7 @@ impl Feed {
         }
     }
 
-    async fn next(&self) -> Result<Message, String> {
+    async fn next(&self) -> Result<StreamMessage, String> {
         let next = self.stream.next().await.map_err(|error| format!("watch: {error}"))?;
         next.ok_or_else(|| "watch: the server ended the stream".into())
     }
@@ -265,11 +265,11 @@ impl Feed {
     /// Checks and times the events of a watch response. Returns the watch id if the response confirms a creation.
     fn absorb(
         &self,
-        site: &Site,
+        site: &ScenarioThread,
         writes: &Writes,
-        message: Message,
+        message: StreamMessage,
     ) -> Result<Option<i64>, String> {
-        let Message { at, bytes } = message;
+        let StreamMessage { at, bytes } = message;
         site.record.borrow_mut().message_bytes += bytes.len() as u64;
         let response = WatchResponse::decode(Bytes::from(bytes));
         let response = response.map_err(|error| format!("malformed watch response: {error}"))?;
@@ -312,7 +312,7 @@ impl Feed {
 }
 
 /// Records the delay from a write's response until its event arrived at `at`; with `FromPutToo`, also from the put's due time.
-pub(super) fn time(site: &Site, writes: &Writes, event: &Event, at: Instant) {
+pub(super) fn time(site: &ScenarioThread, writes: &Writes, event: &Event, at: Instant) {
     let Some(pair) = &event.kv else { return };
     let moment = |ns| site.arrivals.start() + Duration::from_nanos(ns);
     match writes.times.of(pair.mod_revision) {
@@ -339,7 +339,11 @@ pub(super) struct Following {
 }
 
 impl Following {
-    pub(super) fn begin(site: &Rc<Site>, writes: &Arc<Writes>, feeds: Vec<Feed>) -> Following {
+    pub(super) fn begin(
+        site: &Rc<ScenarioThread>,
+        writes: &Arc<Writes>,
+        feeds: Vec<Feed>,
+    ) -> Following {
         let feeds: Vec<_> = feeds.into_iter().map(Rc::new).collect();
         let broken = Rc::new(Cell::new(false));
         let follow = |feed: &Rc<Feed>| {
@@ -363,7 +367,7 @@ impl Following {
     }
 
     /// Waits for the events of all writes, until none has arrived for `timeout`. Then checks each watcher's number of events.
-    pub(super) async fn finish(self, site: &Site, writes: &Writes, timeout: Duration) {
+    pub(super) async fn finish(self, site: &ScenarioThread, writes: &Writes, timeout: Duration) {
         let mut before = 0;
         let mut deadline = Instant::now() + timeout;
         while !self.broken.get() {

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use urd_runtime::{self as runtime, Timer};
 
-use super::connection::{Connection, Finished, Keep, Response};
+use super::connection::{CallResponse, Connection, FinishedCall, Keep};
 use super::dial::{Connected, Dial};
 use super::login::Token;
 use super::status::{CallError, RETRIES_MAX};
@@ -35,15 +35,15 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// The outcome of a call.
 #[derive(Debug)]
-pub struct Answer {
+pub struct CallAnswer {
     /// When the response arrived, or the call failed.
     pub at: Instant,
-    pub outcome: Result<Response, CallError>,
+    pub outcome: Result<CallResponse, CallError>,
 }
 
 /// A message of a stream.
 #[derive(Debug)]
-pub struct Message {
+pub struct StreamMessage {
     /// When the message arrived.
     pub at: Instant,
     pub bytes: Vec<u8>,
@@ -55,7 +55,7 @@ pub struct Channel {
     _driver: runtime::Task<()>,
 }
 
-pub struct Stream {
+pub struct CallStream {
     shared: Rc<Shared>,
     call: Rc<Call>,
 }
@@ -115,8 +115,8 @@ struct CallState {
     /// The id of the call's HTTP/2 stream, once the call has started.
     stream: Option<u32>,
     retries: u8,
-    inbox: VecDeque<Message>,
-    end: Option<Answer>,
+    inbox: VecDeque<StreamMessage>,
+    end: Option<CallAnswer>,
     waker: Option<Waker>,
 }
 
@@ -182,7 +182,7 @@ impl Channel {
     }
 
     /// Makes a unary call. `path` indexes the gRPC methods given to `Endpoint::dial`. `request` begins with gRPC's 5-byte prefix.
-    pub async fn call(&self, path: usize, request: Vec<u8>, keep: Keep) -> Answer {
+    pub async fn call(&self, path: usize, request: Vec<u8>, keep: Keep) -> CallAnswer {
         let call = self.shared.begin(path, request, keep, false);
         poll_fn(|cx| {
             let mut state = call.state.borrow_mut();
@@ -195,19 +195,19 @@ impl Channel {
     }
 
     /// Makes a server-streaming call. `path` indexes the gRPC methods given to `Endpoint::dial`.
-    pub fn stream(&self, path: usize, request: Vec<u8>) -> Stream {
+    pub fn stream(&self, path: usize, request: Vec<u8>) -> CallStream {
         let call = self.shared.begin(path, request, Keep::Each, false);
-        Stream { shared: self.shared.clone(), call }
+        CallStream { shared: self.shared.clone(), call }
     }
 
     /// Opens a bidirectional stream. `path` indexes the gRPC methods given to `Endpoint::dial`.
-    pub fn open(&self, path: usize) -> Stream {
+    pub fn open(&self, path: usize) -> CallStream {
         let call = self.shared.begin(path, Vec::new(), Keep::Each, true);
-        Stream { shared: self.shared.clone(), call }
+        CallStream { shared: self.shared.clone(), call }
     }
 }
 
-impl Stream {
+impl CallStream {
     /// Sends a message, which begins with gRPC's 5-byte prefix. Does nothing if the stream has ended:
     /// [`next`](Self::next) returns the reason.
     pub fn send(&self, message: &[u8]) {
@@ -224,7 +224,7 @@ impl Stream {
     }
 
     /// The next message. `None` if the server has ended the stream with the status OK.
-    pub async fn next(&self) -> Result<Option<Message>, CallError> {
+    pub async fn next(&self) -> Result<Option<StreamMessage>, CallError> {
         poll_fn(|cx| {
             let mut state = self.call.state.borrow_mut();
             match (state.inbox.pop_front(), &state.end) {
@@ -252,9 +252,9 @@ impl CallState {
 
 impl Call {
     /// Ends the call and wakes the task that waits for it.
-    fn end(&self, at: Instant, outcome: Result<Response, CallError>) {
+    fn end(&self, at: Instant, outcome: Result<CallResponse, CallError>) {
         let mut state = self.state.borrow_mut();
-        state.end = Some(Answer { at, outcome });
+        state.end = Some(CallAnswer { at, outcome });
         state.wake();
     }
 }
@@ -386,11 +386,11 @@ impl Shared {
         for arrived in messages {
             if let Some(call) = link.streams.get(&arrived.stream) {
                 let mut state = call.state.borrow_mut();
-                state.inbox.push_back(Message { at, bytes: arrived.message });
+                state.inbox.push_back(StreamMessage { at, bytes: arrived.message });
                 state.wake();
             }
         }
-        for Finished { context: call, outcome } in finished {
+        for FinishedCall { context: call, outcome } in finished {
             let mut state = call.state.borrow_mut();
             if let Some(stream) = state.stream.take() {
                 link.streams.remove(&stream);

@@ -19,17 +19,17 @@
 
 use super::login::Token;
 use super::request_head::{HeadEncoder, RequestHead};
-use super::response::Incoming;
-pub use super::response::{Keep, MESSAGE_HEAD_BYTES, Response};
+use super::response::IncomingResponse;
+pub use super::response::{CallResponse, Keep, MESSAGE_HEAD_BYTES};
 use super::status::CallError;
 use super::window::{Windows, put_settings, put_update};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 use urd_proto::http2::frame::{
-    ErrorCode, HEAD_BYTES, Head, PAYLOAD_BYTES_MAX, PREFACE, STREAM_ID_MAX, WINDOW_DEFAULT,
+    ErrorCode, FrameHeader, HEAD_BYTES, PAYLOAD_BYTES_MAX, PREFACE, STREAM_ID_MAX, WINDOW_DEFAULT,
     WINDOW_MAX, flag, kind, setting,
 };
-use urd_proto::http2::hpack::{Decoder, Fields, HeaderError};
+use urd_proto::http2::hpack::{HeaderDecoder, HeaderError, HeaderFields};
 
 /// Limit of a header block in several CONTINUATION frames.
 const HEADER_BLOCK_BYTES_MAX: usize = 64 * 1024;
@@ -49,14 +49,14 @@ pub enum ConnectionError {
 
 /// The outcome of a gRPC call, with the `context` value that the caller passed when it started the call.
 #[derive(Debug)]
-pub struct Finished<T> {
+pub struct FinishedCall<T> {
     pub context: T,
-    pub outcome: Result<Response, CallError>,
+    pub outcome: Result<CallResponse, CallError>,
 }
 
 /// A message of a streaming response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Arrived {
+pub struct ArrivedMessage {
     pub stream: u32,
     pub message: Vec<u8>,
 }
@@ -103,7 +103,7 @@ impl Hasher for StreamIdHasher {
     }
 }
 
-type StreamMap<T> = HashMap<u32, Incoming<T>, BuildHasherDefault<StreamIdHasher>>;
+type StreamMap<T> = HashMap<u32, IncomingResponse<T>, BuildHasherDefault<StreamIdHasher>>;
 
 pub struct Connection<T> {
     head: HeadEncoder,
@@ -121,14 +121,14 @@ pub struct Connection<T> {
     open_ended: BTreeMap<u32, Upload>,
     windows: Windows,
     /// The frame header and the bytes so far of an HTTP/2 header block that waits for CONTINUATION frames.
-    continued: Option<(Head, Vec<u8>)>,
+    continued: Option<(FrameHeader, Vec<u8>)>,
     /// The encoded trailers of the last successful response. Equal trailers are not decoded again.
     trailers_ok: Vec<u8>,
     /// The encoded headers of the last successful response. Equal headers are not decoded again.
     headers_ok: Vec<u8>,
     draining: bool,
-    finished: Vec<Finished<T>>,
-    arrived: Vec<Arrived>,
+    finished: Vec<FinishedCall<T>>,
+    arrived: Vec<ArrivedMessage>,
 }
 
 impl<T> Connection<T> {
@@ -199,12 +199,12 @@ impl<T> Connection<T> {
     }
 
     /// Moves the ended gRPC calls into `finished`, a buffer that the caller can reuse.
-    pub fn take_finished(&mut self, finished: &mut Vec<Finished<T>>) {
+    pub fn take_finished(&mut self, finished: &mut Vec<FinishedCall<T>>) {
         finished.append(&mut self.finished);
     }
 
     /// Moves the received messages of streaming calls into `messages`. Messages of one stream are in order.
-    pub fn take_messages(&mut self, messages: &mut Vec<Arrived>) {
+    pub fn take_messages(&mut self, messages: &mut Vec<ArrivedMessage>) {
         messages.append(&mut self.arrived);
     }
 
@@ -262,11 +262,15 @@ impl<T> Connection<T> {
         self.draining |= self.stream_next > STREAM_ID_MAX;
 
         let block = self.head.block(path);
-        let head =
-            Head { length: block.len(), kind: kind::HEADERS, flags: flag::END_HEADERS, stream };
+        let head = FrameHeader {
+            length: block.len(),
+            kind: kind::HEADERS,
+            flags: flag::END_HEADERS,
+            stream,
+        };
         head.put(&mut self.output);
         self.output.extend_from_slice(block);
-        self.streams.insert(stream, Incoming::new(context, keep));
+        self.streams.insert(stream, IncomingResponse::new(context, keep));
         stream
     }
 
@@ -288,7 +292,7 @@ impl<T> Connection<T> {
     /// fewer than [`RECEIVE_BYTES_MIN`], again when more have arrived.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<usize, ConnectionError> {
         let mut parsed = 0;
-        while let Some(head) = Head::parse(&bytes[parsed..]) {
+        while let Some(head) = FrameHeader::parse(&bytes[parsed..]) {
             if head.length > PAYLOAD_BYTES_MAX {
                 return Err(ConnectionError::Protocol("frame larger than allowed"));
             }
@@ -300,7 +304,7 @@ impl<T> Connection<T> {
         Ok(parsed)
     }
 
-    fn frame(&mut self, head: Head, payload: &[u8]) -> Result<(), ConnectionError> {
+    fn frame(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
         if self.continued.is_some() && head.kind != kind::CONTINUATION {
             return Err(ConnectionError::Protocol("header block interrupted"));
         }
@@ -323,13 +327,13 @@ impl<T> Connection<T> {
         }
     }
 
-    fn data(&mut self, head: Head, payload: &[u8]) -> Result<(), ConnectionError> {
+    fn data(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
         // The whole payload counts for flow control, including padding and data of ended streams.
         self.windows.on_data(head.length as u32, &mut self.output);
         let payload = without_padding(head, payload)?;
         let Some(incoming) = self.streams.get_mut(&head.stream) else { return Ok(()) };
         let stream = head.stream;
-        let arrived = |message| self.arrived.push(Arrived { stream, message });
+        let arrived = |message| self.arrived.push(ArrivedMessage { stream, message });
         let outcome = match incoming.body.receive(payload, arrived) {
             Err(error) => Err(error),
             Ok(()) if !head.has(flag::END_STREAM) => {
@@ -349,7 +353,7 @@ impl<T> Connection<T> {
         Ok(())
     }
 
-    fn headers(&mut self, head: Head, payload: &[u8]) -> Result<(), ConnectionError> {
+    fn headers(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
         let mut block = without_padding(head, payload)?;
         if head.has(flag::PRIORITY) {
             let short = ConnectionError::Protocol("HEADERS too short for its priority");
@@ -363,7 +367,7 @@ impl<T> Connection<T> {
         }
     }
 
-    fn continuation(&mut self, head: Head, payload: &[u8]) -> Result<(), ConnectionError> {
+    fn continuation(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
         let Some((first, mut block)) = self.continued.take() else {
             return Err(ConnectionError::Protocol("CONTINUATION without HEADERS"));
         };
@@ -380,7 +384,7 @@ impl<T> Connection<T> {
     }
 
     /// Handles a complete header block: the headers or the trailers of a response.
-    fn header_block(&mut self, head: Head, block: &[u8]) -> Result<(), ConnectionError> {
+    fn header_block(&mut self, head: FrameHeader, block: &[u8]) -> Result<(), ConnectionError> {
         let Some(incoming) = self.streams.get_mut(&head.stream) else {
             // Skip the headers of a stream that was reset. That is safe, as the client has no HPACK dynamic table to update.
             return Ok(());
@@ -391,8 +395,8 @@ impl<T> Connection<T> {
         let checked = if known_good {
             Ok(())
         } else {
-            let mut fields = Fields::new(HEADER_BLOCK_BYTES_MAX);
-            Decoder::new(0).decode(block, &mut fields)?;
+            let mut fields = HeaderFields::new(HEADER_BLOCK_BYTES_MAX);
+            HeaderDecoder::new(0).decode(block, &mut fields)?;
             let checked = super::status::check_block(&fields, ends, incoming.begun);
             // Cache a valid header block, to skip decoding an equal one. gRPC's Trailers-Only responses bypass the cache: a block
             // that is valid as trailers may be invalid as a whole response.
@@ -419,7 +423,7 @@ impl<T> Connection<T> {
         Ok(())
     }
 
-    fn reset(&mut self, head: Head, payload: &[u8]) -> Result<(), ConnectionError> {
+    fn reset(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
         let code = ErrorCode(take_u32(payload, "RST_STREAM of the wrong size")?);
         let error = match code {
             ErrorCode::REFUSED_STREAM => CallError::Unprocessed,
@@ -429,7 +433,7 @@ impl<T> Connection<T> {
         Ok(())
     }
 
-    fn settings(&mut self, head: Head, payload: &[u8]) -> Result<(), ConnectionError> {
+    fn settings(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
         if head.has(flag::ACK) {
             return Ok(());
         }
@@ -461,7 +465,7 @@ impl<T> Connection<T> {
         Ok(())
     }
 
-    fn ping(&mut self, head: Head, payload: &[u8]) -> Result<(), ConnectionError> {
+    fn ping(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
         if head.has(flag::ACK) {
             self.windows.on_pong(payload, &mut self.output);
             return Ok(());
@@ -478,7 +482,8 @@ impl<T> Connection<T> {
                 "the server sends PING or SETTINGS without reading the responses",
             ));
         }
-        Head { length: payload.len(), kind, flags: flag::ACK, stream: 0 }.put(&mut self.output);
+        FrameHeader { length: payload.len(), kind, flags: flag::ACK, stream: 0 }
+            .put(&mut self.output);
         self.output.extend_from_slice(payload);
         Ok(())
     }
@@ -502,7 +507,7 @@ impl<T> Connection<T> {
         Ok(())
     }
 
-    fn window_update(&mut self, head: Head, payload: &[u8]) -> Result<(), ConnectionError> {
+    fn window_update(&mut self, head: FrameHeader, payload: &[u8]) -> Result<(), ConnectionError> {
         let increment = take_u32(payload, "WINDOW_UPDATE of the wrong size")? & STREAM_ID_MAX;
         if head.stream == 0 {
             self.send_window += i64::from(increment);
@@ -522,14 +527,14 @@ impl<T> Connection<T> {
 
     /// Sends RST_STREAM: the response is not needed any more.
     fn put_reset(&mut self, stream: u32) {
-        Head { length: 4, kind: kind::RST_STREAM, flags: 0, stream }.put(&mut self.output);
+        FrameHeader { length: 4, kind: kind::RST_STREAM, flags: 0, stream }.put(&mut self.output);
         self.output.extend_from_slice(&ErrorCode::CANCEL.0.to_be_bytes());
     }
 
-    fn finish(&mut self, stream: u32, outcome: Result<Response, CallError>) {
+    fn finish(&mut self, stream: u32, outcome: Result<CallResponse, CallError>) {
         self.open_ended.remove(&stream);
         if let Some(incoming) = self.streams.remove(&stream) {
-            self.finished.push(Finished { context: incoming.context, outcome });
+            self.finished.push(FinishedCall { context: incoming.context, outcome });
         }
     }
 }
@@ -565,7 +570,7 @@ impl Upload {
 pub const RECEIVE_BYTES_MIN: usize = HEAD_BYTES + PAYLOAD_BYTES_MAX;
 
 fn put_data(output: &mut Vec<u8>, stream: u32, payload: &[u8], flags: u8) {
-    Head { length: payload.len(), kind: kind::DATA, flags, stream }.put(output);
+    FrameHeader { length: payload.len(), kind: kind::DATA, flags, stream }.put(output);
     output.extend_from_slice(payload);
 }
 
@@ -574,7 +579,7 @@ fn take_u32(payload: &[u8], wrong: &'static str) -> Result<u32, ConnectionError>
     Ok(u32::from_be_bytes(bytes))
 }
 
-fn without_padding(head: Head, payload: &[u8]) -> Result<&[u8], ConnectionError> {
+fn without_padding(head: FrameHeader, payload: &[u8]) -> Result<&[u8], ConnectionError> {
     if !head.has(flag::PADDED) {
         return Ok(payload);
     }

@@ -8,9 +8,9 @@ use futures_lite::FutureExt;
 use urd_runtime::{self as runtime, Timer};
 
 use super::connection::Connection;
-use super::login::Login;
+use super::login::SharedLogin;
 use super::request_head::RequestHead;
-use super::transport::{Address, Transport, TransportError};
+use super::transport::{ResolvedAddress, Transport, TransportError};
 use crate::tls::Encryption;
 
 /// Pauses between attempts to reconnect double from `PAUSE_MIN` to `PAUSE_MAX`.
@@ -22,7 +22,7 @@ const BRIEF_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 /// A server to connect to, the calls to make there, and a timeout.
 #[derive(Clone, Debug)]
 pub struct Dial {
-    pub address: Address,
+    pub address: ResolvedAddress,
     /// The server's `host:port`, which is resolved again if connecting to `address` fails. `None` for a unix socket.
     pub name: Option<String>,
     pub head: RequestHead,
@@ -30,7 +30,7 @@ pub struct Dial {
     /// The TLS settings. `None` for a connection without TLS.
     pub encryption: Option<Encryption>,
     /// The source of the auth token that each request carries. `None` without credentials.
-    pub login: Option<Arc<Login>>,
+    pub login: Option<Arc<SharedLogin>>,
 }
 
 /// An open socket with its HTTP/2 state. `T` is the context of each call.
@@ -42,7 +42,7 @@ pub struct Connected<T> {
 impl Dial {
     /// Connection settings without TLS and without a login.
     #[cfg(test)]
-    pub fn plain(address: Address, head: RequestHead, timeout: Duration) -> Dial {
+    pub fn plain(address: ResolvedAddress, head: RequestHead, timeout: Duration) -> Dial {
         Dial { address, name: None, head, timeout, encryption: None, login: None }
     }
 
@@ -89,17 +89,21 @@ impl Dial {
     }
 
     /// The addresses to which `name` resolves now, other than `address`.
-    async fn other_addresses(&self) -> Vec<Address> {
+    async fn other_addresses(&self) -> Vec<ResolvedAddress> {
         let name = self.name.clone().filter(|name| name.parse::<SocketAddr>().is_err());
         let Some(name) = name else { return Vec::new() };
         let looked_up = move || name.to_socket_addrs().map(Iterator::collect::<Vec<_>>);
         let found = runtime::spawn_blocking(looked_up).await.unwrap_or_default();
-        found.into_iter().map(Address::Tcp).filter(|address| *address != self.address).collect()
+        found
+            .into_iter()
+            .map(ResolvedAddress::Tcp)
+            .filter(|address| *address != self.address)
+            .collect()
     }
 
     async fn connect_to<T>(
         &self,
-        address: &Address,
+        address: &ResolvedAddress,
         timeout: Duration,
     ) -> Result<Connected<T>, TransportError> {
         let connected = async {

@@ -7,22 +7,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::dial::Dial;
-use super::login::Login;
+use super::login::SharedLogin;
 use super::request_head::RequestHead;
-use super::transport::Address;
-use crate::target::{ServerAddress, Target, TargetError};
+use super::transport::ResolvedAddress;
+use crate::target::{EndpointTarget, ServerAddress, TargetError};
 use crate::tls::{ClientTls, Encryption, HTTP_2, TlsError};
 
 const PORT_DEFAULT: u16 = 2379;
 
-/// A gRPC server's address, with the TLS settings and the login for it. [`Target`] has the accepted address syntax.
+/// A gRPC server's address, with the TLS settings and the login for it. [`EndpointTarget`] has the accepted address syntax.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     /// `host:port`, also the `:authority` of requests.
     pub authority: String,
     server: ServerAddress,
     encryption: Option<Encryption>,
-    login: Option<Arc<Login>>,
+    login: Option<Arc<SharedLogin>>,
 }
 
 /// Why an endpoint is unusable.
@@ -51,7 +51,7 @@ impl FromStr for Endpoint {
 
 impl Endpoint {
     pub fn new(text: &str, tls: &ClientTls) -> Result<Endpoint, EndpointError> {
-        let target: Target =
+        let target: EndpointTarget =
             text.parse().map_err(|error| EndpointError::Target(text.into(), error))?;
         let encryption = tls.encryption(&target, &target);
         let encryption = encryption.map_err(|error| EndpointError::Tls(text.into(), error))?;
@@ -65,7 +65,7 @@ impl Endpoint {
     }
 
     /// Returns this endpoint with a login, whose token is sent with each request.
-    pub fn with_login(self, login: Option<Arc<Login>>) -> Endpoint {
+    pub fn with_login(self, login: Option<Arc<SharedLogin>>) -> Endpoint {
         Endpoint { login, ..self }
     }
 
@@ -94,14 +94,14 @@ impl Endpoint {
     }
 
     /// The first address of the host.
-    fn resolve(&self) -> Result<Address, EndpointError> {
+    fn resolve(&self) -> Result<ResolvedAddress, EndpointError> {
         if let ServerAddress::Unix(path) = &self.server {
-            return Ok(Address::Unix(path.clone()));
+            return Ok(ResolvedAddress::Unix(path.clone()));
         }
         let unresolved =
             |error| EndpointError::Unresolved { authority: self.authority.clone(), error };
         let mut addresses = self.authority.to_socket_addrs().map_err(unresolved)?;
-        let first = addresses.next().map(Address::Tcp);
+        let first = addresses.next().map(ResolvedAddress::Tcp);
         first.ok_or_else(|| unresolved(ErrorKind::AddrNotAvailable.into()))
     }
 }
@@ -135,7 +135,7 @@ mod tests {
         assert_eq!(authority("http://[::1]:7"), "[::1]:7");
         assert_eq!(authority("[::1]"), "[::1]:2379");
         let unix: Endpoint = "unix:///run/urd".parse().unwrap();
-        assert_eq!(unix.resolve().unwrap(), Address::Unix("/run/urd".into()));
+        assert_eq!(unix.resolve().unwrap(), ResolvedAddress::Unix("/run/urd".into()));
     }
 
     #[test]

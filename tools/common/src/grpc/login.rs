@@ -5,16 +5,16 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::login::{Credentials, Secret};
+use crate::login::{ClientCredentials, Secret};
 
 #[derive(Debug)]
-pub struct Login {
-    pub(super) credentials: Credentials,
-    pub(super) state: Mutex<State>,
+pub struct SharedLogin {
+    pub(super) credentials: ClientCredentials,
+    pub(super) state: Mutex<TokenState>,
 }
 
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct TokenState {
     pub(super) token: Token,
     /// Whether a task is logging in to renew the shared auth token. Other tasks wait for that token.
     pub(super) renewing: bool,
@@ -28,12 +28,12 @@ pub struct Token {
     pub number: u64,
 }
 
-impl Login {
+impl SharedLogin {
     pub fn token(&self) -> Token {
         self.state().token.clone()
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, TokenState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

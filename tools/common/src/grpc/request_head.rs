@@ -223,7 +223,7 @@ fn put_reference(block: &mut Vec<u8>, entered: usize, nth: usize) {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use urd_proto::http2::hpack::{Decoder, Fields};
+    use urd_proto::http2::hpack::{HeaderDecoder, HeaderFields};
 
     use super::*;
 
@@ -238,8 +238,8 @@ mod tests {
         encoder.block(path).to_vec()
     }
 
-    fn decode(decoder: &mut Decoder, block: &[u8]) -> Vec<(String, String)> {
-        let mut fields = Fields::new(16384);
+    fn decode(decoder: &mut HeaderDecoder, block: &[u8]) -> Vec<(String, String)> {
+        let mut fields = HeaderFields::new(16384);
         decoder.decode(block, &mut fields).unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         fields.iter().map(|(name, value)| (text(name), text(value))).collect()
@@ -263,7 +263,7 @@ mod tests {
     #[test]
     fn all_encodings_of_headers_have_the_same_content() {
         let mut encoder = encoder(&[PUT, RANGE]);
-        let mut decoder = Decoder::new(TABLE_BYTES_DEFAULT);
+        let mut decoder = HeaderDecoder::new(TABLE_BYTES_DEFAULT);
         // Both orders: each path before and after the other path's entry.
         for path in [0, 0, 1, 0, 1, 1] {
             let block = block(&mut encoder, path);
@@ -282,7 +282,7 @@ mod tests {
     fn watches_require_a_leader() {
         const WATCH: &str = "/etcdserverpb.Watch/Watch";
         let mut encoder = encoder(&[PUT, WATCH]);
-        let mut decoder = Decoder::new(TABLE_BYTES_DEFAULT);
+        let mut decoder = HeaderDecoder::new(TABLE_BYTES_DEFAULT);
         let with_leader = [expected(WATCH), vec![("hasleader".into(), "true".into())]].concat();
         for round in 0..4 {
             if round == 2 {
@@ -301,7 +301,7 @@ mod tests {
         let with =
             |path, token: &str| [expected(path), vec![("token".into(), token.into())]].concat();
         let mut encoder = encoder(&[PUT, RANGE]);
-        let mut decoder = Decoder::new(TABLE_BYTES_DEFAULT);
+        let mut decoder = HeaderDecoder::new(TABLE_BYTES_DEFAULT);
         assert_eq!(decode(&mut decoder, &block(&mut encoder, 0)), expected(PUT));
         for (number, text) in ["a.1", "b.22"].into_iter().enumerate() {
             encoder.set_token(token(text.into(), number as u64));
@@ -327,7 +327,7 @@ mod tests {
         let first = block(&mut encoder, 0);
         let second = block(&mut encoder, 0);
         assert_eq!(first, [&[TABLE_RESIZE_TO_0][..], &second].concat());
-        assert_eq!(decode(&mut Decoder::new(0), &second), expected(PUT));
+        assert_eq!(decode(&mut HeaderDecoder::new(0), &second), expected(PUT));
     }
 
     #[test]

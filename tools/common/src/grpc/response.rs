@@ -19,14 +19,14 @@ pub enum Keep {
 
 /// A response with the status OK.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Response {
+pub struct CallResponse {
     pub message_bytes: u64,
     /// The encoded response message. Empty unless the call was started with [`Keep::Message`].
     pub message: Vec<u8>,
 }
 
 /// The state of an open call's response.
-pub(super) struct Incoming<T> {
+pub(super) struct IncomingResponse<T> {
     pub(super) context: T,
     /// The response's headers have arrived.
     pub(super) begun: bool,
@@ -34,10 +34,10 @@ pub(super) struct Incoming<T> {
     pub(super) window: StreamWindow,
 }
 
-impl<T> Incoming<T> {
-    pub(super) fn new(context: T, keep: Keep) -> Incoming<T> {
+impl<T> IncomingResponse<T> {
+    pub(super) fn new(context: T, keep: Keep) -> IncomingResponse<T> {
         let body = Body { head: [0; MESSAGE_HEAD_BYTES], received: 0, keep, message: Vec::new() };
-        Incoming { context, begun: false, body, window: StreamWindow::default() }
+        IncomingResponse { context, begun: false, body, window: StreamWindow::default() }
     }
 }
 
@@ -109,9 +109,9 @@ impl Body {
     }
 
     /// Takes the message of a call that ended with status OK. Empty for a stream, whose messages were delivered as they arrived.
-    pub(super) fn take_response(&mut self) -> Result<Response, CallError> {
+    pub(super) fn take_response(&mut self) -> Result<CallResponse, CallError> {
         if self.keep == Keep::Each && self.received == 0 {
-            return Ok(Response::default());
+            return Ok(CallResponse::default());
         }
         if self.received < MESSAGE_HEAD_BYTES as u64 {
             return Err(CallError::Malformed("it is OK but has no message"));
@@ -120,6 +120,6 @@ impl Body {
             return Err(CallError::Malformed("it ended within its message"));
         }
         let message_bytes = self.received - MESSAGE_HEAD_BYTES as u64;
-        Ok(Response { message_bytes, message: std::mem::take(&mut self.message) })
+        Ok(CallResponse { message_bytes, message: std::mem::take(&mut self.message) })
     }
 }

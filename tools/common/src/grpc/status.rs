@@ -5,7 +5,7 @@ use std::fmt;
 use urd_base::go::CODE_NAMES;
 use urd_client::call::needs_login;
 use urd_proto::http2::frame::ErrorCode;
-use urd_proto::http2::hpack::Fields;
+use urd_proto::http2::hpack::HeaderFields;
 
 /// Why a call failed. Equal errors have equal texts, so that they can be counted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -72,7 +72,7 @@ pub fn leaves_outcome_open(code: Code, message: &str) -> bool {
 }
 
 /// Checks a header block. `ends`: it is the last one of the response. `begun`: the response's headers came before.
-pub(super) fn check_block(fields: &Fields, ends: bool, begun: bool) -> Result<(), CallError> {
+pub(super) fn check_block(fields: &HeaderFields, ends: bool, begun: bool) -> Result<(), CallError> {
     let value = |wanted: &str| {
         fields.iter().find(|(name, _)| *name == wanted.as_bytes()).map(|(_, value)| value)
     };

@@ -15,7 +15,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use futures_lite::{AsyncRead, AsyncWrite};
-use urd_client::tls::Stream;
+use urd_client::tls::MaybeTlsStream;
 use urd_runtime::TcpStream;
 
 use super::connection::{Connection, ConnectionError, RECEIVE_BYTES_MIN};
@@ -33,7 +33,7 @@ thread_local! {
 #[derive(Debug, thiserror::Error)]
 pub enum TransportError {
     #[error("cannot connect to {address}: {reason}")]
-    Connect { address: Address, reason: String },
+    Connect { address: ResolvedAddress, reason: String },
     #[error("connection lost: {}", explained(.0))]
     Io(io::Error),
     #[error("connection lost: closed by the server")]
@@ -44,7 +44,7 @@ pub enum TransportError {
 
 /// The socket of an HTTP/2 connection, with or without TLS.
 pub struct Transport {
-    stream: Stream<TcpStream>,
+    stream: MaybeTlsStream<TcpStream>,
     /// How many bytes of the connection's output buffer are already written to the socket.
     sent: usize,
     /// Received bytes of an incomplete frame.
@@ -57,7 +57,7 @@ pub struct Transport {
 impl Transport {
     /// Connects to the gRPC server at `address`, with TLS if `encryption` is given. `timeout` does not cover the TLS handshake.
     pub async fn connect(
-        address: &Address,
+        address: &ResolvedAddress,
         encryption: Option<Encryption>,
         timeout: Duration,
     ) -> Result<Transport, TransportError> {
@@ -65,7 +65,7 @@ impl Transport {
         let socket = connect(address, timeout).await;
         let socket = socket.map_err(|error| failed(plain_reason(error)))?;
         let stream = match encryption {
-            None => Stream::Plain(socket),
+            None => MaybeTlsStream::Plain(socket),
             Some(encryption) => {
                 encryption.connect(socket).await.map_err(|error| failed(explained(&error)))?
             }
@@ -88,7 +88,7 @@ impl Transport {
         }
         output.clear();
         self.sent = 0;
-        if let Stream::Tls(_) = &self.stream {
+        if let MaybeTlsStream::Tls(_) = &self.stream {
             // Flush the TLS records that the socket has not taken yet.
             ready!(Pin::new(&mut self.stream).poll_flush(cx)).map_err(TransportError::Io)?;
         }
@@ -135,10 +135,10 @@ impl Transport {
     }
 }
 
-async fn connect(address: &Address, timeout: Duration) -> io::Result<TcpStream> {
+async fn connect(address: &ResolvedAddress, timeout: Duration) -> io::Result<TcpStream> {
     match address {
-        Address::Unix(path) => TcpStream::connect_unix(path),
-        Address::Tcp(address) => {
+        ResolvedAddress::Unix(path) => TcpStream::connect_unix(path),
+        ResolvedAddress::Tcp(address) => {
             let stream = TcpStream::connect_timeout(*address, timeout).await?;
             stream.set_nodelay(true)?;
             Ok(stream)
@@ -159,22 +159,22 @@ fn plain_reason(error: io::Error) -> String {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Address {
+pub enum ResolvedAddress {
     Tcp(SocketAddr),
     Unix(PathBuf),
 }
 
-impl From<SocketAddr> for Address {
-    fn from(address: SocketAddr) -> Address {
-        Address::Tcp(address)
+impl From<SocketAddr> for ResolvedAddress {
+    fn from(address: SocketAddr) -> ResolvedAddress {
+        ResolvedAddress::Tcp(address)
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for ResolvedAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Address::Tcp(address) => address.fmt(f),
-            Address::Unix(path) => path.display().fmt(f),
+            ResolvedAddress::Tcp(address) => address.fmt(f),
+            ResolvedAddress::Unix(path) => path.display().fmt(f),
         }
     }
 }

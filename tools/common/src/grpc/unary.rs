@@ -13,10 +13,10 @@ use urd_runtime::Timer;
 use super::connection::{Keep, MESSAGE_HEAD_BYTES};
 use super::dial::{Connected, Dial};
 use super::endpoint::{Endpoint, EndpointError};
-use super::login::{Login, State, Token};
+use super::login::{SharedLogin, Token, TokenState};
 use super::status::CallError;
 use super::transport::TransportError;
-use crate::login::{Credentials, Secret};
+use crate::login::{ClientCredentials, Secret};
 
 /// Timeout of a login. It is long because the server hashes a password, and many clients may log in at the same time.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -108,22 +108,27 @@ pub fn framed(message: &impl Message) -> Vec<u8> {
     frame
 }
 
-impl Login {
+impl SharedLogin {
     /// Logs in at `dial`'s server.
-    pub async fn new(dial: &Dial, credentials: Credentials) -> Result<Login, UnaryError> {
+    pub async fn new(
+        dial: &Dial,
+        credentials: ClientCredentials,
+    ) -> Result<SharedLogin, UnaryError> {
         let text = match &credentials {
-            Credentials::None => None,
-            Credentials::Token(token) => Some(Arc::new(token.clone())),
-            Credentials::Password { user, password } => authenticate(dial, user, password).await?,
+            ClientCredentials::None => None,
+            ClientCredentials::Token(token) => Some(Arc::new(token.clone())),
+            ClientCredentials::Password { user, password } => {
+                authenticate(dial, user, password).await?
+            }
         };
-        let state = State { token: Token { text, number: 0 }, renewing: false };
-        Ok(Login { credentials, state: Mutex::new(state) })
+        let state = TokenState { token: Token { text, number: 0 }, renewing: false };
+        Ok(SharedLogin { credentials, state: Mutex::new(state) })
     }
 
     /// Replaces the auth token with sequence number `old` by logging in again, unless another task has already done so. Without a
     /// password, returns the same token.
     pub async fn renew(&self, dial: &Dial, old: u64) -> Result<Token, UnaryError> {
-        let Credentials::Password { user, password } = &self.credentials else {
+        let ClientCredentials::Password { user, password } = &self.credentials else {
             return Ok(self.token());
         };
         loop {
@@ -149,7 +154,7 @@ impl Login {
 }
 
 /// A guard that lets other tasks log in once the current login ends or is cancelled.
-struct Renewing<'a>(&'a Login);
+struct Renewing<'a>(&'a SharedLogin);
 
 impl Drop for Renewing<'_> {
     fn drop(&mut self) {

@@ -20,14 +20,14 @@ const UNMOUNT_RETRY: Duration = Duration::from_millis(100);
 
 /// A file system, unmounted when dropped. Its image stays in the directory.
 #[derive(Debug)]
-pub struct Disk {
+pub struct LoopDisk {
     mount: PathBuf,
 }
 
-impl Disk {
+impl LoopDisk {
     /// Creates a file system with `bytes` in `name.img`, mounted at `name` in `directory`. An error says why that is
     /// impossible here.
-    pub fn mount(directory: &Path, name: &str, bytes: u64) -> Result<Disk, String> {
+    pub fn mount(directory: &Path, name: &str, bytes: u64) -> Result<LoopDisk, String> {
         let image = directory.join(format!("{name}.img"));
         let mount = directory.join(name);
         std::fs::create_dir(&mount).map_err(|error| error.to_string())?;
@@ -35,7 +35,7 @@ impl Disk {
         file.set_len(bytes).map_err(|error| error.to_string())?;
         run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image))?;
         run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&mount))?;
-        Ok(Disk { mount })
+        Ok(LoopDisk { mount })
     }
 
     /// The mount point.
@@ -44,7 +44,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for LoopDisk {
     fn drop(&mut self) {
         // The kernel closes the files of io_uring's rings some time after their process has ended.
         for _ in 0..UNMOUNT_ATTEMPTS {

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::run;
-use crate::member::Member;
+use crate::member::MemberProcess;
 
 /// Ports in a namespace are always free.
 const CLIENT_PORT: u16 = 2379;
@@ -42,7 +42,7 @@ impl Network {
     }
 
     /// Puts member `nth`, which does not run yet, into its namespace.
-    pub fn place(&self, nth: usize, member: &mut Member) {
+    pub fn place(&self, nth: usize, member: &mut MemberProcess) {
         let address = Self::address(nth);
         member.client = format!("{address}:{CLIENT_PORT}");
         member.peer = format!("{address}:{PEER_PORT}");

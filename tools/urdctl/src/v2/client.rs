@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
-use urd_tools::http::{self, Answer, Error, HttpRequest, Timeouts};
-use urd_tools::login::{Credentials, Secret};
+use urd_tools::http::{self, Error, HttpAnswer, HttpRequest, Timeouts};
+use urd_tools::login::{ClientCredentials, Secret};
 use urd_tools::tls::ClientTls;
 
 use super::global::Global;
@@ -37,11 +37,11 @@ impl Client {
 
     pub(crate) fn new(global: &Global) -> Result<Client, Failure> {
         let authorization = match global.credentials()? {
-            Credentials::Password { user, password } => {
+            ClientCredentials::Password { user, password } => {
                 let pair = BASE64.encode(format!("{user}:{}", password.reveal()));
                 Some(Secret::from(format!("Basic {pair}")))
             }
-            Credentials::None | Credentials::Token(_) => None,
+            ClientCredentials::None | ClientCredentials::Token(_) => None,
         };
         Ok(Client {
             endpoints: global.endpoints()?,
@@ -77,28 +77,36 @@ impl Client {
     }
 
     /// `GET path` at one URL of a member.
-    pub(crate) fn get_at(&self, url: &str, path: &str) -> Result<Answer, String> {
+    pub(crate) fn get_at(&self, url: &str, path: &str) -> Result<HttpAnswer, String> {
         http::get(url, &self.tls, path).map_err(|error| explained(&error))
     }
 
-    pub(crate) fn members(&self) -> Result<Vec<Member>, Failure> {
+    pub(crate) fn members(&self) -> Result<Vec<ListedMember>, Failure> {
         let members = json(&self.call(&HttpRequest::new("GET", "/v2/members"), &[200])?)?;
-        Ok(members["members"].as_array().into_iter().flatten().map(Member::read).collect())
+        Ok(members["members"].as_array().into_iter().flatten().map(ListedMember::read).collect())
     }
 
     /// Sends a request. Fails with the server's error unless the response has one of `statuses`.
-    pub(crate) fn call(&self, request: &HttpRequest, statuses: &[u16]) -> Result<Answer, Failure> {
+    pub(crate) fn call(
+        &self,
+        request: &HttpRequest,
+        statuses: &[u16],
+    ) -> Result<HttpAnswer, Failure> {
         let answer = self.send(request)?;
         if statuses.contains(&answer.status) { Ok(answer) } else { Err(refusal(&answer)) }
     }
 
     /// Sends a request to the endpoints in order until one responds, within `--total-timeout`.
-    pub(crate) fn send(&self, request: &HttpRequest) -> Result<Answer, Failure> {
+    pub(crate) fn send(&self, request: &HttpRequest) -> Result<HttpAnswer, Failure> {
         self.send_for(request, false)
     }
 
     /// Sends a request. `waits`: the request is a watch, so only connecting has a timeout.
-    pub(crate) fn send_for(&self, request: &HttpRequest, waits: bool) -> Result<Answer, Failure> {
+    pub(crate) fn send_for(
+        &self,
+        request: &HttpRequest,
+        waits: bool,
+    ) -> Result<HttpAnswer, Failure> {
         let mut request = request.clone();
         if let Some(authorization) = &self.authorization {
             request.headers.push(("Authorization", authorization.reveal().to_owned()));
@@ -124,10 +132,10 @@ impl Client {
                 Ok(answer) if answer.status / 100 != 5 || request.method != "GET" => {
                     return Ok(answer);
                 }
-                Ok(Answer { status: 500 | 503, .. }) => {
+                Ok(HttpAnswer { status: 500 | 503, .. }) => {
                     reasons.push(format!("client: etcd member {endpoint} has no leader"));
                 }
-                Ok(Answer { status, .. }) => {
+                Ok(HttpAnswer { status, .. }) => {
                     reasons.push(format!("client: etcd member {endpoint} returned status {status}"))
                 }
                 Err(error @ Error::Broken(_)) if request.method != "GET" => {
@@ -179,7 +187,7 @@ pub(crate) fn json_request(method: &'static str, path: &str, document: &Value) -
     }
 }
 
-pub(crate) fn json(answer: &Answer) -> Result<Value, Failure> {
+pub(crate) fn json(answer: &HttpAnswer) -> Result<Value, Failure> {
     serde_json::from_slice(&answer.body).map_err(|_| {
         Failure::with_code(
             4,
@@ -189,7 +197,7 @@ pub(crate) fn json(answer: &Answer) -> Result<Value, Failure> {
 }
 
 /// The failure for an error response that is not in the error format of the keys API.
-pub(crate) fn refusal(answer: &Answer) -> Failure {
+pub(crate) fn refusal(answer: &HttpAnswer) -> Failure {
     let message = serde_json::from_slice::<Value>(&answer.body)
         .ok()
         .and_then(|document| document["message"].as_str().map(str::to_owned));
@@ -199,17 +207,17 @@ pub(crate) fn refusal(answer: &Answer) -> Failure {
 
 /// A member in `/v2/members`.
 #[derive(Debug, Clone)]
-pub(crate) struct Member {
+pub(crate) struct ListedMember {
     pub id: String,
     pub name: String,
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
 }
 
-impl Member {
-    pub(crate) fn read(document: &Value) -> Member {
+impl ListedMember {
+    pub(crate) fn read(document: &Value) -> ListedMember {
         let text = |name: &str| document[name].as_str().unwrap_or_default().to_owned();
-        Member {
+        ListedMember {
             id: text("id"),
             name: text("name"),
             peer_urls: strings(&document["peerURLs"]),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use urd_client::tls;
-use urd_tools::login::{Credentials, Secret};
+use urd_tools::login::{ClientCredentials, Secret};
 use urd_tools::tls::{ClientTls, HTTP_1};
 
 use crate::discovery::Discovery;
@@ -124,11 +124,11 @@ impl Global {
         ClientTls::load(&settings, HTTP_1).map_err(Failure::error)
     }
 
-    pub(super) fn credentials(&self) -> Result<Credentials, Failure> {
+    pub(super) fn credentials(&self) -> Result<ClientCredentials, Failure> {
         let variable = || std::env::var("ETCDCTL_USERNAME").unwrap_or_default().into();
         let user = if self.username.is_empty() { variable() } else { self.username.clone() };
         let ask = || prompt::password("Password: ");
-        Credentials::of_user(&user, &Secret::default(), ask)
+        ClientCredentials::of_user(&user, &Secret::default(), ask)
     }
 }
 

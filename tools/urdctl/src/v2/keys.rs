@@ -7,7 +7,7 @@ use urd_tools::http::{HttpRequest, escape_path, form};
 
 use super::client::Client;
 use super::global::{Global, plain_error, wrong};
-use super::node::{Node, Response};
+use super::node::{KeysResponse, Node};
 use crate::failure::Failure;
 use crate::go;
 use crate::output::print;
@@ -161,14 +161,14 @@ fn read(
     sorted: bool,
     recursive: bool,
     quorum: bool,
-) -> Result<Response, Failure> {
+) -> Result<KeysResponse, Failure> {
     let query = form(&[
         ("quorum", quorum.to_string()),
         ("recursive", recursive.to_string()),
         ("sorted", sorted.to_string()),
     ]);
     let request = HttpRequest::new("GET", &format!("{}?{query}", path_of(key)));
-    Response::read(&Client::synced(global)?.send(&request)?)
+    KeysResponse::read(&Client::synced(global)?.send(&request)?)
 }
 
 pub(crate) fn set(global: &Global, args: &SetArgs) -> Result<(), Failure> {
@@ -236,7 +236,7 @@ pub(crate) fn remove_directory(global: &Global, args: &KeyArgs) -> Result<(), Fa
     print_removed(global, &write(global, "DELETE", key, &[("dir", "true".to_owned())], &[])?)
 }
 
-fn print_removed(global: &Global, response: &Response) -> Result<(), Failure> {
+fn print_removed(global: &Global, response: &KeysResponse) -> Result<(), Failure> {
     if response.node.dir && global.output == "simple" {
         return Ok(());
     }
@@ -260,7 +260,7 @@ fn write(
     key: &str,
     query: &[(&str, String)],
     body: &[(&str, String)],
-) -> Result<Response, Failure> {
+) -> Result<KeysResponse, Failure> {
     let mut path = path_of(key);
     if !query.is_empty() {
         path += &format!("?{}", form(query));
@@ -271,7 +271,7 @@ fn write(
         headers: vec![("Content-Type", "application/x-www-form-urlencoded".to_owned())],
         body: form(body).into(),
     };
-    Response::read(&Client::synced(global)?.send(&request)?)
+    KeysResponse::read(&Client::synced(global)?.send(&request)?)
 }
 
 pub(crate) fn key_of(words: &[String]) -> Result<&str, Failure> {

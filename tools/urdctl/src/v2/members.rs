@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use urd_tools::http::{self, HttpRequest};
 
-use super::client::{Client, Member, json as json_of, json_request};
+use super::client::{Client, ListedMember, json as json_of, json_request};
 use super::global::{Global, plain_error, plainly};
 use crate::failure::Failure;
 use crate::go;
@@ -92,14 +92,14 @@ fn list(global: &Global) -> Result<(), Failure> {
 
 fn leader(client: &Client) -> Result<String, Failure> {
     let response = client.call(&HttpRequest::new("GET", "/v2/members/leader"), &[200])?;
-    Ok(Member::read(&json_of(&response)?).id)
+    Ok(ListedMember::read(&json_of(&response)?).id)
 }
 
 fn add(global: &Global, name: &str, url: &str) -> Result<(), Failure> {
     let client = Client::synced(global)?;
     let added = json_request("POST", "/v2/members", &json!({ "peerURLs": [url] }));
     let added = client.call(&added, &[201]).and_then(|response| json_of(&response));
-    let id = Member::read(&added.map_err(plainly(""))?).id;
+    let id = ListedMember::read(&added.map_err(plainly(""))?).id;
     print(format!("Added member named {name} with ID {id} to cluster\n"))?;
     let members = client.members().map_err(plainly(""))?;
     let peers = members.iter().flat_map(|member| {
@@ -174,7 +174,7 @@ pub(crate) fn health(global: &Global, args: &HealthArgs) -> Result<(), Failure> 
 }
 
 /// Requests a member's health at each of its URLs until one responds, and prints it. An unreachable member is not healthy.
-fn is_healthy(client: &Client, member: &Member) -> Result<bool, Failure> {
+fn is_healthy(client: &Client, member: &ListedMember) -> Result<bool, Failure> {
     let id = &member.id;
     if member.client_urls.is_empty() {
         print(format!("member {id} is unreachable: no available published client urls\n"))?;

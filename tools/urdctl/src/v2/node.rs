@@ -1,7 +1,7 @@
 //! Responses about keys, and their output.
 
 use serde::Deserialize;
-use urd_tools::http::Answer;
+use urd_tools::http::HttpAnswer;
 
 use super::client;
 use crate::failure::Failure;
@@ -9,7 +9,7 @@ use crate::go::json_string;
 use crate::output::print;
 
 #[derive(Debug, Deserialize)]
-pub(crate) struct Response {
+pub(crate) struct KeysResponse {
     pub action: String,
     pub node: Node,
     #[serde(rename = "prevNode")]
@@ -43,9 +43,9 @@ struct Refusal {
     index: u64,
 }
 
-impl Response {
+impl KeysResponse {
     /// Parses a response of the keys API. An error response becomes a failure with exit code 4.
-    pub(crate) fn read(answer: &Answer) -> Result<Response, Failure> {
+    pub(crate) fn read(answer: &HttpAnswer) -> Result<KeysResponse, Failure> {
         if !matches!(answer.status, 200 | 201) {
             let Ok(refusal) = serde_json::from_slice::<Refusal>(&answer.body) else {
                 return Err(client::refusal(answer));
@@ -55,7 +55,7 @@ impl Response {
             return Err(Failure::with_code(4, text));
         }
         let document = client::json(answer)?;
-        let response = serde_json::from_value::<Response>(document);
+        let response = serde_json::from_value::<KeysResponse>(document);
         let mut response = response.map_err(|_| {
             Failure::with_code(4, " client: the response is not about keys; is this etcd's v2 API?")
         })?;

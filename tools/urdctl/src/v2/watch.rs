@@ -8,7 +8,7 @@ use urd_tools::http::{HttpRequest, form};
 use super::client::Client;
 use super::global::{Global, wrong};
 use super::keys::{key_of, path_of};
-use super::node::Response;
+use super::node::KeysResponse;
 use crate::failure::Failure;
 use crate::output::print;
 use crate::{go, process};
@@ -63,7 +63,7 @@ impl Watcher {
         Watcher { client, path: path_of(key), recursive, index }
     }
 
-    fn next(&mut self) -> Result<Response, Failure> {
+    fn next(&mut self) -> Result<KeysResponse, Failure> {
         loop {
             let query = form(&[
                 ("recursive", self.recursive.to_string()),
@@ -76,7 +76,7 @@ impl Watcher {
             if answer.status == 200 && answer.body.trim_ascii().is_empty() {
                 continue;
             }
-            let response = Response::read(&answer)?;
+            let response = KeysResponse::read(&answer)?;
             self.index = response.node.modified_index + 1;
             return Ok(response);
         }

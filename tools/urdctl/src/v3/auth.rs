@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use prost::Message;
 use urd_proto::etcdserverpb as pb;
-use urd_tools::login::Credentials;
+use urd_tools::login::ClientCredentials;
 
 use super::client::Client;
 use super::global::Global;
@@ -85,7 +85,7 @@ where
 /// Creates the user root with the client's password, unless authentication is enabled. Safe to repeat after any failure.
 async fn prepare_root(client: &Client) -> Result<(), Failure> {
     let (name, password) = match client.credentials() {
-        Credentials::Password { user, password } if user == "root" => {
+        ClientCredentials::Password { user, password } if user == "root" => {
             (user.clone(), password.reveal().to_owned())
         }
         _ => return Err(Failure::bad_arguments("--create-root needs --user=root and a password")),

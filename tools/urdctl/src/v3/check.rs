@@ -8,7 +8,7 @@ use super::client::Client;
 use super::datascale;
 use super::global::Global;
 use super::interrupts::Interrupts;
-use super::load::{After, Load, Outcome, clean_up, expect_empty, size_of};
+use super::load::{CleanupArgs, PutLoad, PutResults, clean_up, expect_empty, size_of};
 use crate::failure::Failure;
 use crate::go;
 use crate::output::report;
@@ -33,7 +33,7 @@ pub(crate) struct PerfArgs {
     #[arg(long, default_value = "60s", value_parser = go::duration, value_name = "TIME")]
     duration: Duration,
     #[command(flatten)]
-    after: After,
+    after: CleanupArgs,
 }
 
 pub(crate) async fn run(global: &Global, command: CheckCommand) -> Result<(), Failure> {
@@ -49,7 +49,7 @@ async fn perf(global: &Global, args: PerfArgs) -> Result<(), Failure> {
     let (rate, clients) = size_of(&args.load, sizes)?;
     let client = Client::new(global)?;
     expect_empty(&client, &args.prefix).await?;
-    let load = Load {
+    let load = PutLoad {
         clients,
         prefix: args.prefix.clone(),
         key_bytes: 256,
@@ -66,7 +66,7 @@ async fn perf(global: &Global, args: PerfArgs) -> Result<(), Failure> {
     judge(&outcome?, rate)
 }
 
-fn judge(outcome: &Outcome, rate: u32) -> Result<(), Failure> {
+fn judge(outcome: &PutResults, rate: u32) -> Result<(), Failure> {
     let mut passed = outcome.print_errors()?;
     let mut verdict = |fails: bool, bad: &str, good: &str, value: String| {
         passed &= !fails;

@@ -23,11 +23,11 @@ use tonic::{Code, Status, Streaming};
 use urd_client::Timing;
 use urd_client::call::{self, Metadata, is_broken};
 use urd_client::connect::Connector;
-use urd_client::failover::{Failed, Failover, Policy, Timeout, Unusable};
+use urd_client::failover::{CallFailure, Failover, Policy, Timeout, Unusable};
 use urd_proto::etcdserverpb as pb;
 use urd_tools::grpc;
-use urd_tools::login::Credentials;
-use urd_tools::target::Target;
+use urd_tools::login::ClientCredentials;
+use urd_tools::target::EndpointTarget;
 use urd_tools::tls::{ClientTls, Encryption, HTTP_2, first_cause};
 
 use super::global::Global;
@@ -41,7 +41,7 @@ const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// A connection, with its endpoint as the user wrote it.
-type Link = call::Link<String>;
+type Link = call::EndpointConnection<String>;
 
 /// A client of a cluster.
 pub(crate) struct Client(Failover<CommandPolicy>);
@@ -51,7 +51,7 @@ pub(crate) struct Client(Failover<CommandPolicy>);
 struct CommandPolicy {
     endpoints: Vec<String>,
     tls: ClientTls,
-    credentials: Credentials,
+    credentials: ClientCredentials,
     timing: Timing,
     command_timeout: Duration,
     request_bytes_max: usize,
@@ -73,7 +73,7 @@ impl Client {
         global: &Global,
         endpoints: Vec<String>,
         tls: ClientTls,
-        credentials: Credentials,
+        credentials: ClientCredentials,
     ) -> Result<Client, Failure> {
         let endpoints: Vec<String> = endpoints
             .iter()
@@ -119,14 +119,16 @@ impl Client {
         target(endpoint)?;
         let link = self.0.link_for_stream(self.0.policy.timeout(None)).await?;
         let credentials = match &link.metadata.token {
-            Some(token) => Credentials::Token(String::from_utf8_lossy(token).into_owned().into()),
-            None => Credentials::None,
+            Some(token) => {
+                ClientCredentials::Token(String::from_utf8_lossy(token).into_owned().into())
+            }
+            None => ClientCredentials::None,
         };
         let endpoints = vec![endpoint.to_owned()];
         Ok(Client(Failover::new(CommandPolicy { endpoints, credentials, ..self.0.policy.clone() })))
     }
 
-    pub(crate) fn credentials(&self) -> &Credentials {
+    pub(crate) fn credentials(&self) -> &ClientCredentials {
         &self.0.policy.credentials
     }
 
@@ -169,20 +171,20 @@ impl Client {
         method: &Method<Q, A>,
         requests: impl tokio_stream::Stream<Item = Q> + Send + 'static,
         leader: bool,
-    ) -> Result<Streaming<A>, Broken>
+    ) -> Result<Streaming<A>, BrokenStream>
     where
         Q: Message + Default + Send + 'static,
         A: Message + Default + Send + 'static,
     {
         let link = self.0.link_for_stream(self.0.policy.timeout(None)).await;
-        let link = link.map_err(Broken::Unreachable)?;
+        let link = link.map_err(BrokenStream::Unreachable)?;
         let metadata = Metadata { needs_leader: leader, ..link.metadata.clone() };
         let opened = link.streaming(method.path, &metadata, requests).await;
         opened.map_err(|status| {
             if is_broken(&status) {
                 self.disconnect();
             }
-            Broken::Status(link.target, status)
+            BrokenStream::Status(link.target, status)
         })
     }
 
@@ -227,7 +229,7 @@ impl CommandPolicy {
     /// A hint to append to a connection error, empty if the server has responded. A server that requires TLS or a client
     /// certificate may end a connection without a reason.
     fn advice_on_tls(&self, endpoint: &str) -> &'static str {
-        let is_plain = |target: Target| matches!(self.encryption(&target), Ok(None));
+        let is_plain = |target: EndpointTarget| matches!(self.encryption(&target), Ok(None));
         match (self.answered.get(), endpoint.parse().is_ok_and(is_plain)) {
             (true, _) => "",
             (false, true) => "; if the server speaks TLS, write https:// before its address",
@@ -235,7 +237,7 @@ impl CommandPolicy {
         }
     }
 
-    fn encryption(&self, target: &Target) -> Result<Option<Encryption>, String> {
+    fn encryption(&self, target: &EndpointTarget) -> Result<Option<Encryption>, String> {
         let first = self.endpoints.first().and_then(|first| first.parse().ok());
         let encryption = self.tls.encryption(target, first.as_ref().unwrap_or(target));
         encryption.map_err(|error| error.to_string())
@@ -244,9 +246,9 @@ impl CommandPolicy {
     /// The token for later calls. `None` without a user, or if authentication is disabled.
     async fn token(&self, link: &Link) -> Result<Option<Bytes>, Failure> {
         let (name, password) = match &self.credentials {
-            Credentials::None => return Ok(None),
-            Credentials::Token(token) => return Ok(Some(token.reveal().to_owned().into())),
-            Credentials::Password { user, password } => {
+            ClientCredentials::None => return Ok(None),
+            ClientCredentials::Token(token) => return Ok(Some(token.reveal().to_owned().into())),
+            ClientCredentials::Password { user, password } => {
                 (user.clone(), password.reveal().to_owned())
             }
         };
@@ -260,7 +262,7 @@ impl CommandPolicy {
 
     /// Connects to an endpoint, without a timeout.
     async fn open(&self, endpoint: &str) -> Result<Link, String> {
-        let target = endpoint.parse::<Target>().map_err(|error| error.to_string())?;
+        let target = endpoint.parse::<EndpointTarget>().map_err(|error| error.to_string())?;
         let connector = Connector::new(target.server.clone(), self.encryption(&target)?);
         let settings = connector.endpoint(self.timing)?;
         let channel = connector.channel(settings).await;
@@ -313,7 +315,7 @@ impl Policy for CommandPolicy {
     }
 
     fn has_password(&self) -> bool {
-        matches!(self.credentials, Credentials::Password { .. })
+        matches!(self.credentials, ClientCredentials::Password { .. })
     }
 
     async fn log_in(&self, link: &Link) -> Result<Option<Bytes>, Unusable<Failure>> {
@@ -357,17 +359,17 @@ fn unreachable_text((endpoint, reason): &(String, String)) -> String {
 
 /// Why a stream could not be opened, or ended.
 #[derive(Debug)]
-pub(crate) enum Broken {
+pub(crate) enum BrokenStream {
     Unreachable(Failure),
     Status(String, Status),
 }
 
-impl Broken {
+impl BrokenStream {
     /// Whether the request may succeed at another endpoint.
     pub(crate) fn is_worth_another_try(&self) -> bool {
         match self {
-            Broken::Unreachable(_) => false,
-            Broken::Status(_, status) => {
+            BrokenStream::Unreachable(_) => false,
+            BrokenStream::Status(_, status) => {
                 is_broken(status) || matches!(status.code(), Code::Unavailable | Code::Internal)
             }
         }
@@ -375,44 +377,48 @@ impl Broken {
 
     pub(crate) fn text(&self) -> String {
         match self {
-            Broken::Unreachable(failure) => failure.to_string(),
-            Broken::Status(endpoint, status) if is_broken(status) => {
+            BrokenStream::Unreachable(failure) => failure.to_string(),
+            BrokenStream::Status(endpoint, status) if is_broken(status) => {
                 format!("the connection to {endpoint} broke: {}", reason(status))
             }
-            Broken::Status(_, status) => error_text(status),
+            BrokenStream::Status(_, status) => error_text(status),
         }
     }
 }
 
-impl From<Broken> for Failure {
-    fn from(broken: Broken) -> Failure {
+impl From<BrokenStream> for Failure {
+    fn from(broken: BrokenStream) -> Failure {
         match broken {
-            Broken::Unreachable(failure) => failure,
+            BrokenStream::Unreachable(failure) => failure,
             other => Failure::error(other.text()),
         }
     }
 }
 
 /// Parses an endpoint, such as an item of `--endpoints`.
-fn target(endpoint: &str) -> Result<Target, Failure> {
+fn target(endpoint: &str) -> Result<EndpointTarget, Failure> {
     endpoint.parse().map_err(|error| {
         Failure::bad_arguments(format!("endpoint {endpoint} cannot be used: {error}"))
     })
 }
 
 /// The failure of a unary call. Its text says if a change may have been made.
-fn failure_of(failed: Failed<CommandPolicy>, timeout: Option<Duration>, effect: Effect) -> Failure {
+fn failure_of(
+    failed: CallFailure<CommandPolicy>,
+    timeout: Option<Duration>,
+    effect: Effect,
+) -> Failure {
     match failed {
-        Failed::Ended(failure) => failure,
-        Failed::TimedOut(link) => no_answer(&link.target, timeout, effect),
-        Failed::Refused(status) => {
+        CallFailure::Ended(failure) => failure,
+        CallFailure::TimedOut(link) => no_answer(&link.target, timeout, effect),
+        CallFailure::Refused(status) => {
             let code = grpc::status::Code(status.code() as u32);
             let is_open = grpc::status::leaves_outcome_open(code, status.message());
             let unknown_outcome = if is_open { unknown_outcome(effect) } else { "" };
             let failure = Failure::error(error_text(&status) + unknown_outcome);
             if is_transient(&status) { failure.transient() } else { failure }
         }
-        Failed::Broken(endpoint, reason) => Failure::error(format!(
+        CallFailure::Broken(endpoint, reason) => Failure::error(format!(
             "the connection to {endpoint} broke ({reason}){}",
             unknown_outcome(effect)
         ))

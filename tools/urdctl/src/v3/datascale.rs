@@ -7,7 +7,7 @@ use urd_tools::tls::{ClientTls, HTTP_1};
 use super::client::Client;
 use super::global::Global;
 use super::interrupts::Interrupts;
-use super::load::{After, Load, clean_up, expect_empty, size_of};
+use super::load::{CleanupArgs, PutLoad, clean_up, expect_empty, size_of};
 use crate::failure::Failure;
 use crate::output::report;
 
@@ -24,7 +24,7 @@ pub(crate) struct DatascaleArgs {
     #[arg(long, default_value = "/etcdctl-check-datascale/")]
     prefix: String,
     #[command(flatten)]
-    after: After,
+    after: CleanupArgs,
 }
 
 pub(crate) async fn run(global: &Global, args: DatascaleArgs) -> Result<(), Failure> {
@@ -39,7 +39,7 @@ pub(crate) async fn run(global: &Global, args: DatascaleArgs) -> Result<(), Fail
         "Start data scale check for work load [{count} key-value pairs, {PAIR_BYTES} bytes per key-value, {clients} \
          concurrent clients].\n"
     ))?;
-    let load = Load {
+    let load = PutLoad {
         clients,
         prefix: args.prefix.clone(),
         key_bytes: PAIR_BYTES / 2,

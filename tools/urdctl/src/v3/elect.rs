@@ -16,7 +16,7 @@ use super::kv::Span;
 use super::methods::RANGE;
 use super::print::Printer;
 use super::queue::{hold_first_place, keys_of};
-use super::watching::Watching;
+use super::watching::ResumingWatch;
 use super::words::bytes_of;
 use crate::failure::Failure;
 
@@ -92,7 +92,7 @@ async fn observe(client: &Rc<Client>, printer: Printer, name: &[u8]) -> Result<(
             start_revision: revision.max(leader.mod_revision) + 1,
             ..Default::default()
         };
-        let mut watching = Watching::new(Rc::clone(client), request);
+        let mut watching = ResumingWatch::new(Rc::clone(client), request);
         'leads: loop {
             let response = watching.next_events().await?;
             for event in &response.events {
@@ -107,7 +107,7 @@ async fn observe(client: &Rc<Client>, printer: Printer, name: &[u8]) -> Result<(
 
 /// Waits for the first candidate of an election from revision `from` on, and returns its key and proposal.
 async fn first_put(client: &Rc<Client>, queue: &Span, from: i64) -> Result<KeyValue, Failure> {
-    let mut watching = Watching::new(Rc::clone(client), queue.watch(from));
+    let mut watching = ResumingWatch::new(Rc::clone(client), queue.watch(from));
     loop {
         let response = watching.next_events().await?;
         let put = response.events.into_iter().find(|event| event.r#type() == EventType::Put);

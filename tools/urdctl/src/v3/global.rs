@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::discovery::Discovery;
 use clap::{ArgAction, Args};
 use urd_client::tls;
-use urd_tools::login::{Credentials, Secret};
+use urd_tools::login::{ClientCredentials, Secret};
 use urd_tools::tls::ClientTls;
 
 use super::print::{Format, Printer};
@@ -124,9 +124,9 @@ impl Global {
         loaded.map_err(Failure::bad_arguments)
     }
 
-    pub(crate) fn credentials(&self) -> Result<Credentials, Failure> {
+    pub(crate) fn credentials(&self) -> Result<ClientCredentials, Failure> {
         if let Some(token) = self.auth_jwt_token.as_ref().filter(|token| !token.is_empty()) {
-            return Ok(Credentials::Token(token.clone()));
+            return Ok(ClientCredentials::Token(token.clone()));
         }
         credentials(self.user.as_ref(), self.password.as_ref(), "Password: ")
     }
@@ -164,9 +164,9 @@ pub(crate) fn credentials(
     user: Option<&Secret>,
     password: Option<&Secret>,
     question: &str,
-) -> Result<Credentials, Failure> {
+) -> Result<ClientCredentials, Failure> {
     let user = user.cloned().unwrap_or_default();
     let password = password.cloned();
     let ask = || prompt::password(question);
-    Ok(Credentials::of_user(&user, &password.unwrap_or_default(), ask)?.if_complete())
+    Ok(ClientCredentials::of_user(&user, &password.unwrap_or_default(), ask)?.if_complete())
 }

@@ -13,7 +13,7 @@ use super::client::Client;
 use super::global::Global;
 use super::kv::Span;
 use super::print::{Format, Printer};
-use super::watching::{Watching, is_progress, why_canceled};
+use super::watching::{ResumingWatch, is_progress, why_canceled};
 use crate::failure::Failure;
 use crate::go;
 use crate::output::print;
@@ -58,7 +58,7 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
     let last = span.revision(&client).await?.min(args.to_revision.unwrap_or(i64::MAX));
     let mut first = args.from_revision.unwrap_or(1);
     let mut may_skip = args.from_revision.is_none();
-    let watch = |revision| Watching::new(Rc::clone(&client), span.watch(revision));
+    let watch = |revision| ResumingWatch::new(Rc::clone(&client), span.watch(revision));
     let mut watching = watch(first);
     while first <= last {
         let mut response = next(&mut watching).await?;
@@ -87,7 +87,7 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
 }
 
 /// Waits for the watch's next response, and sends progress requests meanwhile.
-async fn next(watching: &mut Watching) -> Result<pb::WatchResponse, Failure> {
+async fn next(watching: &mut ResumingWatch) -> Result<pb::WatchResponse, Failure> {
     let requests = watching.requests();
     let ask = async {
         loop {

@@ -13,7 +13,7 @@ use clap::Args;
 use tokio::task::JoinSet;
 use urd_proto::etcdserverpb as pb;
 use urd_tools::keys::prefix_end;
-use urd_tools::progress::Progress;
+use urd_tools::progress::ProgressLine;
 
 use super::client::Client;
 use super::global::Global;
@@ -24,7 +24,7 @@ use crate::output::report;
 
 /// The puts that a `check` command sends, limited by duration or by count.
 #[derive(Debug, Clone)]
-pub(crate) struct Load {
+pub(crate) struct PutLoad {
     pub clients: usize,
     pub prefix: String,
     pub key_bytes: usize,
@@ -37,7 +37,7 @@ pub(crate) struct Load {
 
 /// The latencies and errors of the puts of `check perf` or `check datascale`.
 #[derive(Debug, Default)]
-pub(crate) struct Outcome {
+pub(crate) struct PutResults {
     seconds: Vec<f64>,
     errors: BTreeMap<String, u64>,
     took: Duration,
@@ -45,10 +45,10 @@ pub(crate) struct Outcome {
     next: Duration,
 }
 
-impl Load {
-    pub(crate) async fn run(&self, global: &Global) -> Result<Outcome, Failure> {
+impl PutLoad {
+    pub(crate) async fn run(&self, global: &Global) -> Result<PutResults, Failure> {
         let begin = Instant::now();
-        let outcome = Rc::new(RefCell::new(Outcome::default()));
+        let outcome = Rc::new(RefCell::new(PutResults::default()));
         let begun = Arc::new(AtomicU64::new(0));
         // A `JoinSet` aborts its tasks when it is dropped, so an interrupted `check` command stops all its clients.
         let mut tasks = JoinSet::new();
@@ -62,7 +62,7 @@ impl Load {
             });
         }
         let load = self.clone();
-        let _progress = Progress::start(move || {
+        let _progress = ProgressLine::start(move || {
             let begun = begun.load(Ordering::Relaxed);
             let done = match load.duration {
                 Some(duration) => begin.elapsed().as_secs_f64() / duration.as_secs_f64(),
@@ -83,7 +83,7 @@ impl Load {
         client: &Client,
         begin: Instant,
         begun: &AtomicU64,
-        outcome: &RefCell<Outcome>,
+        outcome: &RefCell<PutResults>,
     ) {
         let value: Bytes = vec![0; self.value_bytes].into();
         loop {
@@ -129,7 +129,7 @@ impl Load {
     }
 }
 
-impl Outcome {
+impl PutResults {
     /// Successful puts per second.
     pub(crate) fn rate(&self) -> f64 {
         self.seconds.len() as f64 / self.took.as_secs_f64().max(f64::EPSILON)
@@ -163,7 +163,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The cleanup after `check perf` and `check datascale`.
 #[derive(Debug, Args)]
-pub(crate) struct After {
+pub(crate) struct CleanupArgs {
     /// After the check, compact the history up to the deletion of the check's keys
     #[arg(long)]
     pub auto_compact: bool,
@@ -206,7 +206,11 @@ pub(crate) async fn expect_empty(client: &Client, prefix: &str) -> Result<(), Fa
 }
 
 /// Deletes the keys that a `check` command has put, then carries out `--auto-compact` and `--auto-defrag` if they are set.
-pub(crate) async fn clean_up(client: &Client, prefix: &str, after: &After) -> Result<(), Failure> {
+pub(crate) async fn clean_up(
+    client: &Client,
+    prefix: &str,
+    after: &CleanupArgs,
+) -> Result<(), Failure> {
     let request = pb::DeleteRangeRequest {
         key: prefix.to_owned().into(),
         range_end: prefix_end(prefix.as_bytes()),
@@ -241,7 +245,7 @@ mod tests {
 
     #[test]
     fn few_late_puts_are_made_up_for() {
-        let load = Load {
+        let load = PutLoad {
             clients: 50,
             prefix: String::new(),
             key_bytes: 1,
@@ -254,6 +258,6 @@ mod tests {
         assert_eq!(load.due(ms(1010), ms(1000)), ms(1010));
         assert_eq!(load.due(ms(1010), ms(1400)), ms(1010));
         assert_eq!(load.due(ms(1010), ms(9000)), ms(8500), "the server has stalled");
-        assert_eq!(Load { rate: None, ..load }.due(ms(0), ms(9000)), ms(9000));
+        assert_eq!(PutLoad { rate: None, ..load }.due(ms(0), ms(9000)), ms(9000));
     }
 }

@@ -17,7 +17,7 @@ use super::client::Client;
 use super::global::{Global, credentials, file};
 use super::kv::Span;
 use super::methods::{PUT, RANGE, TXN};
-use super::watching::Watching;
+use super::watching::ResumingWatch;
 use crate::failure::Failure;
 use crate::go;
 use crate::output::print;
@@ -168,7 +168,7 @@ impl Mirror {
     /// Copies the source's changes from `revision` on to the destination: one transaction per revision, split at `--max-txn-ops`.
     async fn copy_changes(&self, revision: i64) -> Result<(), Failure> {
         let request = Span::of_prefix(self.prefix.clone()).watch(revision);
-        let mut watching = Watching::new(Rc::clone(&self.source), request);
+        let mut watching = ResumingWatch::new(Rc::clone(&self.source), request);
         loop {
             let response = watching.next_events().await?;
             let mut operations = Vec::new();

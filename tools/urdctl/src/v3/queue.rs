@@ -15,7 +15,7 @@ use super::interrupts::Interrupts;
 use super::kv::Span;
 use super::methods::{RANGE, TXN};
 use super::session::Session;
-use super::watching::Watching;
+use super::watching::ResumingWatch;
 use crate::failure::Failure;
 
 /// A session's key in the queue of a lock or an election.
@@ -137,7 +137,7 @@ fn operation(request: Request) -> pb::RequestOp {
 async fn wait_for_deletion(client: &Rc<Client>, key: &Bytes, from: i64) -> Result<(), Failure> {
     let request =
         pb::WatchCreateRequest { key: key.clone(), start_revision: from, ..Default::default() };
-    let mut watching = Watching::new(Rc::clone(client), request);
+    let mut watching = ResumingWatch::new(Rc::clone(client), request);
     loop {
         let response = watching.next_events().await?;
         if response.events.iter().any(|event| event.r#type() == EventType::Delete) {

@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use urd_proto::etcdserverpb as pb;
 
-use super::client::{Broken, Client};
+use super::client::{BrokenStream, Client};
 use super::methods::{LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE};
 use crate::failure::Failure;
 
@@ -89,13 +89,16 @@ pub(crate) async fn renew(client: &Client, id: i64) -> Result<pb::LeaseKeepAlive
     }
 }
 
-async fn try_to_renew(client: &Client, id: i64) -> Result<pb::LeaseKeepAliveResponse, Broken> {
+async fn try_to_renew(
+    client: &Client,
+    id: i64,
+) -> Result<pb::LeaseKeepAliveResponse, BrokenStream> {
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     let requests = tokio_stream::wrappers::ReceiverStream::new(receiver);
     // Cannot fail: the channel is empty, and has capacity for one request.
     sender.try_send(pb::LeaseKeepAliveRequest { id }).ok();
     let mut responses = client.stream(&LEASE_KEEP_ALIVE, requests, false).await?;
-    let failed = |status| Broken::Status(client.endpoint(), status);
+    let failed = |status| BrokenStream::Status(client.endpoint(), status);
     let response = responses.message().await.map_err(failed)?;
     // Drop the sender only after the response has arrived, because dropping it closes the stream.
     drop(sender);

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use urd_proto::etcdserverpb as pb;
 
-use self::file::Writer;
-use self::progress::Progress;
+use self::file::SnapshotFileWriter;
+use self::progress::DownloadProgress;
 use super::client::{Client, error_text};
 use super::global::Global;
 use super::interrupts::Interrupts;
@@ -67,10 +67,10 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
 
 /// Downloads a snapshot to `part` and renames it to `path`. Returns the server's etcd version, empty if it sends none.
 async fn save(client: &Client, part: &Path, path: &Path) -> Result<String, Failure> {
-    let mut file = Writer::create(part)?;
+    let mut file = SnapshotFileWriter::create(part)?;
     let mut stream =
         client.stream(&SNAPSHOT, tokio_stream::once(pb::SnapshotRequest {}), false).await?;
-    let mut progress = Progress::new();
+    let mut progress = DownloadProgress::new();
     let mut version = String::new();
     while let Some(chunk) =
         stream.message().await.map_err(|status| Failure::error(error_text(&status)))?

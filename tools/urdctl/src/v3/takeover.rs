@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use urd_base::ids::{ClusterId, MemberId};
-use urd_base::takeover::{Keys, Program, Report};
+use urd_base::takeover::{MemberProgram, TakeoverKeys, TakeoverReport};
 use urd_proto::etcdserverpb as pb;
 
 use super::client::Client;
@@ -49,8 +49,10 @@ pub(crate) async fn run(global: &Global, args: Args) -> Result<(), Failure> {
     let client = Client::new(global)?;
     match (args.command, format) {
         (Some(Command::Status), Format::Simple | Format::Json) => status(&client, format).await,
-        (None, Format::Simple) => switch(&client, Program::Urd, args.force).await,
-        (Some(Command::Revert), Format::Simple) => switch(&client, Program::Etcd, args.force).await,
+        (None, Format::Simple) => switch(&client, MemberProgram::Urd, args.force).await,
+        (Some(Command::Revert), Format::Simple) => {
+            switch(&client, MemberProgram::Etcd, args.force).await
+        }
         _ => Err(Failure::bad_feature("takeover prints simple, and takeover status also json")),
     }
 }
@@ -67,7 +69,7 @@ async fn status(client: &Client, format: Format) -> Result<(), Failure> {
     }
 }
 
-async fn switch(client: &Client, wanted: Program, force: bool) -> Result<(), Failure> {
+async fn switch(client: &Client, wanted: MemberProgram, force: bool) -> Result<(), Failure> {
     // The first look keeps the roll call from writing to a cluster that cannot switch.
     let cluster = repeated(async || Cluster::read(client).await).await?;
     switching_members(&cluster, wanted, force)?;
@@ -83,7 +85,11 @@ async fn switch(client: &Client, wanted: Program, force: bool) -> Result<(), Fai
 }
 
 /// The ids of the members that run `wanted` or are ready for it. Fails if these are too few.
-fn switching_members(cluster: &Cluster, wanted: Program, force: bool) -> Result<Vec<u64>, Failure> {
+fn switching_members(
+    cluster: &Cluster,
+    wanted: MemberProgram,
+    force: bool,
+) -> Result<Vec<u64>, Failure> {
     let can_switch = |member: &&Member| member.is_ready() || member.runs(wanted);
     let switching: Vec<&Member> = cluster.members.iter().filter(can_switch).collect();
     let voters = cluster.members.iter().filter(|member| member.is_voter).count();
@@ -101,7 +107,7 @@ fn switching_members(cluster: &Cluster, wanted: Program, force: bool) -> Result<
 }
 
 /// Reads the cluster without the reports of members that have just stopped, which stay until their leases expire.
-async fn call_the_roll(client: &Client, keys: Keys) -> Result<Cluster, Failure> {
+async fn call_the_roll(client: &Client, keys: TakeoverKeys) -> Result<Cluster, Failure> {
     let call = pb::PutRequest { key: keys.roll_call().into(), ..Default::default() };
     let put = repeated(async || client.call(&PUT, &call).await).await?;
     let revision = put.header.unwrap_or_default().revision;
@@ -132,7 +138,7 @@ async fn repeated<T>(step: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Fa
 /// Waits until the members with the ids in `expected` run `wanted`.
 async fn await_switch(
     client: &Client,
-    wanted: Program,
+    wanted: MemberProgram,
     expected: &[u64],
 ) -> Result<Cluster, Failure> {
     let mut served_at = Instant::now();
@@ -186,8 +192,8 @@ async fn await_switch(
 }
 
 struct Cluster {
-    keys: Keys,
-    order: Option<Program>,
+    keys: TakeoverKeys,
+    order: Option<MemberProgram>,
     members: Vec<Member>,
 }
 
@@ -195,15 +201,15 @@ struct Member {
     id: u64,
     name: String,
     is_voter: bool,
-    report: Option<Report>,
+    report: Option<TakeoverReport>,
 }
 
 impl Member {
     fn is_ready(&self) -> bool {
-        self.report.as_ref().is_some_and(Report::is_ready)
+        self.report.as_ref().is_some_and(TakeoverReport::is_ready)
     }
 
-    fn runs(&self, program: Program) -> bool {
+    fn runs(&self, program: MemberProgram) -> bool {
         self.report.as_ref().is_some_and(|report| report.runs == program)
     }
 }
@@ -211,7 +217,7 @@ impl Member {
 impl Cluster {
     async fn read(client: &Client) -> Result<Self, Failure> {
         let list = client.call(&MEMBER_LIST, &pb::MemberListRequest::default()).await?;
-        let keys = Keys(ClusterId(list.header.unwrap_or_default().cluster_id));
+        let keys = TakeoverKeys(ClusterId(list.header.unwrap_or_default().cluster_id));
         let [key, range_end] = keys.range().map(Into::into);
         let range =
             client.call(&RANGE, &pb::RangeRequest { key, range_end, ..Default::default() }).await?;
@@ -227,7 +233,11 @@ impl Cluster {
         };
         let mut members: Vec<Member> = list.members.into_iter().map(member).collect();
         members.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(Self { keys, order: value(keys.order()).and_then(|it| Program::of_order(it)), members })
+        Ok(Self {
+            keys,
+            order: value(keys.order()).and_then(|it| MemberProgram::of_order(it)),
+            members,
+        })
     }
 
     fn describe(&self) -> String {

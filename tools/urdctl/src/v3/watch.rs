@@ -13,7 +13,7 @@ use super::client::Client;
 use super::global::Global;
 use super::print::Printer;
 use super::txn_text;
-use super::watching::{Requests, Watching, is_progress, why_canceled};
+use super::watching::{ProgressRequester, ResumingWatch, is_progress, why_canceled};
 use super::words::bytes_of;
 use crate::failure::Failure;
 use crate::output::print;
@@ -116,7 +116,7 @@ pub(crate) async fn run(global: &Global, args: WatchArgs) -> Result<(), Failure>
         return Err(Failure::bad_arguments(NO_PROGRAM));
     }
     let request = request(environment.or(args.words)?, &args.flags)?;
-    print_events(Watching::new(client, request), printer, &args.program).await?;
+    print_events(ResumingWatch::new(client, request), printer, &args.program).await?;
     Err(Failure::interrupted("watch is canceled by the server"))
 }
 
@@ -151,7 +151,7 @@ fn request(words: Vec<OsString>, flags: &Flags) -> Result<pb::WatchCreateRequest
 
 /// Prints the events of a watch until it ends.
 async fn print_events(
-    mut watching: Watching,
+    mut watching: ResumingWatch,
     printer: Printer,
     program: &[OsString],
 ) -> Result<(), Failure> {
@@ -210,7 +210,7 @@ async fn interact(
 ) -> Result<(), Failure> {
     let mut lines = lines_of_stdin();
     let (failed, mut failures) = mpsc::unbounded_channel();
-    let mut running: Vec<Requests> = Vec::new();
+    let mut running: Vec<ProgressRequester> = Vec::new();
     loop {
         let line = tokio::select! {
             line = lines.recv() => line,
@@ -221,11 +221,11 @@ async fn interact(
         };
         match read_line(&line, environment)? {
             Input::Invalid(warning) => eprintln!("{warning}"),
-            Input::Progress => running.iter().for_each(Requests::progress),
+            Input::Progress => running.iter().for_each(ProgressRequester::progress),
             Input::Watch(line) => match request(environment.or(line.words)?, &line.flags) {
                 Err(failure) => eprintln!("Invalid command ({failure})"),
                 Ok(request) => {
-                    let watching = Watching::new(Rc::clone(client), request);
+                    let watching = ResumingWatch::new(Rc::clone(client), request);
                     running.push(watching.requests());
                     let failed = failed.clone();
                     tokio::task::spawn_local(async move {

@@ -10,7 +10,7 @@ use tonic::Streaming;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 
-use super::client::{Broken, Client};
+use super::client::{BrokenStream, Client};
 use super::methods::WATCH;
 use crate::failure::Failure;
 
@@ -20,20 +20,20 @@ const PAUSE: Duration = Duration::from_millis(200);
 const REQUESTS_QUEUED_MAX: usize = 16;
 
 /// A watch that resumes after its stream breaks.
-pub(crate) struct Watching {
+pub(crate) struct ResumingWatch {
     client: Rc<Client>,
     /// The request that opens or resumes the watch. Its start revision advances with each event.
     request: pb::WatchCreateRequest,
     answers: Option<Streaming<pb::WatchResponse>>,
-    requests: Requests,
+    requests: ProgressRequester,
     has_been_open: bool,
 }
 
 /// A handle for sending progress requests on a watch's current stream.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Requests(Rc<RefCell<Option<mpsc::Sender<pb::WatchRequest>>>>);
+pub(crate) struct ProgressRequester(Rc<RefCell<Option<mpsc::Sender<pb::WatchRequest>>>>);
 
-impl Requests {
+impl ProgressRequester {
     /// Sends a progress request on the watch's stream. Does nothing while no stream is open.
     pub(crate) fn progress(&self) {
         let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
@@ -44,18 +44,18 @@ impl Requests {
     }
 }
 
-impl Watching {
-    pub(crate) fn new(client: Rc<Client>, request: pb::WatchCreateRequest) -> Watching {
-        Watching {
+impl ResumingWatch {
+    pub(crate) fn new(client: Rc<Client>, request: pb::WatchCreateRequest) -> ResumingWatch {
+        ResumingWatch {
             client,
             request,
             answers: None,
-            requests: Requests::default(),
+            requests: ProgressRequester::default(),
             has_been_open: false,
         }
     }
 
-    pub(crate) fn requests(&self) -> Requests {
+    pub(crate) fn requests(&self) -> ProgressRequester {
         self.requests.clone()
     }
 
@@ -75,7 +75,7 @@ impl Watching {
                 }
                 Ok(None) => self.lost("the stream ended".to_owned()),
                 Err(status) => {
-                    let broken = Broken::Status(self.client.endpoint(), status);
+                    let broken = BrokenStream::Status(self.client.endpoint(), status);
                     if !broken.is_worth_another_try() {
                         return Err(broken.into());
                     }
@@ -104,7 +104,7 @@ impl Watching {
                 Ok(())
             }
             // Keep trying if the watch was open before, since the cluster may come back.
-            Err(Broken::Unreachable(_)) if self.has_been_open => {
+            Err(BrokenStream::Unreachable(_)) if self.has_been_open => {
                 tokio::time::sleep(PAUSE).await;
                 Ok(())
             }

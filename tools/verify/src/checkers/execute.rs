@@ -1,6 +1,6 @@
 //! etcd's key-value semantics: the result of a request at a given state, in simple code.
 //!
-//! A request does not change its [`State`]. The result is its response and its events. So the same code serves a model
+//! A request does not change its [`ModelState`]. The result is its response and its events. So the same code serves a model
 //! that keeps all its states, and a search that tries requests in different orders.
 //!
 //! Requests that a server always refuses (an empty key, a key put twice in a transaction) are not checked.
@@ -22,10 +22,10 @@ use urd_proto::etcdserverpb::{
 use urd_proto::mvccpb::event::EventType;
 use urd_proto::mvccpb::{Event, KeyValue};
 
-use super::history::{ClientRequest, Response, in_range};
+use super::history::{ClientRequest, ClientResponse, in_range};
 
 /// A state of the store.
-pub trait State {
+pub trait ModelState {
     /// The key-value of a live key at a revision.
     fn find(&self, key: &[u8], revision: i64) -> Option<&KeyValue>;
 
@@ -50,14 +50,14 @@ pub struct Point {
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Executed {
-    pub response: Response,
+    pub response: ClientResponse,
     /// Its changes in order, all at one revision.
     pub events: Vec<Event>,
 }
 
 /// Why a request is refused at this state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum ModelRefusal {
     Compacted,
     FutureRevision,
     KeyNotFound,
@@ -65,58 +65,64 @@ pub enum Refusal {
     LeaseNotFound,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for ModelRefusal {
     /// etcd's error texts.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Refusal::Compacted => "etcdserver: mvcc: required revision has been compacted",
-            Refusal::FutureRevision => "etcdserver: mvcc: required revision is a future revision",
-            Refusal::KeyNotFound => "etcdserver: key not found",
-            Refusal::LeaseExists => "etcdserver: lease already exists",
-            Refusal::LeaseNotFound => "etcdserver: requested lease not found",
+            ModelRefusal::Compacted => "etcdserver: mvcc: required revision has been compacted",
+            ModelRefusal::FutureRevision => {
+                "etcdserver: mvcc: required revision is a future revision"
+            }
+            ModelRefusal::KeyNotFound => "etcdserver: key not found",
+            ModelRefusal::LeaseExists => "etcdserver: lease already exists",
+            ModelRefusal::LeaseNotFound => "etcdserver: requested lease not found",
         })
     }
 }
 
 /// Returns the result of a request.
-pub fn execute<S: State>(
+pub fn execute<S: ModelState>(
     state: &S,
     point: Point,
     request: &ClientRequest,
-) -> Result<Executed, Refusal> {
+) -> Result<Executed, ModelRefusal> {
     let mut work = Work { state, point, changed: BTreeMap::new(), events: Vec::new() };
     let response = match request {
-        ClientRequest::Range(range) => Response::Range(work.lone_range(range)?),
+        ClientRequest::Range(range) => ClientResponse::Range(work.lone_range(range)?),
         ClientRequest::Put(put) => {
             work.check_lease(put)?;
             work.check_previous(put)?;
-            Response::Put(work.put(put))
+            ClientResponse::Put(work.put(put))
         }
-        ClientRequest::DeleteRange(delete) => Response::DeleteRange(work.delete_range(delete)),
-        ClientRequest::Txn(txn) => Response::Txn(work.txn(txn)?),
-        ClientRequest::Compaction(compaction) => Response::Compaction(work.compact(compaction)?),
+        ClientRequest::DeleteRange(delete) => {
+            ClientResponse::DeleteRange(work.delete_range(delete))
+        }
+        ClientRequest::Txn(txn) => ClientResponse::Txn(work.txn(txn)?),
+        ClientRequest::Compaction(compaction) => {
+            ClientResponse::Compaction(work.compact(compaction)?)
+        }
         ClientRequest::LeaseGrant(grant) if state.has_lease(grant.id) == Some(true) => {
-            return Err(Refusal::LeaseExists);
+            return Err(ModelRefusal::LeaseExists);
         }
-        ClientRequest::LeaseGrant(grant) => Response::LeaseGrant(LeaseGrantResponse {
+        ClientRequest::LeaseGrant(grant) => ClientResponse::LeaseGrant(LeaseGrantResponse {
             header: work.header(),
             id: grant.id,
             ttl: grant.ttl,
             error: String::new(),
         }),
         ClientRequest::LeaseRevoke(revoke) if state.has_lease(revoke.id) == Some(false) => {
-            return Err(Refusal::LeaseNotFound);
+            return Err(ModelRefusal::LeaseNotFound);
         }
         ClientRequest::LeaseRevoke(revoke) => {
             work.delete_attached(revoke.id);
-            Response::LeaseRevoke(LeaseRevokeResponse { header: work.header() })
+            ClientResponse::LeaseRevoke(LeaseRevokeResponse { header: work.header() })
         }
     };
     Ok(Executed { response, events: work.events })
 }
 
 /// The events of a lease's end: its keys are deleted in order.
-pub fn end_lease<S: State>(state: &S, point: Point, id: i64) -> Vec<Event> {
+pub fn end_lease<S: ModelState>(state: &S, point: Point, id: i64) -> Vec<Event> {
     let mut work = Work { state, point, changed: BTreeMap::new(), events: Vec::new() };
     work.delete_attached(id);
     work.events
@@ -131,7 +137,7 @@ struct Work<'a, S> {
     events: Vec<Event>,
 }
 
-impl<S: State> Work<'_, S> {
+impl<S: ModelState> Work<'_, S> {
     /// The newest revision, with the changes so far.
     fn revision(&self) -> i64 {
         if self.events.is_empty() { self.point.newest } else { self.point.next }
@@ -226,33 +232,33 @@ impl<S: State> Work<'_, S> {
         }
     }
 
-    fn check_lease(&self, put: &PutRequest) -> Result<(), Refusal> {
+    fn check_lease(&self, put: &PutRequest) -> Result<(), ModelRefusal> {
         let is_missing = put.lease != 0 && self.state.has_lease(put.lease) == Some(false);
-        if is_missing { Err(Refusal::LeaseNotFound) } else { Ok(()) }
+        if is_missing { Err(ModelRefusal::LeaseNotFound) } else { Ok(()) }
     }
 
-    fn check_previous(&self, put: &PutRequest) -> Result<(), Refusal> {
+    fn check_previous(&self, put: &PutRequest) -> Result<(), ModelRefusal> {
         let needs = put.ignore_value || put.ignore_lease;
-        if needs && self.find(&put.key).is_none() { Err(Refusal::KeyNotFound) } else { Ok(()) }
+        if needs && self.find(&put.key).is_none() { Err(ModelRefusal::KeyNotFound) } else { Ok(()) }
     }
 
-    fn compact(&self, request: &CompactionRequest) -> Result<CompactionResponse, Refusal> {
+    fn compact(&self, request: &CompactionRequest) -> Result<CompactionResponse, ModelRefusal> {
         if request.revision <= self.point.compacted {
-            return Err(Refusal::Compacted);
+            return Err(ModelRefusal::Compacted);
         }
         if request.revision > self.point.newest {
-            return Err(Refusal::FutureRevision);
+            return Err(ModelRefusal::FutureRevision);
         }
         Ok(CompactionResponse { header: self.header() })
     }
 
     /// A range outside of a transaction: revisions below 1 mean the newest.
-    fn lone_range(&self, request: &RangeRequest) -> Result<RangeResponse, Refusal> {
+    fn lone_range(&self, request: &RangeRequest) -> Result<RangeResponse, ModelRefusal> {
         if request.revision > self.point.newest {
-            return Err(Refusal::FutureRevision);
+            return Err(ModelRefusal::FutureRevision);
         }
         if request.revision > 0 && request.revision < self.point.compacted {
-            return Err(Refusal::Compacted);
+            return Err(ModelRefusal::Compacted);
         }
         Ok(self.range(request))
     }
@@ -272,8 +278,8 @@ impl<S: State> Work<'_, S> {
 
 /// Transactions. All compares, also those of nested transactions in the chosen branches, see the state before. Then all
 /// operations are checked at that state. Then they run, and each sees the changes of earlier ones.
-impl<S: State> Work<'_, S> {
-    fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Refusal> {
+impl<S: ModelState> Work<'_, S> {
+    fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, ModelRefusal> {
         let mut path = Vec::new();
         self.choose(request, &mut path);
         self.check_ops(request, &mut path.iter(), &mut None)?;
@@ -298,14 +304,14 @@ impl<S: State> Work<'_, S> {
         request: &'r TxnRequest,
         path: &mut impl Iterator<Item = &'p bool>,
         deleted_from: &mut Option<&'r Bytes>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ModelRefusal> {
         let succeeded = path.next().copied().unwrap_or_default();
         for op in branch(request, succeeded) {
             match &op.request {
                 Some(Op::RequestRange(range)) => match range.revision {
                     0 => {}
-                    asked if asked > self.point.newest => return Err(Refusal::FutureRevision),
-                    asked if asked < self.point.compacted => return Err(Refusal::Compacted),
+                    asked if asked > self.point.newest => return Err(ModelRefusal::FutureRevision),
+                    asked if asked < self.point.compacted => return Err(ModelRefusal::Compacted),
                     _ => {}
                 },
                 Some(Op::RequestPut(put)) => {
@@ -313,7 +319,7 @@ impl<S: State> Work<'_, S> {
                     self.check_previous(put)?;
                     let is_deleted = deleted_from.is_some_and(|from| *from <= put.key);
                     if is_deleted && (put.ignore_value || put.ignore_lease) {
-                        return Err(Refusal::KeyNotFound);
+                        return Err(ModelRefusal::KeyNotFound);
                     }
                 }
                 Some(Op::RequestDeleteRange(delete)) if *delete.range_end == [0] => {

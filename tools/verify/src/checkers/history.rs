@@ -21,7 +21,7 @@ const SHOWN_BYTES: usize = 40;
 
 /// One request of one client.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Operation {
+pub struct ClientOperation {
     /// A client has one open request at a time.
     pub client: u32,
     /// Start time in nanoseconds. All operations of a history share a clock.
@@ -29,7 +29,7 @@ pub struct Operation {
     /// Time of the response. `None`: no response.
     pub ended: Option<u64>,
     pub request: ClientRequest,
-    pub answer: Answer,
+    pub answer: ClientOutcome,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -44,7 +44,7 @@ pub enum ClientRequest {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Response {
+pub enum ClientResponse {
     Range(RangeResponse),
     Put(PutResponse),
     DeleteRange(DeleteRangeResponse),
@@ -56,34 +56,34 @@ pub enum Response {
 
 /// The outcome that the client knows.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
-    Done(Response),
+pub enum ClientOutcome {
+    Done(ClientResponse),
     /// The request was not applied. The text is the error.
     Refused(String),
     /// No response, or one that does not tell: the request may be applied at any later time, at most once.
     Unknown,
 }
 
-impl Answer {
+impl ClientOutcome {
     /// Whether the error, in etcd's words, reports missing space or an alarm.
     pub fn is_refused_for_space(&self) -> bool {
-        matches!(self, Answer::Refused(reason) if reason.contains("database space exceeded"))
+        matches!(self, ClientOutcome::Refused(reason) if reason.contains("database space exceeded"))
     }
 }
 
-impl Operation {
+impl ClientOperation {
     /// The response's revision.
     pub fn revision(&self) -> Option<i64> {
         match &self.answer {
-            Answer::Done(response) => Some(response.revision()),
-            Answer::Refused(_) | Answer::Unknown => None,
+            ClientOutcome::Done(response) => Some(response.revision()),
+            ClientOutcome::Refused(_) | ClientOutcome::Unknown => None,
         }
     }
 
-    pub fn response(&self) -> Option<&Response> {
+    pub fn response(&self) -> Option<&ClientResponse> {
         match &self.answer {
-            Answer::Done(response) => Some(response),
-            Answer::Refused(_) | Answer::Unknown => None,
+            ClientOutcome::Done(response) => Some(response),
+            ClientOutcome::Refused(_) | ClientOutcome::Unknown => None,
         }
     }
 }
@@ -148,17 +148,17 @@ fn txn_may_write(txn: &TxnRequest) -> bool {
     })
 }
 
-impl Response {
+impl ClientResponse {
     /// The revision in the header.
     pub fn revision(&self) -> i64 {
         let header = match self {
-            Response::Range(response) => &response.header,
-            Response::Put(response) => &response.header,
-            Response::DeleteRange(response) => &response.header,
-            Response::Txn(response) => &response.header,
-            Response::Compaction(response) => &response.header,
-            Response::LeaseGrant(response) => &response.header,
-            Response::LeaseRevoke(response) => &response.header,
+            ClientResponse::Range(response) => &response.header,
+            ClientResponse::Put(response) => &response.header,
+            ClientResponse::DeleteRange(response) => &response.header,
+            ClientResponse::Txn(response) => &response.header,
+            ClientResponse::Compaction(response) => &response.header,
+            ClientResponse::LeaseGrant(response) => &response.header,
+            ClientResponse::LeaseRevoke(response) => &response.header,
         };
         header.as_ref().map_or(0, |header| header.revision)
     }
@@ -166,9 +166,9 @@ impl Response {
     /// Whether the response reports changed keys. False for `LeaseRevoke`, whose response does not say whether keys were deleted.
     pub fn says_it_wrote(&self) -> bool {
         match self {
-            Response::Put(_) => true,
-            Response::DeleteRange(response) => response.deleted > 0,
-            Response::Txn(response) => txn_wrote(response),
+            ClientResponse::Put(_) => true,
+            ClientResponse::DeleteRange(response) => response.deleted > 0,
+            ClientResponse::Txn(response) => txn_wrote(response),
             _ => false,
         }
     }
@@ -176,13 +176,13 @@ impl Response {
     /// Calls `show` for all headers, also those in transactions.
     pub fn for_each_header(&mut self, show: &mut impl FnMut(&mut ResponseHeader)) {
         let own = match self {
-            Response::Range(response) => &mut response.header,
-            Response::Put(response) => &mut response.header,
-            Response::DeleteRange(response) => &mut response.header,
-            Response::Compaction(response) => &mut response.header,
-            Response::LeaseGrant(response) => &mut response.header,
-            Response::LeaseRevoke(response) => &mut response.header,
-            Response::Txn(response) => return txn_headers(response, show),
+            ClientResponse::Range(response) => &mut response.header,
+            ClientResponse::Put(response) => &mut response.header,
+            ClientResponse::DeleteRange(response) => &mut response.header,
+            ClientResponse::Compaction(response) => &mut response.header,
+            ClientResponse::LeaseGrant(response) => &mut response.header,
+            ClientResponse::LeaseRevoke(response) => &mut response.header,
+            ClientResponse::Txn(response) => return txn_headers(response, show),
         };
         own.iter_mut().for_each(show);
     }
@@ -190,11 +190,13 @@ impl Response {
     /// Calls `show` for all key-values in order.
     pub fn for_each_key_value(&mut self, show: &mut impl FnMut(&mut KeyValue)) {
         match self {
-            Response::Range(response) => response.kvs.iter_mut().for_each(show),
-            Response::Put(response) => response.prev_kv.iter_mut().for_each(show),
-            Response::DeleteRange(response) => response.prev_kvs.iter_mut().for_each(show),
-            Response::Txn(response) => txn_key_values(response, show),
-            Response::Compaction(_) | Response::LeaseGrant(_) | Response::LeaseRevoke(_) => {}
+            ClientResponse::Range(response) => response.kvs.iter_mut().for_each(show),
+            ClientResponse::Put(response) => response.prev_kv.iter_mut().for_each(show),
+            ClientResponse::DeleteRange(response) => response.prev_kvs.iter_mut().for_each(show),
+            ClientResponse::Txn(response) => txn_key_values(response, show),
+            ClientResponse::Compaction(_)
+            | ClientResponse::LeaseGrant(_)
+            | ClientResponse::LeaseRevoke(_) => {}
         }
     }
 }
@@ -241,17 +243,17 @@ fn txn_key_values(response: &mut TxnResponse, show: &mut impl FnMut(&mut KeyValu
 ///
 /// A simulator collects them from the applied entries, a test with processes from a watch on all keys.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Timeline {
+pub struct EventTimeline {
     /// Invariant: item `nth` has the events of revision `FIRST_REVISION + 1 + nth`, at least one.
     revisions: Vec<Vec<Event>>,
 }
 
-impl Timeline {
+impl EventTimeline {
     /// Fails if a revision is missing, out of order or empty, or has an event of another revision.
     pub fn new(
         revisions: impl IntoIterator<Item = (i64, Vec<Event>)>,
-    ) -> Result<Timeline, Violation> {
-        let mut timeline = Timeline::default();
+    ) -> Result<EventTimeline, Violation> {
+        let mut timeline = EventTimeline::default();
         for (revision, events) in revisions {
             timeline.push(revision, events)?;
         }
@@ -259,7 +261,7 @@ impl Timeline {
     }
 
     /// A timeline from single events, as a watch delivers them.
-    pub fn of_events(events: impl IntoIterator<Item = Event>) -> Result<Timeline, Violation> {
+    pub fn of_events(events: impl IntoIterator<Item = Event>) -> Result<EventTimeline, Violation> {
         let mut revisions: Vec<(i64, Vec<Event>)> = Vec::new();
         for event in events {
             let revision = revision_of(&event);
@@ -268,7 +270,7 @@ impl Timeline {
                 _ => revisions.push((revision, vec![event])),
             }
         }
-        Timeline::new(revisions)
+        EventTimeline::new(revisions)
     }
 
     /// Adds the next revision.
@@ -369,16 +371,18 @@ impl fmt::Display for ClientRequest {
     }
 }
 
-impl fmt::Display for Operation {
+impl fmt::Display for ClientOperation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "client {}'s {} begun at {}", self.client, self.request, millis(self.begun))?;
         if let Some(ended) = self.ended {
             write!(f, ", ended at {}", millis(ended))?;
         }
         match &self.answer {
-            Answer::Done(response) => write!(f, ", done at revision {}", response.revision()),
-            Answer::Refused(reason) => write!(f, ", refused: {reason}"),
-            Answer::Unknown => f.write_str(", not answered"),
+            ClientOutcome::Done(response) => {
+                write!(f, ", done at revision {}", response.revision())
+            }
+            ClientOutcome::Refused(reason) => write!(f, ", refused: {reason}"),
+            ClientOutcome::Unknown => f.write_str(", not answered"),
         }
     }
 }

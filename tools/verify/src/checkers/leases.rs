@@ -9,9 +9,9 @@ use std::time::Duration;
 use urd_proto::mvccpb::event::EventType;
 
 use super::Violation;
-use super::execute::State;
-use super::history::{FIRST_REVISION, Timeline, key_of, shown};
-use super::model::Model;
+use super::execute::ModelState;
+use super::history::{EventTimeline, FIRST_REVISION, key_of, shown};
+use super::model::StoreModel;
 
 /// The requests of one lease's holder. Only the end of the lease may delete the attached keys.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -26,12 +26,12 @@ pub struct LeaseRecord {
 /// Checks that no lease ended too early. `seen`: when the events of a revision were first known to a client.
 pub fn check(
     records: &[LeaseRecord],
-    timeline: &Timeline,
+    timeline: &EventTimeline,
     seen: impl Fn(i64) -> Option<u64>,
 ) -> Result<(), Violation> {
     let leases: BTreeMap<i64, &LeaseRecord> =
         records.iter().map(|record| (record.id, record)).collect();
-    let mut model = Model::new();
+    let mut model = StoreModel::new();
     for (revision, events) in timeline.since(FIRST_REVISION) {
         for event in events.iter().filter(|event| event.r#type() == EventType::Delete) {
             let before = model.find(key_of(event), revision - 1).map_or(0, |kv| kv.lease);

@@ -21,8 +21,10 @@ use urd_proto::etcdserverpb::ResponseHeader;
 
 use self::violations::{accuse, cut};
 use super::Violation;
-use super::history::{Answer, ClientRequest, FIRST_REVISION, Operation, Response, Timeline};
-use super::model::Model;
+use super::history::{
+    ClientOperation, ClientOutcome, ClientRequest, ClientResponse, EventTimeline, FIRST_REVISION,
+};
+use super::model::StoreModel;
 use unanswered::{Unanswered, same_events};
 
 mod search;
@@ -48,7 +50,10 @@ pub struct Summary {
 }
 
 /// Checks a history of any length against all events.
-pub fn check(operations: &[Operation], timeline: &Timeline) -> Result<Summary, Violation> {
+pub fn check(
+    operations: &[ClientOperation],
+    timeline: &EventTimeline,
+) -> Result<Summary, Violation> {
     let mut check = Check::new(operations, timeline);
     let (claims, model) = check.rebuild()?;
     check.real_time(&claims)?;
@@ -58,8 +63,8 @@ pub fn check(operations: &[Operation], timeline: &Timeline) -> Result<Summary, V
 
 /// Only a quota limits the space here. So a request that needs no space must not be refused, as otherwise nobody could
 /// free any. On a full disk such requests may be refused too, because the log needs space.
-pub fn refusals_by_quota(operations: &[Operation]) -> Result<(), Violation> {
-    let wrongly = |operation: &Operation| {
+pub fn refusals_by_quota(operations: &[ClientOperation]) -> Result<(), Violation> {
+    let wrongly = |operation: &ClientOperation| {
         operation.answer.is_refused_for_space() && !operation.request.may_grow()
     };
     match operations.iter().position(wrongly) {
@@ -76,8 +81,8 @@ pub fn refusals_by_quota(operations: &[Operation]) -> Result<(), Violation> {
 type Claims = Vec<Option<usize>>;
 
 struct Check<'a> {
-    operations: &'a [Operation],
-    timeline: &'a Timeline,
+    operations: &'a [ClientOperation],
+    timeline: &'a EventTimeline,
     /// By revision: the operation whose response was the first to report this revision or a later one.
     known: Vec<Option<usize>>,
     /// Successful operations by their end, each with the operation of the highest revision so far.
@@ -86,11 +91,11 @@ struct Check<'a> {
 }
 
 impl<'a> Check<'a> {
-    fn new(operations: &'a [Operation], timeline: &'a Timeline) -> Check<'a> {
+    fn new(operations: &'a [ClientOperation], timeline: &'a EventTimeline) -> Check<'a> {
         let mut by_end: Vec<(u64, usize)> = operations
             .iter()
             .enumerate()
-            .filter(|(_, operation)| matches!(operation.answer, Answer::Done(_)))
+            .filter(|(_, operation)| matches!(operation.answer, ClientOutcome::Done(_)))
             .filter_map(|(nth, operation)| Some((operation.ended?, nth)))
             .collect();
         by_end.sort_unstable();
@@ -110,9 +115,9 @@ impl<'a> Check<'a> {
         let mut summary = Summary::default();
         for operation in operations {
             match operation.answer {
-                Answer::Done(_) => summary.done += 1,
-                Answer::Refused(_) => summary.refused += 1,
-                Answer::Unknown => summary.unknown += 1,
+                ClientOutcome::Done(_) => summary.done += 1,
+                ClientOutcome::Refused(_) => summary.refused += 1,
+                ClientOutcome::Unknown => summary.unknown += 1,
             }
         }
         Check { operations, timeline, known, acknowledged, summary }
@@ -125,10 +130,10 @@ impl<'a> Check<'a> {
     }
 
     /// Step 1 of the module's documentation.
-    fn rebuild(&mut self) -> Result<(Claims, Model), Violation> {
+    fn rebuild(&mut self) -> Result<(Claims, StoreModel), Violation> {
         let mut claims = self.claims()?;
         let mut unanswered = Unanswered::new(self.operations);
-        let mut model = Model::new();
+        let mut model = StoreModel::new();
         for (revision, events) in self.timeline.since(FIRST_REVISION) {
             match claims[index(revision)] {
                 Some(nth) => {
@@ -157,7 +162,7 @@ impl<'a> Check<'a> {
     fn claims(&self) -> Result<Claims, Violation> {
         let mut claims: Claims = vec![None; index(self.timeline.last()) + 1];
         for (nth, operation) in self.operations.iter().enumerate() {
-            let Answer::Done(response) = &operation.answer else { continue };
+            let ClientOutcome::Done(response) = &operation.answer else { continue };
             if !response.says_it_wrote() {
                 continue;
             }
@@ -180,7 +185,7 @@ impl<'a> Check<'a> {
     }
 
     /// Checks that an acknowledged write has the events of its revision and the right response.
-    fn check_write(&self, nth: usize, revision: i64, model: &Model) -> Result<(), Violation> {
+    fn check_write(&self, nth: usize, revision: i64, model: &StoreModel) -> Result<(), Violation> {
         let operation = &self.operations[nth];
         let executed = model.execute_at(revision - 1, &operation.request);
         let executed = executed.map_err(|refusal| {
@@ -197,9 +202,9 @@ impl<'a> Check<'a> {
         self.check_response(nth, executed.response)
     }
 
-    fn check_response(&self, nth: usize, expected: Response) -> Result<(), Violation> {
-        let Answer::Done(given) = &self.operations[nth].answer else { return Ok(()) };
-        if let (Response::LeaseGrant(_), Response::LeaseGrant(_)) = (&expected, given) {
+    fn check_response(&self, nth: usize, expected: ClientResponse) -> Result<(), Violation> {
+        let ClientOutcome::Done(given) = &self.operations[nth].answer else { return Ok(()) };
+        if let (ClientResponse::LeaseGrant(_), ClientResponse::LeaseGrant(_)) = (&expected, given) {
             // The server chooses the id if the request has none, and may grant a longer TTL.
             return Ok(());
         }
@@ -232,7 +237,7 @@ impl<'a> Check<'a> {
             }
         }
         for (nth, operation) in self.operations.iter().enumerate() {
-            let Answer::Done(response) = &operation.answer else { continue };
+            let ClientOutcome::Done(response) = &operation.answer else { continue };
             let Some(before) = self.acknowledged_before(operation.begun) else { continue };
             let floor = self.operations[before].revision().unwrap_or_default();
             let revision = response.revision();
@@ -251,7 +256,7 @@ impl<'a> Check<'a> {
     /// A linearizable read must not refuse a revision as future if a client knew it before.
     fn refusals_of_the_future(&self) -> Result<(), Violation> {
         for (nth, operation) in self.operations.iter().enumerate() {
-            let (ClientRequest::Range(range), Answer::Refused(reason)) =
+            let (ClientRequest::Range(range), ClientOutcome::Refused(reason)) =
                 (&operation.request, &operation.answer)
             else {
                 continue;
@@ -268,10 +273,10 @@ impl<'a> Check<'a> {
     }
 
     /// Step 3 of the module's documentation.
-    fn reads(&mut self, claims: &Claims, model: &Model) -> Result<(), Violation> {
+    fn reads(&mut self, claims: &Claims, model: &StoreModel) -> Result<(), Violation> {
         let compactions = self.compactions();
         for (nth, operation) in self.operations.iter().enumerate() {
-            let Answer::Done(response) = &operation.answer else { continue };
+            let ClientOutcome::Done(response) = &operation.answer else { continue };
             let revision = response.revision();
             if revision < FIRST_REVISION || revision > self.timeline.last() {
                 let last = self.timeline.last();
@@ -293,7 +298,7 @@ impl<'a> Check<'a> {
     }
 
     /// Checks a response without changes against its revision.
-    fn check_read(&self, nth: usize, revision: i64, model: &Model) -> Result<(), Violation> {
+    fn check_read(&self, nth: usize, revision: i64, model: &StoreModel) -> Result<(), Violation> {
         let request = &self.operations[nth].request;
         if let ClientRequest::LeaseRevoke(revoke) = request {
             // The revocation made a revision only if keys were attached.
@@ -322,7 +327,7 @@ impl<'a> Check<'a> {
             .iter()
             .enumerate()
             .filter_map(|(nth, operation)| match (&operation.request, &operation.answer) {
-                (ClientRequest::Compaction(compaction), Answer::Done(_)) => {
+                (ClientRequest::Compaction(compaction), ClientOutcome::Done(_)) => {
                     Some((operation.ended?, compaction.revision, nth))
                 }
                 _ => None,
@@ -368,14 +373,14 @@ fn index(revision: i64) -> usize {
 }
 
 /// Whether a revision's events are all events of a lease's end.
-fn ends_a_lease(model: &Model, revision: i64, timeline: &Timeline) -> bool {
+fn ends_a_lease(model: &StoreModel, revision: i64, timeline: &EventTimeline) -> bool {
     let events = timeline.events(revision);
     let first = events.first().and_then(|event| model.lease_of(event));
     first.is_some_and(|lease| same_events(&model.end_of_lease(lease), events))
 }
 
 /// A response without the ids and the term in its headers.
-fn plain(mut response: Response) -> Response {
+fn plain(mut response: ClientResponse) -> ClientResponse {
     response.for_each_header(&mut |header| {
         *header = ResponseHeader { revision: header.revision, ..ResponseHeader::default() };
     });

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use urd_proto::mvccpb::event::EventType;
 use urd_proto::mvccpb::{Event, KeyValue};
 
-use super::execute::{Executed, Point, Refusal, State, end_lease, execute};
-use super::history::{ClientRequest, FIRST_REVISION, Timeline, in_range, key_of, revision_of};
+use super::execute::{Executed, ModelRefusal, ModelState, Point, end_lease, execute};
+use super::history::{ClientRequest, EventTimeline, FIRST_REVISION, in_range, key_of, revision_of};
 
 #[derive(Clone, Debug)]
-pub struct Model {
+pub struct StoreModel {
     revision: i64,
     compacted: i64,
     /// By key: its versions in ascending order.
@@ -33,16 +33,16 @@ struct Version {
     kv: Option<KeyValue>,
 }
 
-impl Default for Model {
-    fn default() -> Model {
-        Model::new()
+impl Default for StoreModel {
+    fn default() -> StoreModel {
+        StoreModel::new()
     }
 }
 
-impl Model {
+impl StoreModel {
     /// An empty store. Any lease may be used, as revisions do not show when a lease was granted.
-    pub fn new() -> Model {
-        Model {
+    pub fn new() -> StoreModel {
+        StoreModel {
             revision: FIRST_REVISION,
             compacted: -1,
             keys: BTreeMap::new(),
@@ -52,13 +52,13 @@ impl Model {
     }
 
     /// An empty store that knows all leases, for callers that run all requests in order.
-    pub fn with_leases() -> Model {
-        Model { leases: Some(BTreeSet::new()), ..Model::new() }
+    pub fn with_leases() -> StoreModel {
+        StoreModel { leases: Some(BTreeSet::new()), ..StoreModel::new() }
     }
 
     /// The states of a timeline.
-    pub fn of(timeline: &Timeline) -> Model {
-        let mut model = Model::new();
+    pub fn of(timeline: &EventTimeline) -> StoreModel {
+        let mut model = StoreModel::new();
         for (_, events) in timeline.since(FIRST_REVISION) {
             model.apply(events);
         }
@@ -70,17 +70,21 @@ impl Model {
     }
 
     /// The result of a request at the newest revision.
-    pub fn execute(&self, request: &ClientRequest) -> Result<Executed, Refusal> {
+    pub fn execute(&self, request: &ClientRequest) -> Result<Executed, ModelRefusal> {
         self.execute_at(self.revision, request)
     }
 
     /// The result of a request at the state in which `revision` was the newest.
-    pub fn execute_at(&self, revision: i64, request: &ClientRequest) -> Result<Executed, Refusal> {
+    pub fn execute_at(
+        &self,
+        revision: i64,
+        request: &ClientRequest,
+    ) -> Result<Executed, ModelRefusal> {
         execute(self, self.point(revision), request)
     }
 
     /// Runs a request and keeps its changes.
-    pub fn run(&mut self, request: &ClientRequest) -> Result<Executed, Refusal> {
+    pub fn run(&mut self, request: &ClientRequest) -> Result<Executed, ModelRefusal> {
         let executed = self.execute(request)?;
         self.apply(&executed.events);
         match (request, &mut self.leases) {
@@ -164,7 +168,7 @@ impl Model {
     }
 }
 
-impl State for Model {
+impl ModelState for StoreModel {
     fn find(&self, key: &[u8], revision: i64) -> Option<&KeyValue> {
         self.keys.get(key).and_then(|versions| live_at(versions, revision))
     }

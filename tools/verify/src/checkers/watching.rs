@@ -21,9 +21,9 @@ use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
 
 use super::Violation;
-use super::execute::State;
-use super::history::{Timeline, in_range, key_of, revision_of, shown, shown_range};
-use super::model::Model;
+use super::execute::ModelState;
+use super::history::{EventTimeline, in_range, key_of, revision_of, shown, shown_range};
+use super::model::StoreModel;
 
 /// The request and the responses of one watch on one stream.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -44,17 +44,17 @@ pub struct WatchRecord {
 
 /// All events, prepared for queries.
 #[derive(Debug)]
-pub struct Truth<'a> {
-    timeline: &'a Timeline,
-    model: Model,
+pub struct ExpectedEvents<'a> {
+    timeline: &'a EventTimeline,
+    model: StoreModel,
     /// The highest requested compaction. Events up to there may have no previous value.
     compacted: i64,
 }
 
-impl<'a> Truth<'a> {
+impl<'a> ExpectedEvents<'a> {
     /// `compacted`: the highest requested compaction, or 0.
-    pub fn new(timeline: &'a Timeline, compacted: i64) -> Truth<'a> {
-        Truth { timeline, model: Model::of(timeline), compacted }
+    pub fn new(timeline: &'a EventTimeline, compacted: i64) -> ExpectedEvents<'a> {
+        ExpectedEvents { timeline, model: StoreModel::of(timeline), compacted }
     }
 }
 
@@ -83,7 +83,7 @@ impl WatchRecord {
     /// The events that the watcher should receive from its start to `last`.
     fn expected<'t>(
         &'t self,
-        timeline: &'t Timeline,
+        timeline: &'t EventTimeline,
         last: i64,
     ) -> impl Iterator<Item = &'t Event> {
         let revisions = timeline.since(self.start()).take_while(move |(at, _)| *at <= last);
@@ -114,7 +114,7 @@ fn named(event: &Event) -> String {
 /// Checks all guarantees of all watchers.
 pub fn check<'r>(
     records: impl IntoIterator<Item = &'r WatchRecord>,
-    truth: &Truth<'_>,
+    truth: &ExpectedEvents<'_>,
 ) -> Result<(), Violation> {
     for record in records {
         ordered(record)?;
@@ -150,7 +150,7 @@ pub fn ordered(record: &WatchRecord) -> Result<(), Violation> {
 }
 
 /// A key may change twice in one transaction. Then the timeline also has two events.
-pub fn unique(record: &WatchRecord, truth: &Truth<'_>) -> Result<(), Violation> {
+pub fn unique(record: &WatchRecord, truth: &ExpectedEvents<'_>) -> Result<(), Violation> {
     let mut counts: BTreeMap<(i64, &[u8]), usize> = BTreeMap::new();
     for event in record.events() {
         let revision = revision_of(event);
@@ -191,7 +191,7 @@ pub fn filtered(record: &WatchRecord) -> Result<(), Violation> {
     }
 }
 
-pub fn resumable(record: &WatchRecord, truth: &Truth<'_>) -> Result<(), Violation> {
+pub fn resumable(record: &WatchRecord, truth: &ExpectedEvents<'_>) -> Result<(), Violation> {
     if let Some(resumed) = record.resumed_from
         && record.start_revision != resumed + 1
     {
@@ -213,7 +213,7 @@ pub fn resumable(record: &WatchRecord, truth: &Truth<'_>) -> Result<(), Violatio
     }
 }
 
-pub fn reliable(record: &WatchRecord, truth: &Truth<'_>) -> Result<(), Violation> {
+pub fn reliable(record: &WatchRecord, truth: &ExpectedEvents<'_>) -> Result<(), Violation> {
     let last = record.events().map(revision_of).max().unwrap_or(0);
     // If the watch ended between fragments, a part of its last revision may be missing.
     let mut delivered = record.responses.iter().rev().skip_while(|(_, response)| response.canceled);
@@ -247,7 +247,7 @@ fn same(one: &Event, other: &Event) -> bool {
         && revision_of(one) == revision_of(other)
 }
 
-pub fn bookmarkable(record: &WatchRecord, truth: &Truth<'_>) -> Result<(), Violation> {
+pub fn bookmarkable(record: &WatchRecord, truth: &ExpectedEvents<'_>) -> Result<(), Violation> {
     let mut delivered = 0;
     let mut bookmark = 0;
     for (_, response) in &record.responses {
@@ -271,7 +271,7 @@ pub fn bookmarkable(record: &WatchRecord, truth: &Truth<'_>) -> Result<(), Viola
     Ok(())
 }
 
-pub fn prev_kv_right(record: &WatchRecord, truth: &Truth<'_>) -> Result<(), Violation> {
+pub fn prev_kv_right(record: &WatchRecord, truth: &ExpectedEvents<'_>) -> Result<(), Violation> {
     for event in record.events() {
         let previous = revision_of(event) - 1;
         let before = truth.model.find(key_of(event), previous);
@@ -291,7 +291,7 @@ pub fn prev_kv_right(record: &WatchRecord, truth: &Truth<'_>) -> Result<(), Viol
     Ok(())
 }
 
-pub fn is_create_right(record: &WatchRecord, truth: &Truth<'_>) -> Result<(), Violation> {
+pub fn is_create_right(record: &WatchRecord, truth: &ExpectedEvents<'_>) -> Result<(), Violation> {
     for event in record.events() {
         let Some(kv) = &event.kv else { return Err(record.accuse("an event without a key")) };
         if event.r#type() == EventType::Put {

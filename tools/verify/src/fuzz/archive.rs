@@ -8,53 +8,61 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::future::block_on;
 use urd_base::ids::{ClusterId, Revision};
-use urd_formats::archive::catalogue::{Moment, Piece, Target as Wanted};
+use urd_formats::archive::catalogue::{ArchiveFile, Moment, RestoreTarget as Wanted};
 use urd_formats::archive::restore::{plan, restore};
-use urd_formats::archive::uploader::{Role, Seen, Settings, Sizes};
-use urd_formats::archive::{Source, Time};
+use urd_formats::archive::uploader::{
+    UploaderInput, UploaderRole, UploaderSettings, UploaderSizes,
+};
+use urd_formats::archive::{ArchiveSource, UtcTime};
 use urd_wal::disk::memory::MemoryDisk;
 
-use super::outcome::Outcome;
+use super::outcome::FuzzOutcome;
 use super::samples;
-use super::target::Target;
-use crate::simulator::bucket::{Agent, File, MemoryBucket};
+use super::target::FuzzTarget;
+use crate::simulator::bucket::{BucketFile, MemoryBucket, UploadAgent};
 
-pub(super) struct Archive {
-    files: Vec<File>,
+pub(super) struct ArchiveTarget {
+    files: Vec<BucketFile>,
 }
 
-impl Archive {
+impl ArchiveTarget {
     pub(super) fn new() -> Self {
         let bucket = MemoryBucket::new(0, true);
-        let settings = Settings {
+        let settings = UploaderSettings {
             interval: Duration::ZERO,
             retention: Duration::ZERO,
             cluster: ClusterId(1),
             patience: Duration::ZERO,
             progress: None,
             seed: 1,
-            sizes: Sizes { logs_max: 3, ..Sizes::default() },
+            sizes: UploaderSizes { logs_max: 3, ..UploaderSizes::default() },
         };
-        let mut agent = Agent::start(&bucket, settings, 0, None);
+        let mut agent = UploadAgent::start(&bucket, settings, 0, None);
         let mut store = samples::first_store();
         for (command, second) in samples::commands().into_iter().zip(1..7) {
             let commands = [command];
             samples::apply(&mut store, &commands);
-            let time = Time(1000 * second);
+            let time = UtcTime(1000 * second);
             let moment = Moment { index: store.applied(), revision: store.revision(), time };
             agent.applied(moment, store.term(), &second.to_le_bytes(), samples::batch(&commands));
             let now = Duration::from_secs(second);
-            let seen = Seen { view: store.view(), role: Role::Leader, time, now, is_ending: false };
+            let seen = UploaderInput {
+                view: store.view(),
+                role: UploaderRole::Leader,
+                time,
+                now,
+                is_ending: false,
+            };
             while agent.step(&seen) {}
         }
         Self { files: bucket.files() }
     }
 
-    fn files_of(&self, input: &[u8]) -> Vec<File> {
-        let mut files: Vec<File> = Vec::new();
+    fn files_of(&self, input: &[u8]) -> Vec<BucketFile> {
+        let mut files: Vec<BucketFile> = Vec::new();
         let mut written = self.files.iter().cycle();
         for line in input.split(|byte| *byte == b'\n') {
-            if let Some(piece) = str::from_utf8(line).ok().and_then(Piece::parse) {
+            if let Some(piece) = str::from_utf8(line).ok().and_then(ArchiveFile::parse) {
                 files.extend(written.next().map(|(_, bytes)| (piece, bytes.clone())));
             } else if let Some((_, bytes)) = files.last_mut()
                 && let Some((offset, edit)) = line.split_first_chunk()
@@ -69,7 +77,7 @@ impl Archive {
     }
 }
 
-impl Target for Archive {
+impl FuzzTarget for ArchiveTarget {
     fn name(&self) -> &'static str {
         "archive"
     }
@@ -88,12 +96,12 @@ impl Target for Archive {
         4 << 10
     }
 
-    fn run(&self, input: &[u8]) -> Outcome {
-        let source = Source::in_memory(self.files_of(input));
-        let mut outcome = Outcome::default();
+    fn run(&self, input: &[u8]) -> FuzzOutcome {
+        let source = ArchiveSource::in_memory(self.files_of(input));
+        let mut outcome = FuzzOutcome::default();
         outcome.count("spans", source.catalogue().spans().len());
         outcome.result("revision", &plan(&source, Wanted::Revision(Revision(2))));
-        outcome.result("time", &plan(&source, Wanted::Time(Time(2500))));
+        outcome.result("time", &plan(&source, Wanted::Time(UtcTime(2500))));
         let restored = block_on(restore(&source, Wanted::Newest, MemoryDisk::new(512)));
         outcome.add_word(if restored.is_ok() { "restored" } else { "refused" });
         if let Ok(restored) = restored {

@@ -3,16 +3,16 @@
 //! Without edits, the restored store must be the original one. Otherwise the restore can fail, or return another store.
 
 use bytes::BytesMut;
-use urd_base::history::{History, Origin, Timeline};
+use urd_base::history::{ClusterHistory, Origin, Timeline};
 use urd_base::ids::Revision;
 use urd_formats::etcd::bolt::read::Database;
-use urd_formats::etcd::export::Plan;
+use urd_formats::etcd::export::ExportPlan;
 use urd_formats::etcd::restore;
 use urd_formats::etcd::snapshot::{Status, verify};
 use urd_store::Store;
 
-use super::edits::{Edits, File, FileTarget};
-use super::{Outcome, samples};
+use super::edits::{EditedFile, Edits, FileTarget};
+use super::{FuzzOutcome, samples};
 
 const PAGE_BYTES: usize = 4096;
 /// In a meta page: the offset and length of the part that the checksum covers. The checksum follows.
@@ -21,14 +21,14 @@ const META_CHECKED: usize = 56;
 /// Elements of a page near which there are edits.
 const ELEMENTS_MAX: usize = 40;
 
-pub struct Set {
-    file: File,
+pub struct BackupSample {
+    file: EditedFile,
     /// Result of `HashKV` for the original store.
     hash: u32,
 }
 
 /// Creates the files that inputs edit.
-pub fn target() -> FileTarget<Set> {
+pub fn target() -> FileTarget<BackupSample> {
     FileTarget {
         name: "backup",
         about: "edits of a database of etcd: which file, flags (1: correct checksums), then 12 bytes for each edit",
@@ -37,10 +37,10 @@ pub fn target() -> FileTarget<Set> {
     }
 }
 
-fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
+fn run(set: &BackupSample, edits: &Edits<'_>) -> FuzzOutcome {
     let mut files = vec![set.file.clone()];
     edits.apply(&mut files, |file| places(&file.bytes));
-    let mut outcome = Outcome::default();
+    let mut outcome = FuzzOutcome::default();
     let Some(mut file) = files.into_iter().next() else { return outcome };
     let is_whole = file == set.file;
     if edits.fixes_checksums {
@@ -66,7 +66,7 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
     outcome
 }
 
-fn restored(bytes: Vec<u8>, outcome: &mut Outcome) -> Result<Store, urd_formats::etcd::Error> {
+fn restored(bytes: Vec<u8>, outcome: &mut FuzzOutcome) -> Result<Store, urd_formats::etcd::Error> {
     let database = Database::from_bytes(bytes)?;
     if let Err(error) = verify(&database) {
         outcome.text(&error);
@@ -81,20 +81,20 @@ fn restored(bytes: Vec<u8>, outcome: &mut Outcome) -> Result<Store, urd_formats:
     Ok(store)
 }
 
-fn write(entries: usize) -> Set {
+fn write(entries: usize) -> BackupSample {
     let mut store = Store::new();
     samples::fill(&mut store, entries);
-    store.restore_history(&History::new(Origin(1), Timeline(2)));
+    store.restore_history(&ClusterHistory::new(Origin(1), Timeline(2)));
     let view = store.publish();
     let hash = view.hash_kv(Revision(0)).expect("the newest revision").hash;
-    let mut plan = Plan::new(view);
+    let mut plan = ExportPlan::new(view);
     while !plan.step(usize::MAX / 2) {}
     let mut export = plan.finish();
     let mut bytes = BytesMut::new();
     while export.next_bytes().is_some() {
         export.write_next(&mut bytes);
     }
-    Set { file: File { name: "backup.db".to_owned(), bytes: bytes.to_vec() }, hash }
+    BackupSample { file: EditedFile { name: "backup.db".to_owned(), bytes: bytes.to_vec() }, hash }
 }
 
 /// Returns the offsets of pages, elements, keys and values.

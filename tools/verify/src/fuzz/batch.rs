@@ -8,8 +8,8 @@ use fastrand::Rng;
 use urd_store::Store;
 use urd_store::command::{Batch, FORMAT_VERSION};
 
-use super::target::Target;
-use super::{Outcome, mutate, protobuf, samples};
+use super::target::FuzzTarget;
+use super::{FuzzOutcome, mutate, protobuf, samples};
 
 /// Kind and length before each message.
 const HEAD_BYTES: usize = 5;
@@ -17,7 +17,7 @@ const HEAD_BYTES: usize = 5;
 #[derive(Clone, Copy, Debug)]
 pub struct BatchTarget;
 
-impl Target for BatchTarget {
+impl FuzzTarget for BatchTarget {
     fn name(&self) -> &'static str {
         "batch"
     }
@@ -59,8 +59,8 @@ impl Target for BatchTarget {
         *input = encode(&requests);
     }
 
-    fn run(&self, input: &[u8]) -> Outcome {
-        let mut outcome = Outcome::default();
+    fn run(&self, input: &[u8]) -> FuzzOutcome {
+        let mut outcome = FuzzOutcome::default();
         let entry = Bytes::copy_from_slice(input);
         // A leader checks what other members propose.
         let batch = match Batch::check(entry.clone()).and_then(|_| Batch::decode(entry)) {
@@ -78,7 +78,7 @@ impl Target for BatchTarget {
         let faults = stores[0].check();
         assert!(faults.is_empty(), "the store is inconsistent: {faults:?}");
         for (command, answer) in batch.commands().iter().zip(&outcomes) {
-            let mut part = Outcome::default();
+            let mut part = FuzzOutcome::default();
             let name = format!("{command:?}");
             part.add_word(name.split('(').next().unwrap_or_default());
             if let Err(rejected) = answer {
@@ -96,7 +96,7 @@ fn store() -> Store {
     store
 }
 
-fn apply(store: &mut Store, batch: &Batch) -> Vec<urd_store::Outcome> {
+fn apply(store: &mut Store, batch: &Batch) -> Vec<urd_store::CommandOutcome> {
     let outcomes = store.apply(store.applied().next(), store.term(), batch);
     store.publish();
     while !store.run_compaction() {}

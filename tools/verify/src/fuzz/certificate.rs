@@ -11,8 +11,8 @@
 
 use rcgen::{Certificate, CertificateParams, CustomExtension, DnType, Issuer, KeyPair};
 
-use super::Outcome;
-use super::target::Target;
+use super::FuzzOutcome;
+use super::target::FuzzTarget;
 
 const SEQUENCE: u8 = 0x30;
 
@@ -42,12 +42,12 @@ const POLICIES: &[(u8, u8, &[u8])] = &[
     (2, 32, b"\x30\x06\x30\x04\x06\x02\x2a\x04"),
 ];
 
-pub struct Certificates {
+pub struct CertificateTarget {
     /// Of the root, the intermediate CA and the leaf.
     keys: [KeyPair; 3],
 }
 
-impl Certificates {
+impl CertificateTarget {
     /// The keys are fixed and of Ed25519, whose signatures need no random numbers. So a finding can be reproduced.
     pub fn new() -> Self {
         let key = |seed: u8| {
@@ -87,7 +87,7 @@ fn encode(extensions: &[(u8, u8, &[u8])]) -> Vec<u8> {
     AUTHORITIES.iter().chain(extensions).flat_map(one).collect()
 }
 
-impl Target for Certificates {
+impl FuzzTarget for CertificateTarget {
     fn name(&self) -> &'static str {
         "certificate"
     }
@@ -106,13 +106,13 @@ impl Target for Certificates {
         2 << 10
     }
 
-    fn run(&self, input: &[u8]) -> Outcome {
+    fn run(&self, input: &[u8]) -> FuzzOutcome {
         let is_der = input.first() == Some(&SEQUENCE);
         let chain = self.chain(&if is_der { encode(&[]) } else { input.to_vec() });
         let [root, intermediate, leaf] = chain.map(|it| it.der().clone());
         let leaf = if is_der { input.to_vec().into() } else { leaf };
         let checked = urd_client::tls::check_client(&leaf, &[intermediate], &[root]);
-        let mut outcome = Outcome::default();
+        let mut outcome = FuzzOutcome::default();
         match &checked {
             Ok(names) => assert_eq!(names.common_name, "leaf", "only the signed name is accepted"),
             Err(error) => outcome.text(error),

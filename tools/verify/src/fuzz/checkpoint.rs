@@ -11,8 +11,8 @@ use urd_store::Store;
 use urd_store::storage;
 use urd_wal::disk::memory::MemoryDisk;
 
-use super::edits::{Edits, File, FileTarget};
-use super::{Outcome, samples};
+use super::edits::{EditedFile, Edits, FileTarget};
+use super::{FuzzOutcome, samples};
 
 const BLOCK: u32 = 4096;
 const NAME: &str = "checkpoint";
@@ -27,14 +27,14 @@ const KIND_RUN: u8 = 3;
 const RUN_HEAD_BYTES: usize = 16;
 const TRAILER_BYTES: usize = 16;
 
-pub struct Set {
-    file: File,
+pub struct CheckpointSample {
+    file: EditedFile,
     /// The digests that are valid: of an empty store, and of the one that was written.
     states: Vec<(Index, u32)>,
 }
 
 /// Creates the files that inputs edit.
-pub fn target() -> FileTarget<Set> {
+pub fn target() -> FileTarget<CheckpointSample> {
     FileTarget {
         name: "checkpoint",
         about: "edits of a checkpoint file: which file, flags (1: correct checksums), then 12 bytes for each edit",
@@ -43,7 +43,7 @@ pub fn target() -> FileTarget<Set> {
     }
 }
 
-fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
+fn run(set: &CheckpointSample, edits: &Edits<'_>) -> FuzzOutcome {
     let mut files = vec![set.file.clone()];
     edits.apply(&mut files, |file| places(&file.bytes, 0));
     let disk = MemoryDisk::new(BLOCK);
@@ -53,7 +53,7 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
         }
         disk.put(&file.name, file.bytes);
     }
-    let mut outcome = Outcome::default();
+    let mut outcome = FuzzOutcome::default();
     let mut warnings = Vec::new();
     let states = if edits.can_forge() { None } else { Some(&set.states[..]) };
     match block_on(storage::read(&disk, &mut warnings)) {
@@ -67,7 +67,7 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
 }
 
 /// Reads all data. `states` has the valid digests; `None` accepts any.
-pub(super) fn check(engine: Engine, states: Option<&[(Index, u32)]>, outcome: &mut Outcome) {
+pub(super) fn check(engine: Engine, states: Option<&[(Index, u32)]>, outcome: &mut FuzzOutcome) {
     if let Err(damage) = engine.check() {
         return outcome.text(&damage.what);
     }
@@ -88,13 +88,13 @@ pub(super) fn check(engine: Engine, states: Option<&[(Index, u32)]>, outcome: &m
 }
 
 /// Writes the tree of a store with so many entries.
-fn write(entries: usize) -> Set {
+fn write(entries: usize) -> CheckpointSample {
     let disk = MemoryDisk::new(BLOCK);
     let mut store = Store::new();
     samples::fill(&mut store, entries);
     let states = vec![samples::digest(&Store::new().view()), samples::digest(&store.publish())];
     block_on(storage::downgrade(&disk, &store.view())).expect("a disk that works");
-    Set { file: File { name: NAME.to_owned(), bytes: disk.bytes(NAME) }, states }
+    CheckpointSample { file: EditedFile { name: NAME.to_owned(), bytes: disk.bytes(NAME) }, states }
 }
 
 /// Returns the offsets of pages and cells. The first page is at `begin`.

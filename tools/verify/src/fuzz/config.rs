@@ -10,10 +10,10 @@ use std::os::unix::ffi::OsStringExt;
 use std::sync::OnceLock;
 
 use fastrand::Rng;
-use urd_config::{Config, Failure, Loaded};
+use urd_config::{Config, ConfigFailure, LoadedCommand};
 
-use super::target::Target;
-use super::{Outcome, mutate};
+use super::target::FuzzTarget;
+use super::{FuzzOutcome, mutate};
 
 #[derive(Clone, Copy, Debug)]
 pub struct ConfigTarget;
@@ -48,7 +48,7 @@ const SEEDS: &[&str] = &[
      \npeer-transport-security: {auto-tls: true}\nunknown-key: 1\n",
 ];
 
-impl Target for ConfigTarget {
+impl FuzzTarget for ConfigTarget {
     fn name(&self) -> &'static str {
         "config"
     }
@@ -82,7 +82,7 @@ impl Target for ConfigTarget {
         *input = changed.join(&b'\n');
     }
 
-    fn run(&self, input: &[u8]) -> Outcome {
+    fn run(&self, input: &[u8]) -> FuzzOutcome {
         let separator = input.windows(SEPARATOR.len()).position(|it| it == SEPARATOR);
         let (head, file) = match separator {
             Some(at) => (&input[..at], Some(&input[at + SEPARATOR.len()..])),
@@ -98,12 +98,12 @@ impl Target for ConfigTarget {
             (os(&word[..at]), os(word.get(at + 1..).unwrap_or_default()))
         });
         let read_file = |_: &std::path::Path| Ok(file.ok_or(io::ErrorKind::NotFound)?.to_vec());
-        let mut outcome = Outcome::default();
+        let mut outcome = FuzzOutcome::default();
         match Config::load_with(arguments, variables, read_file) {
             Err(failure) => describe(&failure, &mut outcome),
-            Ok(Loaded::Help(_)) => outcome.add_word("help"),
-            Ok(Loaded::Version(_)) => outcome.add_word("version"),
-            Ok(Loaded::Run { config, warnings }) => check(&config, &warnings, &mut outcome),
+            Ok(LoadedCommand::Help(_)) => outcome.add_word("help"),
+            Ok(LoadedCommand::Version(_)) => outcome.add_word("version"),
+            Ok(LoadedCommand::Run { config, warnings }) => check(&config, &warnings, &mut outcome),
         }
         outcome
     }
@@ -111,10 +111,10 @@ impl Target for ConfigTarget {
 
 /// Adds the kind of an error and the words that are also in the help. Other words can be from the input, which would make
 /// every error a new outcome.
-fn describe(failure: &Failure, outcome: &mut Outcome) {
+fn describe(failure: &ConfigFailure, outcome: &mut FuzzOutcome) {
     static WORDS: OnceLock<HashSet<String>> = OnceLock::new();
     let words = WORDS.get_or_init(|| {
-        let Ok(Loaded::Help(help)) = Config::load([OsString::from("--help")], []) else {
+        let Ok(LoadedCommand::Help(help)) = Config::load([OsString::from("--help")], []) else {
             unreachable!("invariant: --help returns the help")
         };
         words(&help).map(str::to_owned).collect()
@@ -132,7 +132,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Uses the configuration like a start.
-fn check(config: &Config, warnings: &[String], outcome: &mut Outcome) {
+fn check(config: &Config, warnings: &[String], outcome: &mut FuzzOutcome) {
     config.validate().expect("a loaded configuration is valid");
     assert!(config.election_ticks() >= 5, "an election timeout is at least five ticks");
     assert!(config.lease_ttl_min() >= 0, "a TTL is not negative");
@@ -143,7 +143,9 @@ fn check(config: &Config, warnings: &[String], outcome: &mut Outcome) {
         !is_first || first.iter().any(|member| member.id == identity.member.0),
         "this member is an initial member"
     );
-    assert!(!config.log_dir().as_os_str().is_empty() && !config.tree_dir().as_os_str().is_empty());
+    assert!(
+        !config.log_dir().as_os_str().is_empty() && !config.engine_dir().as_os_str().is_empty()
+    );
     outcome.add_word("run");
     outcome.count("members", first.len());
     outcome.count("clients", config.listen_client_urls.len());

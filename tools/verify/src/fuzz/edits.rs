@@ -5,9 +5,9 @@
 
 use fastrand::Rng;
 
-use super::Outcome;
+use super::FuzzOutcome;
 use super::mutate::{list, number};
-use super::target::Target;
+use super::target::FuzzTarget;
 
 /// Bytes before the edits.
 const HEAD_BYTES: usize = 2;
@@ -25,10 +25,10 @@ pub struct FileTarget<S> {
     /// The prepared sets of files, with their contents for comparisons.
     pub sets: Vec<S>,
     /// Edits a copy of a set, and runs the code with it.
-    pub run: fn(&S, &Edits<'_>) -> Outcome,
+    pub run: fn(&S, &Edits<'_>) -> FuzzOutcome,
 }
 
-impl<S> Target for FileTarget<S> {
+impl<S> FuzzTarget for FileTarget<S> {
     fn name(&self) -> &'static str {
         self.name
     }
@@ -47,7 +47,7 @@ impl<S> Target for FileTarget<S> {
         mutate(input, other, random);
     }
 
-    fn run(&self, input: &[u8]) -> Outcome {
+    fn run(&self, input: &[u8]) -> FuzzOutcome {
         let edits = Edits::read(input, self.sets.len());
         (self.run)(&self.sets[edits.set], &edits)
     }
@@ -55,7 +55,7 @@ impl<S> Target for FileTarget<S> {
 
 /// A file to edit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct File {
+pub struct EditedFile {
     /// The name.
     pub name: String,
     /// The contents.
@@ -93,7 +93,7 @@ impl<'a> Edits<'a> {
 
     /// Applies the edits. `places` returns the offsets of data in a file. Half of the edits are near one of these, because
     /// most of a file is zeros.
-    pub fn apply(&self, files: &mut Vec<File>, places: impl Fn(&File) -> Vec<usize>) {
+    pub fn apply(&self, files: &mut Vec<EditedFile>, places: impl Fn(&EditedFile) -> Vec<usize>) {
         for edit in self.edits {
             if files.is_empty() {
                 return;
@@ -134,7 +134,7 @@ impl Edit {
         }
     }
 
-    fn apply(&self, files: &mut Vec<File>, places: &impl Fn(&File) -> Vec<usize>) {
+    fn apply(&self, files: &mut Vec<EditedFile>, places: &impl Fn(&EditedFile) -> Vec<usize>) {
         let which = self.file % files.len();
         match self.what {
             // Edits of whole files have few numbers, so that they are rare.
@@ -162,7 +162,7 @@ impl Edit {
         }
     }
 
-    fn begin(&self, file: &File, places: &impl Fn(&File) -> Vec<usize>) -> usize {
+    fn begin(&self, file: &EditedFile, places: &impl Fn(&EditedFile) -> Vec<usize>) -> usize {
         let length = file.bytes.len().max(1);
         if !self.at_place {
             return self.at % length;
@@ -251,7 +251,7 @@ mod tests {
     fn all_inputs_are_valid_edits() {
         let mut random = Rng::with_seed(3);
         let mut input = Vec::new();
-        let file = |name: &str| File { name: name.to_owned(), bytes: vec![7; 3000] };
+        let file = |name: &str| EditedFile { name: name.to_owned(), bytes: vec![7; 3000] };
         let files = vec![file("a"), file("b")];
         let mut changed = 0;
         for _ in 0..3000 {

@@ -8,14 +8,14 @@ use urd_formats::etcd::import::Replay;
 use urd_formats::etcd::snap::{self, Snapshot};
 use urd_formats::etcd::v2;
 use urd_formats::etcd::v2::request::EtcdV2Request;
-use urd_formats::etcd::wal::Log;
+use urd_formats::etcd::wal::EtcdLog;
 use urd_formats::etcd::wal::message::{ConfChange, Entry, HardState, Owner, Position, Record};
-use urd_formats::etcd::wal::write::{Writer, file_name, put_record};
+use urd_formats::etcd::wal::write::{EtcdLogWriter, file_name, put_record};
 use urd_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
 use urd_store::Store;
 
-use super::Outcome;
-use super::edits::{Edits, File, FileTarget};
+use super::FuzzOutcome;
+use super::edits::{EditedFile, Edits, FileTarget};
 
 const OWNER: Owner = Owner { member: 1, cluster: 2 };
 const SNAP: &str = "snap";
@@ -25,16 +25,17 @@ const HEAD_BYTES: usize = 8;
 const NOW: i64 = 1_700_000_000 * 1_000_000_000;
 
 /// Creates the files that inputs edit: a complete log, and one that begins after a `.snap` file.
-pub fn target() -> FileTarget<Vec<File>> {
+pub fn target() -> FileTarget<Vec<EditedFile>> {
     let (first, second) = log();
-    let named = |number, index, bytes| File { name: file_name(number, index), bytes };
+    let named = |number, index, bytes| EditedFile { name: file_name(number, index), bytes };
     let mut store = Store::new();
-    let log = Log::read(vec![(file_name(0, 0), first.clone().into())]).expect("the log is valid");
+    let log =
+        EtcdLog::read(vec![(file_name(0, 0), first.clone().into())]).expect("the log is valid");
     import(&log, None, &mut store).expect("the entries are valid");
     let position = Position { index: log.state.commit, term: 1 };
     let data = v2::write::store(&store.view(), &[], true);
     let snap = Snapshot { position, data: data.into() }.encode(vec![OWNER.member]);
-    let snap = File { name: SNAP.to_owned(), bytes: snap };
+    let snap = EditedFile { name: SNAP.to_owned(), bytes: snap };
     let sets = vec![
         vec![named(0, 0, first), named(1, 9, second.clone())],
         vec![named(1, 9, second), snap],
@@ -47,18 +48,18 @@ pub fn target() -> FileTarget<Vec<File>> {
     }
 }
 
-fn run(set: &[File], edits: &Edits<'_>) -> Outcome {
+fn run(set: &[EditedFile], edits: &Edits<'_>) -> FuzzOutcome {
     let mut files = set.to_vec();
     edits.apply(&mut files, |file| records(&file.bytes));
     files.sort_by(|a, b| a.name.cmp(&b.name));
     if edits.fixes_checksums {
         fix_checksums(&mut files);
     }
-    let (snaps, files): (Vec<File>, Vec<File>) =
+    let (snaps, files): (Vec<EditedFile>, Vec<EditedFile>) =
         files.into_iter().partition(|file| file.name.starts_with(SNAP));
-    let mut outcome = Outcome::default();
+    let mut outcome = FuzzOutcome::default();
     let files = files.into_iter().map(|file| (file.name, file.bytes.into())).collect();
-    let log = match Log::read(files) {
+    let log = match EtcdLog::read(files) {
         Ok(log) => log,
         Err(error) => {
             outcome.text(&error);
@@ -83,12 +84,12 @@ fn run(set: &[File], edits: &Edits<'_>) -> Outcome {
     assert!(faults.is_empty(), "the store is inconsistent: {faults:?}");
     let view = store.view();
     let json = v2::write::store(&view, &[], true);
-    v2::Contents::read(&json).expect("a written store can be read");
+    v2::V2Contents::read(&json).expect("a written store can be read");
     outcome
 }
 
 fn import(
-    log: &Log,
+    log: &EtcdLog,
     snapshot: Option<Snapshot>,
     store: &mut Store,
 ) -> Result<usize, urd_formats::etcd::import::Error> {
@@ -106,10 +107,10 @@ fn import(
 
 /// Returns two files of a log with all kinds of requests.
 fn log() -> (Vec<u8>, Vec<u8>) {
-    let mut writer = Writer::new(OWNER);
+    let mut writer = EtcdLogWriter::new(OWNER);
     writer.snapshot(Position::default(), &[]);
     let mut index = 0;
-    let mut add = |writer: &mut Writer, kind: u64, data: Vec<u8>| {
+    let mut add = |writer: &mut EtcdLogWriter, kind: u64, data: Vec<u8>| {
         index += 1;
         writer.entry(&Entry { index, term: 1, kind, data: data.into() });
     };
@@ -171,9 +172,9 @@ fn records(bytes: &[u8]) -> Vec<usize> {
 }
 
 /// Encodes all records again with correct lengths and checksums.
-fn fix_checksums(files: &mut [File]) {
+fn fix_checksums(files: &mut [EditedFile]) {
     let mut previous = 0;
-    for File { name, bytes } in files {
+    for EditedFile { name, bytes } in files {
         if name.starts_with(SNAP) {
             if let Ok(file) = snap::File::decode(&bytes[..]) {
                 *bytes = snap::File::new(file.message).encode_to_vec();

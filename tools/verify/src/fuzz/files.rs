@@ -10,21 +10,21 @@ use urd_store::storage;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::checkpoint::{PAGE_BYTES, check};
-use super::edits::{Edits, File, FileTarget};
-use super::{Outcome, samples, state};
+use super::edits::{EditedFile, Edits, FileTarget};
+use super::{FuzzOutcome, samples, state};
 
 const TRAILER_BYTES: usize = 16;
 const CHUNK_HEAD_BYTES: usize = 32;
 
-pub struct Set {
-    files: Vec<File>,
+pub struct EngineSample {
+    files: Vec<EditedFile>,
     /// The files are the chunks of a stream, each with a whole file.
     is_stream: bool,
     /// The digests of an empty store, and of the one that was written.
     states: [(Index, u32); 2],
 }
 
-pub fn target() -> FileTarget<Set> {
+pub fn target() -> FileTarget<EngineSample> {
     FileTarget {
         name: "files",
         about: "edits of the engine's files: which set, flags (1: correct checksums), then 12 bytes for each edit",
@@ -33,7 +33,7 @@ pub fn target() -> FileTarget<Set> {
     }
 }
 
-fn write(entries: usize, is_stream: bool) -> Set {
+fn write(entries: usize, is_stream: bool) -> EngineSample {
     let disk = MemoryDisk::new(512);
     let mut store = Store::new();
     samples::fill(&mut store, entries);
@@ -49,21 +49,21 @@ fn write(entries: usize, is_stream: bool) -> Set {
         let chunks = std::iter::from_fn(|| export.next_chunk().expect("sound files"));
         chunks
             .zip(0..)
-            .map(|(bytes, number)| File { name: format!("{number:04}"), bytes })
+            .map(|(bytes, number)| EditedFile { name: format!("{number:04}"), bytes })
             .collect()
     } else {
-        disk.names().into_iter().map(|name| File { bytes: disk.bytes(&name), name }).collect()
+        disk.names().into_iter().map(|name| EditedFile { bytes: disk.bytes(&name), name }).collect()
     };
-    Set {
+    EngineSample {
         files,
         is_stream,
         states: [samples::digest(&Store::new().view()), samples::digest(&view)],
     }
 }
 
-fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
+fn run(set: &EngineSample, edits: &Edits<'_>) -> FuzzOutcome {
     let mut files = set.files.clone();
-    let mut outcome = Outcome::default();
+    let mut outcome = FuzzOutcome::default();
     let head = if set.is_stream { CHUNK_HEAD_BYTES } else { 0 };
     // The beginning of a file, the footer of its body, and its end.
     edits.apply(&mut files, |file| {
@@ -83,7 +83,7 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
         disk.put(&file.name, file.bytes);
     }
     match block_on(storage::read(&disk, &mut Vec::new())) {
-        Err(storage::Failure::Damaged(damage)) => outcome.text(&damage.what),
+        Err(storage::EngineError::Damaged(damage)) => outcome.text(&damage.what),
         Err(error) => outcome.text(&error),
         Ok(engine) => check(engine, states, &mut outcome),
     }
@@ -92,8 +92,8 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
     {
         engine.set_defragmenting(true);
         let wanted =
-            urd_engine::Wanted { checkpoint: true, compacted: Some(1 << 40), merges: true };
-        block_on(engine.settle(&disk, wanted)).expect("files that are checked can be merged");
+            urd_engine::AllowedJobs { checkpoint: true, compacted: Some(1 << 40), merges: true };
+        block_on(engine.run_all_jobs(&disk, wanted)).expect("files that are checked can be merged");
     }
     outcome
 }

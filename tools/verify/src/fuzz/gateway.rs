@@ -15,12 +15,12 @@ use http::{Request, Response};
 use serde_json::Value;
 use urd_api::v3;
 use urd_rpc::cors::Origins;
-use urd_rpc::gateway::{self, Settings};
-use urd_rpc::{Body, Client, Pieces};
+use urd_rpc::gateway::{self, GatewaySettings};
+use urd_rpc::{Body, ClientInfo, Pieces};
 
-use super::node::Member;
-use super::target::Target;
-use super::{Outcome, mutate};
+use super::node::RaftlessMember;
+use super::target::FuzzTarget;
+use super::{FuzzOutcome, mutate};
 
 const MESSAGE_BYTES_MAX: usize = 1 << 16;
 /// Further requests are ignored.
@@ -43,9 +43,9 @@ const SEEDS: &[&str] = &[
 ];
 
 #[derive(Clone, Copy, Debug)]
-pub struct Gateway;
+pub struct GatewayTarget;
 
-impl Target for Gateway {
+impl FuzzTarget for GatewayTarget {
     fn name(&self) -> &'static str {
         "gateway"
     }
@@ -73,13 +73,13 @@ impl Target for Gateway {
         *input = changed.join(&separator);
     }
 
-    fn run(&self, input: &[u8]) -> Outcome {
-        let mut outcome = Outcome::default();
-        let member = Member::new();
+    fn run(&self, input: &[u8]) -> FuzzOutcome {
+        let mut outcome = FuzzOutcome::default();
+        let member = RaftlessMember::new();
         for line in input.split(|byte| *byte == b'\n').take(REQUESTS_MAX) {
             let at = line.iter().position(|byte| *byte == b' ').unwrap_or(line.len());
             let (path, body) = line.split_at(at);
-            let mut part = Outcome::default();
+            let mut part = FuzzOutcome::default();
             serve(&member, path, body.get(1..).unwrap_or_default(), &mut part);
             outcome.part(&part);
         }
@@ -90,7 +90,7 @@ impl Target for Gateway {
     }
 }
 
-fn serve(member: &Rc<Member>, path: &[u8], body: &[u8], outcome: &mut Outcome) {
+fn serve(member: &Rc<RaftlessMember>, path: &[u8], body: &[u8], outcome: &mut FuzzOutcome) {
     let Ok(mut request) = Request::post(path).body(Body::Whole(Bytes::new())) else {
         return outcome.add_word("no path");
     };
@@ -107,10 +107,10 @@ fn serve(member: &Rc<Member>, path: &[u8], body: &[u8], outcome: &mut Outcome) {
         Body::Whole(body)
     };
     let origins = Origins::default();
-    let client = Rc::<Client>::default();
-    let settings = Settings { origins: &origins, is_auth_enabled: false };
+    let client = Rc::<ClientInfo>::default();
+    let settings = GatewaySettings { origins: &origins, is_auth_enabled: false };
     let call = |call| v3::dispatch(member, call);
-    let connection = gateway::Connection::unlimited(client, MESSAGE_BYTES_MAX);
+    let connection = gateway::GatewayConnection::unlimited(client, MESSAGE_BYTES_MAX);
     let mut response = pin!(gateway::serve(&settings, &connection, request, call));
     let mut context = Context::from_waker(Waker::noop());
     for _ in 0..2 {
@@ -124,10 +124,10 @@ fn serve(member: &Rc<Member>, path: &[u8], body: &[u8], outcome: &mut Outcome) {
 
 /// Reads a response as a client does.
 fn read(
-    member: &Rc<Member>,
+    member: &Rc<RaftlessMember>,
     response: Response<Body>,
     context: &mut Context<'_>,
-    outcome: &mut Outcome,
+    outcome: &mut FuzzOutcome,
 ) {
     outcome.add_word(response.status().as_str());
     let mut pieces = match response.into_body() {
@@ -147,7 +147,7 @@ fn read(
     }
 }
 
-fn check(json: &[u8], outcome: &mut Outcome) {
+fn check(json: &[u8], outcome: &mut FuzzOutcome) {
     let value: Value = serde_json::from_slice(json).expect("the response is JSON");
     let error = value.get("error").and_then(|error| error.get("message").or(Some(error)));
     match error.and_then(Value::as_str) {

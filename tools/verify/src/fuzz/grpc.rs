@@ -15,13 +15,13 @@ use urd_api::v3;
 use urd_net::probe;
 use urd_proto::etcdserverpb::WatchResponse;
 use urd_rpc::{
-    Call, Cancelled, Credentials, Encoded, Event, Method, Proven, Reply, ReplyStream, Respond,
+    Call, CallEvent, Cancelled, Credentials, Encoded, Method, Proven, Reply, ReplyStream, Respond,
     Status,
 };
 
-use super::node::Member;
-use super::target::Target;
-use super::{Outcome, mutate, protobuf, samples};
+use super::node::RaftlessMember;
+use super::target::FuzzTarget;
+use super::{FuzzOutcome, mutate, protobuf, samples};
 
 /// Maximum size of a message: slightly more than the limit of requests.
 const MESSAGE_BYTES_MAX: usize = 1 << 17;
@@ -33,7 +33,7 @@ const IN_PIECES: u16 = 1 << 15;
 const CALLS_MAX: usize = 16;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Grpc;
+pub struct GrpcTarget;
 
 const METHODS: [Method; 49] = [
     Method::Range,
@@ -87,7 +87,7 @@ const METHODS: [Method; 49] = [
     Method::Resign,
 ];
 
-impl Target for Grpc {
+impl FuzzTarget for GrpcTarget {
     fn name(&self) -> &'static str {
         "grpc"
     }
@@ -143,13 +143,13 @@ impl Target for Grpc {
         *input = encode(&calls);
     }
 
-    fn run(&self, input: &[u8]) -> Outcome {
-        let mut outcome = Outcome::default();
-        let member = Member::new();
+    fn run(&self, input: &[u8]) -> FuzzOutcome {
+        let mut outcome = FuzzOutcome::default();
+        let member = RaftlessMember::new();
         let mut bodies = input;
         for _ in 0..CALLS_MAX {
             let Some((method, in_pieces, body)) = next_call(&mut bodies) else { break };
-            let mut part = Outcome::default();
+            let mut part = FuzzOutcome::default();
             call(&member, METHODS[method], in_pieces, body, &mut part);
             outcome.part(&part);
         }
@@ -160,7 +160,13 @@ impl Target for Grpc {
     }
 }
 
-fn call(member: &Rc<Member>, method: Method, in_pieces: bool, body: &[u8], outcome: &mut Outcome) {
+fn call(
+    member: &Rc<RaftlessMember>,
+    method: Method,
+    in_pieces: bool,
+    body: &[u8],
+    outcome: &mut FuzzOutcome,
+) {
     outcome.add_word(&format!("{method:?}"));
     let size = if in_pieces { 1 + body.len() / 3 } else { body.len().max(1) };
     let pieces = body.chunks(size);
@@ -238,7 +244,7 @@ impl Respond for Caller {
         None
     }
 
-    fn record(&mut self, _: Event<'_>) {}
+    fn record(&mut self, _: CallEvent<'_>) {}
 }
 
 impl Reply for Caller {

@@ -5,12 +5,14 @@
 
 use fastrand::Rng;
 use urd_net::probe::{Effect, Probe};
-use urd_proto::http2::frame::{HEAD_BYTES, Head, PAYLOAD_BYTES_MAX, flag, kind};
-use urd_proto::http2::hpack::{Decoder, Fields, TABLE_BYTES_DEFAULT, put_literal, put_string};
+use urd_proto::http2::frame::{FrameHeader, HEAD_BYTES, PAYLOAD_BYTES_MAX, flag, kind};
+use urd_proto::http2::hpack::{
+    HeaderDecoder, HeaderFields, TABLE_BYTES_DEFAULT, put_literal, put_string,
+};
 use urd_tools::grpc::request_head::{HeadEncoder, RequestHead};
 
-use super::target::Target;
-use super::{Outcome, mutate, samples};
+use super::target::FuzzTarget;
+use super::{FuzzOutcome, mutate, samples};
 
 /// Maximum number of streams, low enough for inputs to reach it.
 const STREAMS_MAX: u32 = 6;
@@ -36,9 +38,9 @@ mod plan {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Http2;
+pub struct Http2Target;
 
-impl Target for Http2 {
+impl FuzzTarget for Http2Target {
     fn name(&self) -> &'static str {
         "http2"
     }
@@ -78,12 +80,12 @@ impl Target for Http2 {
         input.truncate(PLAN_BYTES);
         for Frame { head, payload } in frames {
             let length = payload.len().min(PAYLOAD_BYTES_MAX + 1);
-            Head { length, ..head }.put(input);
+            FrameHeader { length, ..head }.put(input);
             input.extend_from_slice(&payload[..length]);
         }
     }
 
-    fn run(&self, input: &[u8]) -> Outcome {
+    fn run(&self, input: &[u8]) -> FuzzOutcome {
         let (&[piece, how], wire) =
             input.split_first_chunk::<PLAN_BYTES>().unwrap_or((&[0, 0], &[]));
         let mut run = Run {
@@ -92,7 +94,7 @@ impl Target for Http2 {
             how,
             open: Vec::new(),
             streams: Vec::new(),
-            outcome: Outcome::default(),
+            outcome: FuzzOutcome::default(),
         };
         let piece = if piece == 0 { wire.len().max(1) } else { usize::from(piece) };
         let mut received = 0;
@@ -118,7 +120,7 @@ struct Run {
     open: Vec<Effect>,
     /// Streaming calls.
     streams: Vec<usize>,
-    outcome: Outcome,
+    outcome: FuzzOutcome,
 }
 
 impl Run {
@@ -206,8 +208,8 @@ impl Run {
 
 /// Parses the frames of the server.
 struct Client {
-    decoder: Decoder,
-    fields: Fields,
+    decoder: HeaderDecoder,
+    fields: HeaderFields,
     /// Number of frames by kind.
     frames: Vec<usize>,
 }
@@ -215,8 +217,8 @@ struct Client {
 impl Default for Client {
     fn default() -> Self {
         Self {
-            decoder: Decoder::new(TABLE_BYTES_DEFAULT),
-            fields: Fields::new(HEADER_LIST_BYTES),
+            decoder: HeaderDecoder::new(TABLE_BYTES_DEFAULT),
+            fields: HeaderFields::new(HEADER_LIST_BYTES),
             frames: vec![0; usize::from(u8::MAX) + 1],
         }
     }
@@ -224,7 +226,7 @@ impl Default for Client {
 
 impl Client {
     fn read(&mut self, mut bytes: &[u8]) {
-        while let Some(head) = Head::parse(bytes) {
+        while let Some(head) = FrameHeader::parse(bytes) {
             let frame = bytes.split_at_checked(HEAD_BYTES + head.length);
             let (frame, rest) = frame.expect("the server sends whole frames");
             bytes = rest;
@@ -243,14 +245,14 @@ impl Client {
 
 #[derive(Clone, Debug)]
 struct Frame {
-    head: Head,
+    head: FrameHeader,
     payload: Vec<u8>,
 }
 
 /// Splits `bytes` into frames. The last one may be incomplete.
 fn split(mut bytes: &[u8]) -> Vec<Frame> {
     let mut frames = Vec::new();
-    while let Some(head) = Head::parse(bytes) {
+    while let Some(head) = FrameHeader::parse(bytes) {
         let end = (HEAD_BYTES + head.length).min(bytes.len());
         let (frame, rest) = bytes.split_at(end);
         frames.push(Frame { head, payload: frame[HEAD_BYTES..].to_vec() });
@@ -277,7 +279,7 @@ fn change(frame: &mut Frame, other: &[u8], random: &mut Rng) {
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    Head { length: payload.len(), kind, flags, stream }.put(&mut bytes);
+    FrameHeader { length: payload.len(), kind, flags, stream }.put(&mut bytes);
     bytes.extend_from_slice(payload);
     bytes
 }

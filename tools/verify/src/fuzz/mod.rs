@@ -19,7 +19,7 @@
 //! | `certificate` | a client's certificate, or the extensions of a signed chain | the client's names, or an error |
 //! | `config` | flags, variables and a configuration file | a valid configuration, or an error |
 //!
-//! A [`Target`] is deterministic: the same input gives the same [`Outcome`], a line of text about the run, such as the
+//! A [`FuzzTarget`] is deterministic: the same input gives the same [`FuzzOutcome`], a line of text about the run, such as the
 //! errors and the number of frames. [`run`] changes inputs of a corpus, and adds each input with a new outcome to it. In a
 //! build with `coverage`, it adds each input that reaches new code instead.
 //!
@@ -58,37 +58,37 @@ mod tests;
 mod v2;
 mod wal;
 
-pub use outcome::Outcome;
-pub use target::Target;
+pub use outcome::FuzzOutcome;
+pub use target::FuzzTarget;
 
-type Make = fn() -> Box<dyn Target>;
+type Make = fn() -> Box<dyn FuzzTarget>;
 
 /// The targets by name. Creating one can take a while, because it prepares the data that inputs change.
 const TARGETS: [(&str, Make); 16] = [
-    ("http2", || Box::new(http2::Http2)),
-    ("grpc", || Box::new(grpc::Grpc)),
-    ("peer", || Box::new(peer::Peer::new())),
+    ("http2", || Box::new(http2::Http2Target)),
+    ("grpc", || Box::new(grpc::GrpcTarget)),
+    ("peer", || Box::new(peer::PeerTarget::new())),
     ("wal", || Box::new(wal::target())),
     ("checkpoint", || Box::new(checkpoint::target())),
     ("files", || Box::new(files::target())),
     ("backup", || Box::new(backup::target())),
-    ("archive", || Box::new(archive::Archive::new())),
+    ("archive", || Box::new(archive::ArchiveTarget::new())),
     ("state", || Box::new(state::target())),
     ("batch", || Box::new(batch::BatchTarget)),
-    ("v2", || Box::new(v2::V2::new())),
-    ("gateway", || Box::new(gateway::Gateway)),
-    ("response", || Box::new(response::Responses)),
+    ("v2", || Box::new(v2::V2Target::new())),
+    ("gateway", || Box::new(gateway::GatewayTarget)),
+    ("response", || Box::new(response::ResponseTarget)),
     ("etcd", || Box::new(etcd::target())),
-    ("certificate", || Box::new(certificate::Certificates::new())),
+    ("certificate", || Box::new(certificate::CertificateTarget::new())),
     ("config", || Box::new(config::ConfigTarget)),
 ];
 
 /// Creates all targets.
-pub fn targets() -> Vec<Box<dyn Target>> {
+pub fn targets() -> Vec<Box<dyn FuzzTarget>> {
     TARGETS.iter().map(|(_, make)| make()).collect()
 }
 
 /// Creates the target `name`.
-pub fn target(name: &str) -> Option<Box<dyn Target>> {
+pub fn target(name: &str) -> Option<Box<dyn FuzzTarget>> {
     TARGETS.iter().find(|(known, _)| *known == name).map(|(_, make)| make())
 }

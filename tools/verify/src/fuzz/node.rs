@@ -13,17 +13,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use urd_api::auth::{Authenticator, Tokens};
-use urd_api::limits::{Limits, Roles};
+use urd_api::limits::{Roles, ServiceLimits};
 use urd_api::member_report::Reported;
 use urd_api::migrate::Migration;
-use urd_api::node::{Leader, Log, State, Tasks, Upkeep, V2Response, Watching};
-use urd_api::read::Read;
+use urd_api::node::{LeaderAccess, LogAccess, StateAccess, Tasks, Upkeep, V2Response, WatchAccess};
+use urd_api::read::WaitingRead;
 use urd_api::state::ShardState;
 use urd_api::v2;
-use urd_api::v3::watch::Hub;
+use urd_api::v3::watch::WatchHub;
 use urd_api::v3::{self, answers};
 use urd_base::error::Error;
-use urd_base::identity::Identity;
+use urd_base::identity::MemberIdentity;
 use urd_base::ids::{ClusterId, LeaseId, MemberId, Term};
 use urd_base::limits;
 use urd_base::traffic::PeerTraffic;
@@ -34,8 +34,8 @@ use urd_rpc::cors::Origins;
 use urd_rpc::fair::Turns;
 use urd_rpc::slow::{SlowCalls, SlowLog};
 use urd_rpc::{Reply, Respond};
-use urd_store::command::{Batch, BatchBuilder, Command, Kind};
-use urd_store::{self as store, HashKv, Outcome, Response, Store};
+use urd_store::command::{Batch, BatchBuilder, Command, CommandKind};
+use urd_store::{self as store, CommandOutcome, CommandResponse, HashKv, Store};
 
 use super::samples;
 
@@ -47,20 +47,20 @@ const NANOSECONDS: i64 = 1_000_000_000;
 
 type Task = Pin<Box<dyn Future<Output = ()>>>;
 
-pub(super) struct Member {
+pub(super) struct RaftlessMember {
     own: Weak<Self>,
     state: ShardState,
     store: RefCell<Store>,
     published: RefCell<Arc<Published>>,
     tasks: RefCell<Vec<Task>>,
     /// Reads that continue after the current call, like on a real shard.
-    reads: RefCell<Vec<Read>>,
+    reads: RefCell<Vec<WaitingRead>>,
     /// Unix time in nanoseconds.
     now: Cell<i64>,
     leases: Cell<i64>,
 }
 
-impl Member {
+impl RaftlessMember {
     /// Creates a member that has applied a few commands.
     pub(super) fn new() -> Rc<Self> {
         Self::with(&samples::commands()[..6])
@@ -68,7 +68,7 @@ impl Member {
 
     /// Creates a member that has applied `commands`.
     pub(super) fn with(commands: &[Command]) -> Rc<Self> {
-        let limits = Limits {
+        let limits = ServiceLimits {
             request_bytes: 1 << 16,
             txn_ops: 16,
             watch_progress_interval: Duration::from_secs(600),
@@ -93,7 +93,7 @@ impl Member {
         let slow = Arc::new(SlowLog::new(Duration::MAX, Duration::MAX));
         let state = ShardState {
             scrubs: Default::default(),
-            identity: Identity { cluster: ClusterId(1), member: MemberId(1) },
+            identity: MemberIdentity { cluster: ClusterId(1), member: MemberId(1) },
             limits,
             started: now,
             origins: Origins::default(),
@@ -102,7 +102,7 @@ impl Member {
             slow_calls: Rc::new(SlowCalls::new(slow)),
             sampler: None,
             large_responses: Cell::new(0),
-            watchers: RefCell::new(Hub::new(1 << 14)),
+            watchers: RefCell::new(WatchHub::new(1 << 14)),
             v2_watchers: RefCell::default(),
             v2_logins: v2::logins::Logins::with_cost(PASSWORD_COST),
             v2_tally: Arc::default(),
@@ -166,7 +166,7 @@ impl Member {
     }
 
     /// Checks the store.
-    pub(super) fn faults(&self) -> Vec<urd_store::Fault> {
+    pub(super) fn faults(&self) -> Vec<urd_store::StoreFault> {
         self.store.borrow().check()
     }
 
@@ -176,7 +176,7 @@ impl Member {
         drop(tasks);
     }
 
-    fn apply(&self, batch: Bytes) -> Vec<Outcome> {
+    fn apply(&self, batch: Bytes) -> Vec<CommandOutcome> {
         let batch = Batch::decode(batch).expect("a validated request can be decoded");
         let mut store = self.store.borrow_mut();
         let index = store.applied().next();
@@ -211,7 +211,7 @@ fn published(store: &Store) -> Published {
     Published { term: Term(2), leader: Some(MemberId(1)), ..Published::of_store(store) }
 }
 
-impl State for Member {
+impl StateAccess for RaftlessMember {
     fn state(&self) -> &ShardState {
         &self.state
     }
@@ -237,7 +237,7 @@ impl State for Member {
     }
 }
 
-impl Tasks for Member {
+impl Tasks for RaftlessMember {
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         self.tasks.borrow_mut().push(Box::pin(task));
     }
@@ -285,7 +285,7 @@ impl Tasks for Member {
 }
 
 /// An entry with one request of the caller of `reply`.
-fn entry(kind: Kind, message: &Bytes, reply: &dyn Respond) -> Bytes {
+fn entry(kind: CommandKind, message: &Bytes, reply: &dyn Respond) -> Bytes {
     let mut batch = BatchBuilder::default();
     if let Some(caller) = reply.caller() {
         batch.append_caller(caller);
@@ -294,12 +294,12 @@ fn entry(kind: Kind, message: &Bytes, reply: &dyn Respond) -> Bytes {
     batch.finish()
 }
 
-impl Log for Member {
-    fn propose(&self, kind: Kind, message: &Bytes, reply: Box<dyn Respond>) {
+impl LogAccess for RaftlessMember {
+    fn propose(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Respond>) {
         self.answer(entry(kind, message, &*reply), reply);
     }
 
-    fn propose_write(&self, kind: Kind, message: &Bytes, reply: Box<dyn Reply>) {
+    fn propose_write(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Reply>) {
         let outcome = self.apply(entry(kind, message, &*reply)).pop();
         let outcome = outcome.expect("a request has one outcome");
         let published = self.published();
@@ -312,7 +312,7 @@ impl Log for Member {
         let mut batch = BatchBuilder::default();
         batch.append_v2(&store::v2::V2Request { history, ..request });
         let response = match self.apply(batch.finish()).pop() {
-            Some(Ok(Response::V2(outcome))) => Ok(*outcome),
+            Some(Ok(CommandResponse::V2(outcome))) => Ok(*outcome),
             Some(Err(rejected)) => Err(rejected.into()),
             other => unreachable!("invariant: a v2 request has a v2 outcome, not {other:?}"),
         };
@@ -323,12 +323,12 @@ impl Log for Member {
         self.answer(change, reply);
     }
 
-    fn read(&self, read: Read) {
+    fn read(&self, read: WaitingRead) {
         self.reads.borrow_mut().push(read);
     }
 }
 
-impl Leader for Member {
+impl LeaderAccess for RaftlessMember {
     fn request_lease(&self, request: LeaseRequest) -> oneshot::Receiver<LeaseResponse> {
         let (LeaseRequest::Renew(LeaseId(id)) | LeaseRequest::Remaining(LeaseId(id))) = request;
         let ttl = if id % 2 == 1 { Some(7) } else { None };
@@ -353,7 +353,7 @@ impl Leader for Member {
     }
 }
 
-impl Watching for Member {
+impl WatchAccess for RaftlessMember {
     fn set_watching(&self, _: bool) {}
 
     fn set_v2_watching(&self, _: bool) {}
@@ -361,7 +361,7 @@ impl Watching for Member {
     fn set_watched(&self, _: urd_base::ids::Revision) {}
 }
 
-impl Upkeep for Member {
+impl Upkeep for RaftlessMember {
     fn defragment(&self) -> u64 {
         1
     }
@@ -384,7 +384,7 @@ impl Upkeep for Member {
 
     fn count_range(&self) {}
 
-    fn measure(&self, _: urd_api::node::Measured, _: Duration) {}
+    fn measure(&self, _: urd_api::node::MeasuredRead, _: Duration) {}
 
     fn snapshot_begun(&self) -> u64 {
         0
@@ -398,7 +398,7 @@ impl Upkeep for Member {
         Arc::default()
     }
 
-    fn samples(&self, _: i64) -> Vec<urd_api::samples::Sample> {
+    fn samples(&self, _: i64) -> Vec<urd_api::samples::LoadSample> {
         Vec::new()
     }
 

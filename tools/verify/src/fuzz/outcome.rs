@@ -8,9 +8,9 @@ const TEXT_BYTES_MAX: usize = 80;
 
 /// The result of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outcome(String);
+pub struct FuzzOutcome(String);
 
-impl Outcome {
+impl FuzzOutcome {
     /// Adds a word.
     pub fn add_word(&mut self, what: &str) {
         self.0.push_str(what);
@@ -25,7 +25,7 @@ impl Outcome {
     }
 
     /// Adds the outcome of a part of the run unless the line has it already.
-    pub fn part(&mut self, part: &Outcome) {
+    pub fn part(&mut self, part: &FuzzOutcome) {
         self.once(&part.0.trim_end().replace(' ', "_"));
     }
 
@@ -63,7 +63,7 @@ impl Outcome {
     }
 }
 
-impl Display for Outcome {
+impl Display for FuzzOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.trim_end().fmt(f)
     }
@@ -108,10 +108,10 @@ mod tests {
     fn errors_of_one_kind_are_equal() {
         assert_eq!(kind("page 12: expected 0a3f, found 7"), "page #: expected #, found #");
         assert_eq!(kind("unknown key \"ab\u{e9}\" here"), "unknown key \" here");
-        let mut first = Outcome::default();
+        let mut first = FuzzOutcome::default();
         first.text(&"entry 7 of 9");
         first.count("frames", 100);
-        let mut second = Outcome::default();
+        let mut second = FuzzOutcome::default();
         second.text(&"entry 8 of 10");
         second.count("frames", 127);
         assert_eq!(first, second);

@@ -2,16 +2,16 @@
 
 use futures_lite::future::block_on;
 use futures_lite::io::BufReader;
-use urd_client::http1::Answer;
+use urd_client::http1::HttpAnswer;
 
-use super::outcome::Outcome;
-use super::target::Target;
+use super::outcome::FuzzOutcome;
+use super::target::FuzzTarget;
 
 const BODY_BYTES_MAX: usize = 100;
 
-pub(super) struct Responses;
+pub(super) struct ResponseTarget;
 
-impl Target for Responses {
+impl FuzzTarget for ResponseTarget {
     fn name(&self) -> &'static str {
         "response"
     }
@@ -34,14 +34,14 @@ impl Target for Responses {
         512
     }
 
-    fn run(&self, input: &[u8]) -> Outcome {
+    fn run(&self, input: &[u8]) -> FuzzOutcome {
         let read = |piece| {
-            block_on(Answer::read(&mut BufReader::with_capacity(piece, input), BODY_BYTES_MAX))
+            block_on(HttpAnswer::read(&mut BufReader::with_capacity(piece, input), BODY_BYTES_MAX))
         };
         let whole = read(input.len());
         let bytewise = read(1);
         assert_eq!(whole.as_ref().ok(), bytewise.as_ref().ok());
-        let mut outcome = Outcome::default();
+        let mut outcome = FuzzOutcome::default();
         outcome.result("read", &whole);
         if let Ok(answer) = whole {
             assert!(answer.body.len() <= BODY_BYTES_MAX);

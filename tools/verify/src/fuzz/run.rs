@@ -19,8 +19,8 @@ use fastrand::Rng;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::coverage::Coverage;
-use super::target::Target;
-use super::{Outcome, outcome};
+use super::target::FuzzTarget;
+use super::{FuzzOutcome, outcome};
 
 /// CPU time of a run from which it is a finding.
 pub const HANG_TIME: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ const SHORTENING_RUNS: usize = 2000;
 
 /// When the loop ends. Without a bound it runs until the process is killed.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Bounds {
+pub struct FuzzBounds {
     /// Maximum duration.
     pub time: Option<Duration>,
     /// Maximum number of runs.
@@ -49,14 +49,14 @@ pub struct Bounds {
 
 /// A failure of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum FuzzFault {
     /// A panic, with its message and source line.
     Panic(String),
     /// A run that took this much CPU time.
     Hang(Duration),
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for FuzzFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Panic(message) => write!(f, "panic: {message}"),
@@ -65,7 +65,7 @@ impl fmt::Display for Fault {
     }
 }
 
-impl Fault {
+impl FuzzFault {
     /// A text that is equal for panics with the same cause, in most cases.
     fn kind(&self) -> String {
         match self {
@@ -79,14 +79,14 @@ impl Fault {
 #[derive(Clone, Debug)]
 pub struct Finding {
     /// The failure.
-    pub fault: Fault,
+    pub fault: FuzzFault,
     /// The shortened input.
     pub input: Vec<u8>,
 }
 
 /// The result of a loop.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct FuzzReport {
     /// Name of the target.
     pub target: &'static str,
     /// Seed of the random numbers.
@@ -107,7 +107,7 @@ pub struct Report {
     pub findings: Vec<Finding>,
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for FuzzReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for Finding { fault, input } in &self.findings {
             write!(f, "{}", describe(self.target, self.seed, fault, input))?;
@@ -133,7 +133,7 @@ impl fmt::Display for Report {
 }
 
 /// Formats a finding.
-fn describe(target: &str, seed: u64, fault: &Fault, input: &[u8]) -> String {
+fn describe(target: &str, seed: u64, fault: &FuzzFault, input: &[u8]) -> String {
     format!("FOUND by {target}, seed {seed}: {fault}\n  input: {}\n", hex(input))
 }
 
@@ -189,14 +189,14 @@ fn record_panic(current: Option<&mut Current>, info: &PanicHookInfo<'_>) -> bool
     });
     let text = format!("{text}{place}");
     if cfg!(panic = "abort") {
-        eprint!("{}", describe(target, *seed, &Fault::Panic(text.clone()), input));
+        eprint!("{}", describe(target, *seed, &FuzzFault::Panic(text.clone()), input));
     }
     *message = Some(text);
     true
 }
 
 /// Runs one input. Returns its outcome, or a panic or hang as an error.
-pub fn execute(target: &dyn Target, seed: u64, input: &[u8]) -> Result<Outcome, Fault> {
+pub fn execute(target: &dyn FuzzTarget, seed: u64, input: &[u8]) -> Result<FuzzOutcome, FuzzFault> {
     install_hook();
     let current = Current { target: target.name(), seed, input: input.to_vec(), message: None };
     CURRENT.set(Some(current));
@@ -205,11 +205,11 @@ pub fn execute(target: &dyn Target, seed: u64, input: &[u8]) -> Result<Outcome, 
     let time = thread_time().saturating_sub(begin);
     let current = CURRENT.take();
     match ran {
-        Ok(_) if time > HANG_TIME => Err(Fault::Hang(time)),
+        Ok(_) if time > HANG_TIME => Err(FuzzFault::Hang(time)),
         Ok(outcome) => Ok(outcome),
         Err(_) => {
             let message = current.and_then(|current| current.message);
-            Err(Fault::Panic(message.unwrap_or_else(|| "panic without a message".to_owned())))
+            Err(FuzzFault::Panic(message.unwrap_or_else(|| "panic without a message".to_owned())))
         }
     }
 }
@@ -240,7 +240,7 @@ impl Watch {
                 let Ok(running) = running.lock() else { return };
                 let (since, input) = &*running;
                 if since.elapsed() > STUCK_TIME && !is_over.load(Ordering::Relaxed) {
-                    eprint!("{}", describe(target, seed, &Fault::Hang(since.elapsed()), input));
+                    eprint!("{}", describe(target, seed, &FuzzFault::Hang(since.elapsed()), input));
                     process::abort();
                 }
             }
@@ -265,7 +265,7 @@ impl Drop for Watch {
 
 /// State of the loop.
 struct Loop<'a> {
-    target: &'a dyn Target,
+    target: &'a dyn FuzzTarget,
     seed: u64,
     random: Rng,
     watch: Watch,
@@ -282,7 +282,12 @@ struct Loop<'a> {
 ///
 /// The same seed and number of executions give the same result, except with coverage: the edges that hash maps reach are
 /// random.
-pub fn run(target: &dyn Target, seed: u64, bounds: Bounds, earlier: Vec<Vec<u8>>) -> Report {
+pub fn run(
+    target: &dyn FuzzTarget,
+    seed: u64,
+    bounds: FuzzBounds,
+    earlier: Vec<Vec<u8>>,
+) -> FuzzReport {
     let begin = Instant::now();
     let cpu_time_before = thread_time();
     let mut state = Loop {
@@ -313,7 +318,7 @@ pub fn run(target: &dyn Target, seed: u64, bounds: Bounds, earlier: Vec<Vec<u8>>
         let input = state.next_input();
         state.try_input(input);
     }
-    Report {
+    FuzzReport {
         target: target.name(),
         seed,
         executions: state.executions,
@@ -393,9 +398,9 @@ impl Loop<'_> {
 
     /// Removes parts of the input that the fault does not need: first with the changes of the target, which know where
     /// frames and fields end, and then ranges of bytes.
-    fn shorten(&mut self, fault: Fault, input: Vec<u8>) -> Finding {
+    fn shorten(&mut self, fault: FuzzFault, input: Vec<u8>) -> Finding {
         let mut finding = Finding { fault, input };
-        if matches!(finding.fault, Fault::Hang(_)) {
+        if matches!(finding.fault, FuzzFault::Hang(_)) {
             return finding;
         }
         for _ in 0..SHORTENING_RUNS {

@@ -27,7 +27,7 @@ use urd_store::command::{
     MemberAdd,
 };
 use urd_store::v2::{self, Action, Expiry};
-use urd_store::{Store, TreeHash, View, auth};
+use urd_store::{Store, StoreHash, View, auth};
 
 /// The members of the samples: voters 1 to 3.
 pub fn members() -> Vec<Member> {
@@ -212,7 +212,7 @@ pub fn fill(store: &mut Store, entries: usize) {
 
 /// Returns the index and a hash of a view, for comparisons.
 pub fn digest(view: &View) -> (Index, u32) {
-    let hash = TreeHash::new(view.clone()).step(usize::MAX);
+    let hash = StoreHash::new(view.clone()).step(usize::MAX);
     (view.applied(), hash.expect("the budget is unbounded"))
 }
 

@@ -7,12 +7,12 @@ use futures_lite::future::block_on;
 use urd_base::ids::Index;
 use urd_base::version::FIRST;
 use urd_store::Store;
-use urd_store::storage::{Failure, Import, Stream};
+use urd_store::storage::{EngineError, SnapshotExport, SnapshotImport};
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::checkpoint::{check, fix_page_checksums, places};
-use super::edits::{Edits, File, FileTarget};
-use super::{Outcome, samples};
+use super::edits::{EditedFile, Edits, FileTarget};
+use super::{FuzzOutcome, samples};
 
 const BLOCK: u32 = 4096;
 
@@ -22,14 +22,14 @@ const HEADER_BYTES: usize = 84;
 const END_BYTES: usize = 20;
 const CHUNK_BYTES: usize = 512 << 10;
 
-pub struct Set {
+pub struct SnapshotSample {
     /// Each chunk is a file for the edits.
-    chunks: Vec<File>,
+    chunks: Vec<EditedFile>,
     state: (Index, u32),
 }
 
 /// Creates the snapshots that inputs edit.
-pub fn target() -> FileTarget<Set> {
+pub fn target() -> FileTarget<SnapshotSample> {
     let full = |entries| {
         let mut store = Store::new();
         samples::fill(&mut store, entries);
@@ -43,18 +43,18 @@ pub fn target() -> FileTarget<Set> {
     }
 }
 
-fn send(store: &Store) -> Set {
+fn send(store: &Store) -> SnapshotSample {
     let view = store.view();
-    let export = block_on(Stream::for_version(&MemoryDisk::new(BLOCK), &view, FIRST, 0));
+    let export = block_on(SnapshotExport::for_version(&MemoryDisk::new(BLOCK), &view, FIRST, 0));
     let mut export = export.expect("a disk that works");
     let mut chunks = Vec::new();
     while let Some(chunk) = export.next_chunk().expect("a sound tree") {
-        chunks.push(File { name: format!("{:04}", chunks.len()), bytes: chunk.to_vec() });
+        chunks.push(EditedFile { name: format!("{:04}", chunks.len()), bytes: chunk.to_vec() });
     }
-    Set { chunks, state: samples::digest(&view) }
+    SnapshotSample { chunks, state: samples::digest(&view) }
 }
 
-fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
+fn run(set: &SnapshotSample, edits: &Edits<'_>) -> FuzzOutcome {
     let mut chunks = set.chunks.clone();
     edits.apply(&mut chunks, |file| {
         let mut all = vec![0, CHUNK_HEAD_BYTES];
@@ -65,16 +65,20 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
     if edits.fixes_checksums {
         fix_checksums(&mut chunks);
     }
-    let mut outcome = Outcome::default();
+    let mut outcome = FuzzOutcome::default();
     let state = if edits.can_forge() { None } else { Some(set.state) };
     block_on(install(&chunks, state, &mut outcome));
     outcome
 }
 
 /// Installs a snapshot. `state` is the digest of the store that was sent; `None` accepts any.
-pub(super) async fn install(chunks: &[File], state: Option<(Index, u32)>, outcome: &mut Outcome) {
+pub(super) async fn install(
+    chunks: &[EditedFile],
+    state: Option<(Index, u32)>,
+    outcome: &mut FuzzOutcome,
+) {
     let disk = MemoryDisk::new(BLOCK);
-    let mut import = Import::new(disk.clone());
+    let mut import = SnapshotImport::new(disk.clone());
     for chunk in chunks {
         import = match import.write(&chunk.bytes).await {
             Ok(import) => import,
@@ -91,14 +95,14 @@ pub(super) async fn install(chunks: &[File], state: Option<(Index, u32)>, outcom
     check(engine, states.as_ref().map(|states| &states[..]), outcome);
 }
 
-fn rejected(disk: &MemoryDisk, failure: &Failure, outcome: &mut Outcome) {
+fn rejected(disk: &MemoryDisk, failure: &EngineError, outcome: &mut FuzzOutcome) {
     outcome.text(failure);
     assert_eq!(disk.names(), Vec::<String>::new(), "a rejected snapshot must leave no files");
 }
 
 /// Corrects the checksums of the header, the pages and the end, if the snapshot is only one chunk.
-fn fix_checksums(chunks: &mut [File]) {
-    let [File { bytes, .. }] = chunks else { return };
+fn fix_checksums(chunks: &mut [EditedFile]) {
+    let [EditedFile { bytes, .. }] = chunks else { return };
     let pages = CHUNK_HEAD_BYTES + HEADER_BYTES;
     if bytes.len() < pages + END_BYTES || bytes.len() > CHUNK_BYTES {
         return;

@@ -3,10 +3,10 @@
 use fastrand::Rng;
 
 use super::mutate;
-use super::outcome::Outcome;
+use super::outcome::FuzzOutcome;
 
 /// Code to test with random inputs.
-pub trait Target {
+pub trait FuzzTarget {
     /// The name on the command line.
     fn name(&self) -> &'static str;
 
@@ -27,5 +27,5 @@ pub trait Target {
     }
 
     /// Runs the code with an input. A panic is a finding.
-    fn run(&self, input: &[u8]) -> Outcome;
+    fn run(&self, input: &[u8]) -> FuzzOutcome;
 }

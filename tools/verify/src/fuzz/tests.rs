@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::run::{Bounds, Fault, execute, from_hex, hex, run};
+use super::run::{FuzzBounds, FuzzFault, execute, from_hex, hex, run};
 use super::*;
 
 /// A target with a bug that needs several steps to find.
@@ -10,7 +10,7 @@ struct Toy {
     is_correct: bool,
 }
 
-impl Target for Toy {
+impl FuzzTarget for Toy {
     fn name(&self) -> &'static str {
         "toy"
     }
@@ -23,8 +23,8 @@ impl Target for Toy {
         vec![b"a valid input".to_vec()]
     }
 
-    fn run(&self, input: &[u8]) -> Outcome {
-        let mut outcome = Outcome::default();
+    fn run(&self, input: &[u8]) -> FuzzOutcome {
+        let mut outcome = FuzzOutcome::default();
         for expected in [0x7f, 0xff, 0x10] {
             if input.get(2) == Some(&expected) {
                 outcome.add_word(&format!("{expected}"));
@@ -41,8 +41,8 @@ impl Target for Toy {
     }
 }
 
-fn executions(executions: u64) -> Bounds {
-    Bounds { executions: Some(executions), ..Bounds::default() }
+fn executions(executions: u64) -> FuzzBounds {
+    FuzzBounds { executions: Some(executions), ..FuzzBounds::default() }
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn a_bug_is_found_and_can_be_reproduced() {
     let toy = Toy { is_correct: false };
     let report = run(&toy, 1, executions(20_000), Vec::new());
     let [finding] = &report.findings[..] else { panic!("{report}") };
-    let Fault::Panic(message) = &finding.fault else { panic!("{report}") };
+    let FuzzFault::Panic(message) = &finding.fault else { panic!("{report}") };
     assert!(message.starts_with("a planted bug (") && message.contains("tests.rs"), "{message}");
     assert_eq!(finding.input.len(), 41, "the input must be as short as possible");
     assert!(report.outcomes >= 3 && report.corpus.len() >= report.outcomes, "{report}");

@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 use futures_lite::future::block_on;
 use urd_wal::disk::memory::MemoryDisk;
-use urd_wal::{Entry, Log, Options, Recovered};
+use urd_wal::{Log, LogOptions, NewEntry, Recovered};
 
-use super::Outcome;
-use super::edits::{Edits, File, FileTarget};
+use super::FuzzOutcome;
+use super::edits::{EditedFile, Edits, FileTarget};
 
 const BLOCK: u32 = 512;
 const SEGMENT_BYTES: u32 = 16 << 10;
-const OPTIONS: Options = Options { segment_bytes: SEGMENT_BYTES, salt: 7 };
+const OPTIONS: LogOptions = LogOptions { segment_bytes: SEGMENT_BYTES, salt: 7 };
 
 /// Offsets and kinds from `FORMAT.md`.
 const DATA_AT: usize = 4096;
@@ -33,13 +33,13 @@ const WRITE_BYTES_AT: usize = FRAME_HEAD_BYTES + 12;
 type Entries = BTreeMap<u64, Vec<u8>>;
 
 /// The files of a log, and its contents after each write.
-pub struct Set {
-    files: Vec<File>,
+pub struct LogSample {
+    files: Vec<EditedFile>,
     states: Vec<(Option<Vec<u8>>, Entries)>,
 }
 
 /// Creates the logs that inputs edit.
-pub fn target() -> FileTarget<Set> {
+pub fn target() -> FileTarget<LogSample> {
     let mut sets = Vec::new();
     for nth in 0..5 {
         let mut writer = Writer::new();
@@ -54,17 +54,17 @@ pub fn target() -> FileTarget<Set> {
     }
 }
 
-fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
+fn run(set: &LogSample, edits: &Edits<'_>) -> FuzzOutcome {
     let mut files = set.files.clone();
     edits.apply(&mut files, |file| frames(&file.bytes));
     if edits.fixes_checksums {
         fix_checksums(&mut files);
     }
     let disk = MemoryDisk::new(BLOCK);
-    for File { name, bytes } in files {
+    for EditedFile { name, bytes } in files {
         disk.put(&name, bytes);
     }
-    let mut outcome = Outcome::default();
+    let mut outcome = FuzzOutcome::default();
     match block_on(Log::open(disk.clone(), OPTIONS)) {
         Err(error) => outcome.text(&error),
         Ok((log, recovered)) => {
@@ -79,9 +79,9 @@ fn run(set: &Set, edits: &Edits<'_>) -> Outcome {
 fn check(
     log: Log<MemoryDisk>,
     recovered: &Recovered,
-    set: &Set,
+    set: &LogSample,
     is_fixed: bool,
-    outcome: &mut Outcome,
+    outcome: &mut FuzzOutcome,
 ) {
     outcome.add_word("open");
     for warning in &recovered.warnings {
@@ -123,7 +123,7 @@ fn check(
 }
 
 /// Appends an entry. The log must have it when it is opened again.
-fn append_and_reopen(disk: &MemoryDisk, recovered: &Recovered, outcome: &mut Outcome) {
+fn append_and_reopen(disk: &MemoryDisk, recovered: &Recovered, outcome: &mut FuzzOutcome) {
     let (mut log, again) = match block_on(Log::open(disk.clone(), OPTIONS)) {
         Ok(opened) => opened,
         Err(error) => panic!("the log cannot be opened again: {error}"),
@@ -134,7 +134,7 @@ fn append_and_reopen(disk: &MemoryDisk, recovered: &Recovered, outcome: &mut Out
         "opening again must give the same"
     );
     let Some(index) = recovered.last.checked_add(1) else { return };
-    let entry = Entry { index, payload: [b"one ", b"more"] };
+    let entry = NewEntry { index, payload: [b"one ", b"more"] };
     match log.append(None, &[entry]) {
         Err(error) => return outcome.text(&error),
         Ok(write) => {
@@ -175,12 +175,12 @@ fn number(bytes: &[u8], at: usize) -> Option<usize> {
 }
 
 /// Corrects the checksums of headers and frames, and the checksum of the previous frame in each frame.
-fn fix_checksums(files: &mut [File]) {
+fn fix_checksums(files: &mut [EditedFile]) {
     let mut names: Vec<usize> = (0..files.len()).collect();
     names.sort_by(|a, b| files[*a].name.cmp(&files[*b].name));
     let mut previous: Option<u32> = None;
     for nth in names {
-        let File { name, bytes } = &mut files[nth];
+        let EditedFile { name, bytes } = &mut files[nth];
         if !name.ends_with(".segment") || bytes.len() < DATA_AT {
             continue;
         }
@@ -263,9 +263,9 @@ impl Writer {
             (first..first + count).map(|index| (index, payload(index))).collect();
         let hard_state =
             if version.is_multiple_of(3) { Some(version.to_le_bytes().to_vec()) } else { None };
-        let entries: Vec<Entry<'_>> = payloads
+        let entries: Vec<NewEntry<'_>> = payloads
             .iter()
-            .map(|(index, payload)| Entry {
+            .map(|(index, payload)| NewEntry {
                 index: *index,
                 payload: [&payload[..9], &payload[9..]],
             })
@@ -279,12 +279,12 @@ impl Writer {
         self.states.push(self.state.clone());
     }
 
-    fn finish(self, closes: bool) -> Set {
+    fn finish(self, closes: bool) -> LogSample {
         if closes {
             block_on(self.log.close()).expect("a disk that works");
         }
         let names = self.disk.names().into_iter();
-        let files = names.map(|name| File { bytes: self.disk.bytes(&name), name }).collect();
-        Set { files, states: self.states }
+        let files = names.map(|name| EditedFile { bytes: self.disk.bytes(&name), name }).collect();
+        LogSample { files, states: self.states }
     }
 }

@@ -32,7 +32,7 @@ use urd_store::auth::{AuthRequest, Caller, ROOT};
 use urd_store::command::{Batch, Command};
 
 use self::deletions::Deletions;
-use self::model::Model;
+use self::model::AccessModel;
 use super::clients::OPERATOR;
 
 /// The users of the clients.
@@ -138,13 +138,13 @@ pub(super) struct Judged {
 }
 
 pub(super) struct Judge {
-    model: Model,
+    model: AccessModel,
     /// Index of the next entry to follow.
     next: u64,
     /// Later entries.
     entries: BTreeMap<u64, Bytes>,
     /// Users and roles from an index on; `None` if they are unknown, because a member has applied the entries during its start.
-    models: Vec<(u64, Option<Rc<Model>>)>,
+    models: Vec<(u64, Option<Rc<AccessModel>>)>,
     /// Values of puts without permission.
     forbidden: BTreeSet<Bytes>,
     deletions: Deletions,
@@ -154,7 +154,7 @@ pub(super) struct Judge {
 
 impl Judge {
     pub(super) fn new() -> Self {
-        let model = Model::new();
+        let model = AccessModel::new();
         let models = vec![(0, Some(Rc::new(model.clone())))];
         Self {
             model,
@@ -206,7 +206,7 @@ impl Judge {
         }
     }
 
-    fn at(&self, Index(index): Index) -> Option<&Model> {
+    fn at(&self, Index(index): Index) -> Option<&AccessModel> {
         let after = self.models.partition_point(|(from, _)| *from <= index);
         self.models.get(after.checked_sub(1)?)?.1.as_deref()
     }
@@ -214,7 +214,7 @@ impl Judge {
     /// A member has published a view.
     pub(super) fn published(&mut self, member: u64, view: &View) -> Result<(), String> {
         let index = view.applied();
-        let found = Model::of(view.auth());
+        let found = AccessModel::of(view.auth());
         self.deletions.published(index.0, view.revision().0);
         if index.0 >= self.next {
             // Entries were applied that the judge has not seen.

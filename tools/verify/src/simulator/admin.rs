@@ -10,7 +10,7 @@ use urd_proto::etcdserverpb::{Member as Record, MemberPromoteRequest, MemberRemo
 use urd_store::command::{Command, MemberAdd};
 use urd_store::members::Members;
 
-use super::member::Member;
+use super::member::SimulatedMember;
 use super::settings::Time;
 
 /// A member as the first table of members has it.
@@ -59,7 +59,7 @@ impl Admin {
     /// Requests the next change, if there is one to make. The last one was over after `patience`.
     pub(super) fn step(
         &mut self,
-        members: &mut BTreeMap<u64, Member>,
+        members: &mut BTreeMap<u64, SimulatedMember>,
         now: Time,
         patience: Time,
         rng: &mut Rng,
@@ -71,7 +71,7 @@ impl Admin {
         let newest = processes.map(|process| &process.view).max_by_key(|view| view.applied());
         let Some(known) = newest.map(|view| view.members().clone()) else { return };
         let Some(change) = self.next(&known, members, rng) else { return };
-        let mut running: Vec<&mut Member> =
+        let mut running: Vec<&mut SimulatedMember> =
             members.values_mut().filter(|member| member.process.is_some()).collect();
         let nth = rng.usize(..running.len());
         if let Some(process) = &mut running[nth].process {
@@ -87,7 +87,7 @@ impl Admin {
     fn next(
         &mut self,
         known: &Members,
-        members: &BTreeMap<u64, Member>,
+        members: &BTreeMap<u64, SimulatedMember>,
         rng: &mut Rng,
     ) -> Option<Command> {
         let is_lost = |id: u64| {

@@ -1,14 +1,14 @@
 //! Requests of clients to members, and their responses.
 
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
-use urd_store::Response;
+use urd_store::CommandResponse;
 use urd_store::command::Command;
 
 /// Unique number of a call.
 pub(super) type CallId = u64;
 
 #[derive(Clone, Debug)]
-pub(super) enum Call {
+pub(super) enum ClientCall {
     Read(RangeRequest),
     Write(Command),
     /// Renews a lease.
@@ -16,9 +16,9 @@ pub(super) enum Call {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Reply {
+pub(super) enum ClientReply {
     Read(RangeResponse),
-    Written(Response),
+    Written(CommandResponse),
     /// The lease's TTL; `None` if there is no such lease.
     KeptAlive(Option<i64>),
     /// The request was not applied, and never will be.

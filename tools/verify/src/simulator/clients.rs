@@ -12,12 +12,12 @@ use urd_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use urd_store::Response as Applied;
+use urd_store::CommandResponse as Applied;
 use urd_store::command::Command;
 
-use super::calls::{Call, CallId, Reply};
+use super::calls::{CallId, ClientCall, ClientReply};
 use super::settings::{SECOND, Time};
-use crate::checkers::history::{Answer, ClientRequest, Operation, Response};
+use crate::checkers::history::{ClientOperation, ClientOutcome, ClientRequest, ClientResponse};
 
 /// The client number of the operator, who frees space when the quota is used up.
 pub(super) const OPERATOR: u32 = u32::MAX;
@@ -66,7 +66,7 @@ pub(super) struct Clients {
     /// Upper bound of the padding of values, in bytes.
     padding: usize,
     /// Requests and responses.
-    pub(super) history: Vec<Operation>,
+    pub(super) history: Vec<ClientOperation>,
     pub(super) under_way: BTreeMap<CallId, UnderWay>,
     next: CallId,
     values: u64,
@@ -98,13 +98,13 @@ impl Clients {
     }
 
     /// The next request of a client.
-    pub(super) fn ask(&mut self, client: u32, now: Time, rng: &mut Rng) -> (CallId, Call) {
+    pub(super) fn ask(&mut self, client: u32, now: Time, rng: &mut Rng) -> (CallId, ClientCall) {
         let id = self.next;
         self.next += 1;
         let keep_alive = rng.u32(0..20) == 0;
         let lease = if keep_alive { self.any_lease(rng) } else { None };
         let (what, call) = match lease {
-            Some(lease) => (What::KeepAlive(lease), Call::KeepAlive(lease)),
+            Some(lease) => (What::KeepAlive(lease), ClientCall::KeepAlive(lease)),
             None => {
                 let request = self.request(rng);
                 let call = call_of(&request);
@@ -116,7 +116,7 @@ impl Clients {
     }
 
     /// The operator deletes all keys.
-    pub(super) fn delete_all(&mut self, now: Time) -> (CallId, Call) {
+    pub(super) fn delete_all(&mut self, now: Time) -> (CallId, ClientCall) {
         let key = ALL.0.into();
         let range_end = ALL.1.into();
         let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
@@ -124,14 +124,14 @@ impl Clients {
     }
 
     /// The operator compacts all revisions that clients know.
-    pub(super) fn compact_all(&mut self, now: Time) -> (CallId, Call) {
+    pub(super) fn compact_all(&mut self, now: Time) -> (CallId, ClientCall) {
         let revision = self.newest;
         self.compacted = self.compacted.max(revision);
         self.operate(ClientRequest::Compaction(CompactionRequest { revision, physical: true }), now)
     }
 
     /// The operator tries a put.
-    pub(super) fn try_put(&mut self, now: Time) -> (CallId, Call) {
+    pub(super) fn try_put(&mut self, now: Time) -> (CallId, ClientCall) {
         let put = PutRequest {
             key: format!("{KEY}0").into(),
             value: self.value(),
@@ -140,7 +140,7 @@ impl Clients {
         self.operate(ClientRequest::Put(put), now)
     }
 
-    fn operate(&mut self, request: ClientRequest, now: Time) -> (CallId, Call) {
+    fn operate(&mut self, request: ClientRequest, now: Time) -> (CallId, ClientCall) {
         let id = self.next;
         let call = call_of(&request);
         self.next += 1;
@@ -154,29 +154,31 @@ impl Clients {
         &mut self,
         id: CallId,
         now: Time,
-        reply: Option<Reply>,
+        reply: Option<ClientReply>,
     ) -> Result<Option<CallEnd>, String> {
         let Some(UnderWay { client, begun, what }) = self.under_way.remove(&id) else {
             return Ok(None);
         };
-        let is_done = matches!(reply, Some(Reply::Written(_)));
+        let is_done = matches!(reply, Some(ClientReply::Written(_)));
         match what {
             What::KeepAlive(lease) => {
-                if let Some(Reply::KeptAlive(Some(_))) = reply {
+                if let Some(ClientReply::KeptAlive(Some(_))) = reply {
                     self.record_renewal(lease, begun)?;
                 }
             }
             What::Operation(request) => {
                 let answer = answer_of(reply)?;
-                if let (Answer::Done(_), ClientRequest::LeaseGrant(grant)) = (&answer, &request) {
+                if let (ClientOutcome::Done(_), ClientRequest::LeaseGrant(grant)) =
+                    (&answer, &request)
+                {
                     self.record_renewal(grant.id, begun)?;
                 }
                 if answer.is_refused_for_space() {
                     self.refused_for_space += 1;
                 }
-                let ended = if answer == Answer::Unknown { None } else { Some(now * 1000) };
+                let ended = if answer == ClientOutcome::Unknown { None } else { Some(now * 1000) };
                 let begun = begun * 1000;
-                let operation = Operation { client, begun, ended, request, answer };
+                let operation = ClientOperation { client, begun, ended, request, answer };
                 self.newest = self.newest.max(operation.revision().unwrap_or(0));
                 self.history.push(operation);
             }
@@ -200,7 +202,8 @@ impl Clients {
 
     /// Requests whose outcome is unknown to their clients.
     pub(super) fn unanswered(&self) -> u64 {
-        self.history.iter().filter(|operation| operation.answer == Answer::Unknown).count() as u64
+        self.history.iter().filter(|operation| operation.answer == ClientOutcome::Unknown).count()
+            as u64
     }
 
     fn key(&self, rng: &mut Rng) -> Bytes {
@@ -389,30 +392,30 @@ fn op(request: Op) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-fn call_of(request: &ClientRequest) -> Call {
+fn call_of(request: &ClientRequest) -> ClientCall {
     match request.clone() {
-        ClientRequest::Range(range) => Call::Read(range),
-        ClientRequest::Put(put) => Call::Write(Command::Put(put)),
-        ClientRequest::DeleteRange(delete) => Call::Write(Command::DeleteRange(delete)),
-        ClientRequest::Txn(txn) => Call::Write(Command::Txn(txn)),
-        ClientRequest::Compaction(compaction) => Call::Write(Command::Compaction(compaction)),
-        ClientRequest::LeaseGrant(grant) => Call::Write(Command::LeaseGrant(grant)),
-        ClientRequest::LeaseRevoke(revoke) => Call::Write(Command::LeaseRevoke(revoke)),
+        ClientRequest::Range(range) => ClientCall::Read(range),
+        ClientRequest::Put(put) => ClientCall::Write(Command::Put(put)),
+        ClientRequest::DeleteRange(delete) => ClientCall::Write(Command::DeleteRange(delete)),
+        ClientRequest::Txn(txn) => ClientCall::Write(Command::Txn(txn)),
+        ClientRequest::Compaction(compaction) => ClientCall::Write(Command::Compaction(compaction)),
+        ClientRequest::LeaseGrant(grant) => ClientCall::Write(Command::LeaseGrant(grant)),
+        ClientRequest::LeaseRevoke(revoke) => ClientCall::Write(Command::LeaseRevoke(revoke)),
     }
 }
 
-fn answer_of(reply: Option<Reply>) -> Result<Answer, String> {
+fn answer_of(reply: Option<ClientReply>) -> Result<ClientOutcome, String> {
     Ok(match reply {
-        None | Some(Reply::Unknown | Reply::KeptAlive(_)) => Answer::Unknown,
-        Some(Reply::Refused(reason)) => Answer::Refused(reason),
-        Some(Reply::Read(response)) => Answer::Done(Response::Range(response)),
-        Some(Reply::Written(response)) => Answer::Done(match response {
-            Applied::Put(response) => Response::Put(response),
-            Applied::DeleteRange(response) => Response::DeleteRange(response),
-            Applied::Txn(response) => Response::Txn(response),
-            Applied::Compaction(response) => Response::Compaction(response),
-            Applied::LeaseGrant(response) => Response::LeaseGrant(response),
-            Applied::LeaseRevoke(response) => Response::LeaseRevoke(response),
+        None | Some(ClientReply::Unknown | ClientReply::KeptAlive(_)) => ClientOutcome::Unknown,
+        Some(ClientReply::Refused(reason)) => ClientOutcome::Refused(reason),
+        Some(ClientReply::Read(response)) => ClientOutcome::Done(ClientResponse::Range(response)),
+        Some(ClientReply::Written(response)) => ClientOutcome::Done(match response {
+            Applied::Put(response) => ClientResponse::Put(response),
+            Applied::DeleteRange(response) => ClientResponse::DeleteRange(response),
+            Applied::Txn(response) => ClientResponse::Txn(response),
+            Applied::Compaction(response) => ClientResponse::Compaction(response),
+            Applied::LeaseGrant(response) => ClientResponse::LeaseGrant(response),
+            Applied::LeaseRevoke(response) => ClientResponse::LeaseRevoke(response),
             other => return Err(format!("a client received {other:?}")),
         }),
     })

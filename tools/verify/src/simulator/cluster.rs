@@ -23,48 +23,48 @@ use urd_proto::etcdserverpb::Member as Record;
 use urd_store::View;
 use urd_store::lease::LeaseChange;
 
-use self::event::Event;
+use self::event::ScheduledEvent;
 use self::operator_progress::Operator;
 use super::access::{self, Judge};
 use super::admin::{self, Admin};
-use super::calls::{Call, CallId, Reply};
+use super::calls::{CallId, ClientCall, ClientReply};
 use super::clients::{CallEnd, Clients, OPERATOR};
-use super::faults::{Counts, Fault};
-use super::job::Job;
-use super::member::{Loss, Member, Start};
-use super::network::{self, Network};
-use super::process::{End, Process};
+use super::faults::{Fault, FaultCounts};
+use super::job::SimulatedJob;
+use super::member::{Loss, SimulatedMember, StartResult};
+use super::network::{self, SimulatedNetwork};
+use super::process::{Process, ProcessEnd};
 use super::settings::{Canary, MILLISECOND, Settings, Time};
-use super::shards::Results;
+use super::shards::ShardResults;
 use super::sites::{Site, Sites};
-use super::truth::Truth;
-use super::versions::Program;
+use super::truth::ObservedHistory;
+use super::versions::ProgramVersions;
 use super::watchers::Watchers;
-use super::world::{Effects, Sent};
+use super::world::{Effects, SentSnapshot};
 
-pub(super) struct Cluster {
+pub(super) struct SimulatedCluster {
     settings: Rc<Settings>,
     first: Vec<Record>,
     origin: Instant,
     now: Time,
     rng: Rng,
     /// By time, then by number.
-    events: BTreeMap<(Time, u64), Event>,
+    events: BTreeMap<(Time, u64), ScheduledEvent>,
     thought_of: u64,
     /// Number of events so far.
     happened: u64,
-    members: BTreeMap<u64, Member>,
-    network: Network,
+    members: BTreeMap<u64, SimulatedMember>,
+    network: SimulatedNetwork,
     clients: Clients,
     watchers: Watchers,
-    truth: Truth,
+    truth: ObservedHistory,
     judge: Judge,
     admin: Admin,
     operator: Operator,
     sites: Rc<Sites>,
     jobs: u64,
     /// Faults so far.
-    counts: Counts,
+    counts: FaultCounts,
     /// The time with faults is over, and clients send no more requests.
     is_calm: bool,
     /// The operator disarms alarms from then on.
@@ -77,7 +77,7 @@ pub(super) struct Cluster {
     leaders: u64,
 }
 
-impl Cluster {
+impl SimulatedCluster {
     pub(super) fn new(settings: Settings) -> Self {
         let settings = Rc::new(settings);
         let mut rng = Rng::with_seed(settings.seed);
@@ -90,16 +90,16 @@ impl Cluster {
             thought_of: 0,
             happened: 0,
             members: BTreeMap::new(),
-            network: Network::new(settings.links.clone()),
+            network: SimulatedNetwork::new(settings.links.clone()),
             clients: Clients::new(settings.keys, settings.space.padding),
             watchers: Watchers::new(settings.watchers, splits, &mut rng),
-            truth: Truth::default(),
+            truth: ObservedHistory::default(),
             judge: Judge::new(),
             admin: Admin::new(settings.members),
             operator: Operator::default(),
             sites: Rc::new(Sites::new(&settings.sites, settings.seed)),
             jobs: 0,
-            counts: Counts::new(),
+            counts: FaultCounts::new(),
             is_calm: false,
             alarms_until: 0,
             next_outage: 0,
@@ -113,25 +113,25 @@ impl Cluster {
             cluster.add(id);
         }
         for client in 0..cluster.settings.clients {
-            cluster.after(u64::from(client) * MILLISECOND, Event::Ask { client });
+            cluster.after(u64::from(client) * MILLISECOND, ScheduledEvent::Ask { client });
         }
         cluster.plan_fault();
-        cluster.after(cluster.settings.tick, Event::Admin);
+        cluster.after(cluster.settings.tick, ScheduledEvent::Admin);
         cluster
     }
 
     /// Adds a machine with an empty disk, and starts its process.
     fn add(&mut self, id: u64) {
-        let member = Member::new(id, &self.settings, &self.sites, &mut self.rng);
+        let member = SimulatedMember::new(id, &self.settings, &self.sites, &mut self.rng);
         self.members.insert(id, member);
-        self.after(0, Event::Start { member: id });
+        self.after(0, ScheduledEvent::Start { member: id });
     }
 
-    fn after(&mut self, delay: Time, event: Event) {
+    fn after(&mut self, delay: Time, event: ScheduledEvent) {
         self.at(self.now + delay, event);
     }
 
-    fn at(&mut self, time: Time, event: Event) {
+    fn at(&mut self, time: Time, event: ScheduledEvent) {
         self.thought_of += 1;
         self.events.insert((time, self.thought_of), event);
     }
@@ -151,36 +151,42 @@ impl Cluster {
         Ok(())
     }
 
-    fn happen(&mut self, event: Event) -> Result<(), String> {
+    fn happen(&mut self, event: ScheduledEvent) -> Result<(), String> {
         match event {
-            Event::Tick { member, life } => self.tick(member, life),
-            Event::Message { message, program, state } => self.arrive(message, program, state),
-            Event::Verdict { sent, to, is_taken } => self.report_snapshot(sent, to, is_taken),
-            Event::PeerCall { from, call } => self.take_call(from, &call),
-            Event::PeerReply { to, number, reply } => self.take_reply(to, number, reply),
-            Event::Repair { member, life } => self.poll_repair(member, life),
-            Event::Refused { member } => {
+            ScheduledEvent::Tick { member, life } => self.tick(member, life),
+            ScheduledEvent::Message { message, program, state } => {
+                self.arrive(message, program, state)
+            }
+            ScheduledEvent::Verdict { sent, to, is_taken } => {
+                self.report_snapshot(sent, to, is_taken)
+            }
+            ScheduledEvent::PeerCall { from, call } => self.take_call(from, &call),
+            ScheduledEvent::PeerReply { to, number, reply } => self.take_reply(to, number, reply),
+            ScheduledEvent::Repair { member, life } => self.poll_repair(member, life),
+            ScheduledEvent::Refused { member } => {
                 self.change(member, |process| process.push_peer(PeerEvent::Removed))
             }
-            Event::Disk { member, life, job } => self.disk(member, life, job),
-            Event::Pass { member, life } if self.is_up(member, life) => self.work(member),
-            Event::Start { member } => self.start(member),
-            Event::Ask { client } => {
+            ScheduledEvent::Disk { member, life, job } => self.disk(member, life, job),
+            ScheduledEvent::Pass { member, life } if self.is_up(member, life) => self.work(member),
+            ScheduledEvent::Start { member } => self.start(member),
+            ScheduledEvent::Ask { client } => {
                 self.ask(client);
                 Ok(())
             }
-            Event::Call { member, call, what } => self.call(member, call, what),
-            Event::Reply { call, reply } => self.end_call(call, reply),
-            Event::Fault => self.fault(),
-            Event::Mend { member, life } => {
+            ScheduledEvent::Call { member, call, what } => self.call(member, call, what),
+            ScheduledEvent::Reply { call, reply } => self.end_call(call, reply),
+            ScheduledEvent::Fault => self.fault(),
+            ScheduledEvent::Mend { member, life } => {
                 self.mend(member, life);
                 Ok(())
             }
-            Event::LeadAgain { member, since } => self.lead_again(member, since),
-            Event::Reset { gone, at } => self.change(at, |process| process.lose_peer(gone)),
-            Event::OutageOver { leader, since } => self.end_outage(leader, since),
-            Event::Admin => self.administer(),
-            Event::Pass { .. } => Ok(()),
+            ScheduledEvent::LeadAgain { member, since } => self.lead_again(member, since),
+            ScheduledEvent::Reset { gone, at } => {
+                self.change(at, |process| process.lose_peer(gone))
+            }
+            ScheduledEvent::OutageOver { leader, since } => self.end_outage(leader, since),
+            ScheduledEvent::Admin => self.administer(),
+            ScheduledEvent::Pass { .. } => Ok(()),
         }
     }
 
@@ -201,10 +207,10 @@ impl Cluster {
         let drift = self.members.get(&id).map_or(0, |member| member.drift);
         let tick = self.settings.tick * 1_000_000 / 1_000_000_u64.saturating_add_signed(drift);
         if let Some(until) = self.hangs_until(id) {
-            self.at(until, Event::Tick { member: id, life });
+            self.at(until, ScheduledEvent::Tick { member: id, life });
             return Ok(());
         }
-        self.after(tick, Event::Tick { member: id, life });
+        self.after(tick, ScheduledEvent::Tick { member: id, life });
         self.ping(id);
         let is_busy = !self.is_calm;
         if let Some(process) = self.process(id) {
@@ -226,7 +232,7 @@ impl Cluster {
     fn work(&mut self, id: u64) -> Result<(), String> {
         let life = self.members.get(&id).map_or(0, |member| member.life);
         if let Some(until) = self.hangs_until(id) {
-            self.at(until, Event::Pass { member: id, life });
+            self.at(until, ScheduledEvent::Pass { member: id, life });
             return Ok(());
         }
         let origin = self.origin;
@@ -270,7 +276,7 @@ impl Cluster {
         };
         if member.wakes_at.is_none_or(|earlier| at < earlier || earlier <= self.now) {
             member.wakes_at = Some(at);
-            self.at(at, Event::Pass { member: id, life });
+            self.at(at, ScheduledEvent::Pass { member: id, life });
         }
     }
 
@@ -280,7 +286,7 @@ impl Cluster {
         id: u64,
         entries: Vec<(Index, Bytes)>,
         effects: &Effects,
-        results: &Results,
+        results: &ShardResults,
     ) -> Result<(), String> {
         if self.settings.users {
             for (index, entry) in entries {
@@ -312,23 +318,23 @@ impl Cluster {
             if is_taken {
                 self.states_taken += 1;
             }
-            self.after(MILLISECOND, Event::Verdict { sent, to: id, is_taken });
+            self.after(MILLISECOND, ScheduledEvent::Verdict { sent, to: id, is_taken });
         }
         for call in calls {
             let number = call.number;
             let patience = self.settings.patience;
             let arrivals = self.network.arrivals(&mut self.rng, id, call.to, self.now);
             if let Some(at) = arrivals.first() {
-                self.at(*at, Event::PeerCall { from: id, call });
+                self.at(*at, ScheduledEvent::PeerCall { from: id, call });
             }
-            self.after(patience, Event::PeerReply { to: id, number, reply: None });
+            self.after(patience, ScheduledEvent::PeerReply { to: id, number, reply: None });
         }
         for reply in replies {
             let to = reply.to;
             let number = reply.number;
             let arrivals = self.network.arrivals(&mut self.rng, id, to, self.now);
             if let Some(at) = arrivals.first() {
-                self.at(*at, Event::PeerReply { to, number, reply: Some(reply) });
+                self.at(*at, ScheduledEvent::PeerReply { to, number, reply: Some(reply) });
             }
         }
         for change in leases {
@@ -348,19 +354,19 @@ impl Cluster {
     }
 
     /// Sends the responses of a member's shards to their clients.
-    fn schedule_results(&mut self, results: Results) {
+    fn schedule_results(&mut self, results: ShardResults) {
         self.operator.alarms += results.alarms;
         self.truth.v2_answered.extend(results.v2);
         for (call, reply) in results.replies {
             let delay = self.rng.u64(20..500);
             let is_lost = self.rng.u32(0..200) < self.settings.links.lost_replies;
             let reply = if is_lost { None } else { Some(reply) };
-            self.after(delay, Event::Reply { call, reply });
+            self.after(delay, ScheduledEvent::Reply { call, reply });
         }
     }
 
     /// The versions that a member reports when it connects.
-    fn program(&self, id: u64) -> Program {
+    fn program(&self, id: u64) -> ProgramVersions {
         let process = self.members.get(&id).and_then(|member| member.process.as_ref());
         process.map(Process::program).unwrap_or_default()
     }
@@ -374,7 +380,7 @@ impl Cluster {
         for at in arrivals.into_iter().take(times) {
             let message = message.clone();
             let state = state.cloned();
-            self.at(at, Event::Message { message, program, state });
+            self.at(at, ScheduledEvent::Message { message, program, state });
         }
     }
 
@@ -383,13 +389,13 @@ impl Cluster {
         let from = message.from;
         let to = message.to;
         if self.network.is_cut(from, to, self.now) {
-            let sent = Sent::by(&message);
-            self.after(MILLISECOND, Event::Verdict { sent, to, is_taken: false });
+            let sent = SentSnapshot::by(&message);
+            self.after(MILLISECOND, ScheduledEvent::Verdict { sent, to, is_taken: false });
             return;
         }
         let delay = self.rng.u64(MILLISECOND..2 * self.settings.tick);
         let program = self.program(from);
-        self.after(delay, Event::Message { message, program, state: Some(view) });
+        self.after(delay, ScheduledEvent::Message { message, program, state: Some(view) });
     }
 
     /// Changes a process, if it runs, and runs a pass of it.
@@ -402,13 +408,13 @@ impl Cluster {
     fn arrive(
         &mut self,
         message: Message,
-        program: Program,
+        program: ProgramVersions,
         state: Option<View>,
     ) -> Result<(), String> {
         let from = message.from;
         let to = message.to;
         if let Some(until) = self.hangs_until(to) {
-            self.at(until, Event::Message { message, program, state });
+            self.at(until, ScheduledEvent::Message { message, program, state });
             return Ok(());
         }
         if let (Some(mailbox), Some(view)) = (self.mailbox(to), &state) {
@@ -429,7 +435,7 @@ impl Cluster {
         if process.view.is_removed(MemberId(from)) {
             // As in the server, a learner does not report it.
             if !process.view.members().is_learner(MemberId(to)) {
-                self.after(MILLISECOND, Event::Refused { member: from });
+                self.after(MILLISECOND, ScheduledEvent::Refused { member: from });
             }
             return Ok(());
         }
@@ -454,12 +460,20 @@ impl Cluster {
     /// A message does not reach its receiver. Only the sender of a snapshot is notified.
     fn drop_message(&mut self, message: &Message) {
         if message.get_msg_type() == MessageType::MsgSnapshot {
-            let sent = Sent::by(message);
-            self.after(MILLISECOND, Event::Verdict { sent, to: message.to, is_taken: false });
+            let sent = SentSnapshot::by(message);
+            self.after(
+                MILLISECOND,
+                ScheduledEvent::Verdict { sent, to: message.to, is_taken: false },
+            );
         }
     }
 
-    fn report_snapshot(&mut self, sent: Sent, to: u64, is_installed: bool) -> Result<(), String> {
+    fn report_snapshot(
+        &mut self,
+        sent: SentSnapshot,
+        to: u64,
+        is_installed: bool,
+    ) -> Result<(), String> {
         let to = MemberId(to);
         let index = sent.index;
         let event = PeerEvent::SnapshotSent { to, index, is_installed };
@@ -467,7 +481,7 @@ impl Cluster {
     }
 
     /// Starts a job.
-    fn begin(&mut self, id: u64, job: Job) -> Result<(), String> {
+    fn begin(&mut self, id: u64, job: SimulatedJob) -> Result<(), String> {
         self.jobs += 1;
         let number = self.jobs;
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
@@ -481,7 +495,7 @@ impl Cluster {
             return Ok(());
         }
         if let Some(until) = self.hangs_until(id) {
-            self.at(until, Event::Disk { member: id, life, job: number });
+            self.at(until, ScheduledEvent::Disk { member: id, life, job: number });
             return Ok(());
         }
         self.poll(id, life, number)
@@ -503,21 +517,21 @@ impl Cluster {
         }
         if member.stalled_until > self.now {
             let delay = member.stalled_until - self.now + self.rng.u64(..5 * MILLISECOND);
-            self.after(delay, Event::Disk { member: id, life, job: number });
+            self.after(delay, ScheduledEvent::Disk { member: id, life, job: number });
             return Ok(());
         }
         let mut context = Context::from_waker(Waker::noop());
         match job.future.as_mut().poll(&mut context) {
             Poll::Pending => {
                 let delay = self.rng.u64(1..=self.settings.disk_delay) * factor;
-                self.after(delay, Event::Disk { member: id, life, job: number });
+                self.after(delay, ScheduledEvent::Disk { member: id, life, job: number });
             }
             Poll::Ready(event) => {
                 member.jobs.remove(&number);
                 if let Some(process) = self.process(id) {
                     process.done(event);
                 }
-                self.after(1, Event::Pass { member: id, life });
+                self.after(1, ScheduledEvent::Pass { member: id, life });
             }
         }
         self.look_at_power(id);
@@ -525,29 +539,29 @@ impl Cluster {
     }
 
     /// A process has ended.
-    fn end(&mut self, id: u64, end: End) -> Result<(), String> {
+    fn end(&mut self, id: u64, end: ProcessEnd) -> Result<(), String> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         match end {
-            End::Disk(_) if member.disk.crashed() => {
+            ProcessEnd::Disk(_) if member.disk.crashed() => {
                 self.lose(id, Loss::Power);
                 Ok(())
             }
             // The log reserves space for some elections. A process that needs more ends, because its disk is full, or too slow
             // to prepare the next of these small segments.
-            End::Fatal(reason) if reason.contains("the log has no space") => {
+            ProcessEnd::Fatal(reason) if reason.contains("the log has no space") => {
                 self.lose(id, Loss::Kill);
                 Ok(())
             }
             // The server repairs itself then. The planted bug has to show in the data.
-            End::Fatal(_) if self.settings.canary == Some(Canary::VoteTooEarly) => {
+            ProcessEnd::Fatal(_) if self.settings.canary == Some(Canary::VoteTooEarly) => {
                 self.lose(id, Loss::Kill);
                 Ok(())
             }
-            End::Disk(_) if member.is_disk_bad => {
+            ProcessEnd::Disk(_) if member.is_disk_bad => {
                 self.lose(id, Loss::Kill);
                 Ok(())
             }
-            End::Stopped => {
+            ProcessEnd::Stopped => {
                 let unreported = member.process.as_ref().map(Process::unreported);
                 let is_closed = match member.close() {
                     Err(reason) if !member.is_disk_bad => return Err(reason),
@@ -557,12 +571,14 @@ impl Cluster {
                 self.lose(id, if is_closed { Loss::Kill } else { Loss::Power });
                 Ok(())
             }
-            End::Removed => {
+            ProcessEnd::Removed => {
                 member.leave();
                 self.watchers.leave(id);
                 Ok(())
             }
-            End::Disk(reason) | End::Fatal(reason) => Err(format!("member {id} ends: {reason}")),
+            ProcessEnd::Disk(reason) | ProcessEnd::Fatal(reason) => {
+                Err(format!("member {id} ends: {reason}"))
+            }
         }
     }
 
@@ -581,31 +597,31 @@ impl Cluster {
         let now = member.clock(self.origin, self.now);
         self.starts += 1;
         match member.start(&self.first, &self.settings, now, &mut self.rng) {
-            Start::Runs => {
+            StartResult::Runs => {
                 let life = member.life;
-                self.after(self.settings.tick, Event::Tick { member: id, life });
+                self.after(self.settings.tick, ScheduledEvent::Tick { member: id, life });
                 self.work(id)
             }
-            Start::Lost => {
+            StartResult::Lost => {
                 self.lose(id, Loss::Power);
                 Ok(())
             }
-            Start::Refused(reason) if member.is_in_doubt => {
+            StartResult::Refused(reason) if member.is_in_doubt => {
                 member.hurt = Some(reason);
                 Ok(())
             }
-            Start::Refused(_) if member.is_disk_bad => {
+            StartResult::Refused(_) if member.is_disk_bad => {
                 self.lose(id, Loss::Kill);
                 Ok(())
             }
-            Start::Refused(reason) => Err(format!("member {id} does not start: {reason}")),
+            StartResult::Refused(reason) => Err(format!("member {id} does not start: {reason}")),
         }
     }
 
     /// The senders of snapshots notice that their connections to a process have closed.
-    fn break_transfers(&mut self, to: u64, unreported: Option<Vec<Sent>>) {
+    fn break_transfers(&mut self, to: u64, unreported: Option<Vec<SentSnapshot>>) {
         for sent in unreported.into_iter().flatten() {
-            self.after(MILLISECOND, Event::Verdict { sent, to, is_taken: false });
+            self.after(MILLISECOND, ScheduledEvent::Verdict { sent, to, is_taken: false });
         }
     }
 
@@ -628,7 +644,7 @@ impl Cluster {
             _ => self.rng.u64(1..40 * self.settings.tick),
         };
         let down = if self.is_calm { self.settings.tick } else { down };
-        self.after(down, Event::Start { member: id });
+        self.after(down, ScheduledEvent::Start { member: id });
     }
 
     /// Ends a process whose machine has lost power during an operation of the disk.
@@ -648,18 +664,18 @@ impl Cluster {
     }
 
     /// Sends a request to any member.
-    fn send_call(&mut self, call: CallId, what: Call) {
+    fn send_call(&mut self, call: CallId, what: ClientCall) {
         let up: Vec<u64> =
             self.members.iter().filter(|(_, it)| !it.is_gone).map(|(id, _)| *id).collect();
         let nth = self.rng.usize(..up.len());
         let delay = self.rng.u64(20..500);
-        self.after(delay, Event::Call { member: up[nth], call, what });
-        self.after(self.settings.patience, Event::Reply { call, reply: None });
+        self.after(delay, ScheduledEvent::Call { member: up[nth], call, what });
+        self.after(self.settings.patience, ScheduledEvent::Reply { call, reply: None });
     }
 
-    fn call(&mut self, member: u64, call: CallId, what: Call) -> Result<(), String> {
+    fn call(&mut self, member: u64, call: CallId, what: ClientCall) -> Result<(), String> {
         if let Some(until) = self.hangs_until(member) {
-            self.at(until, Event::Call { member, call, what });
+            self.at(until, ScheduledEvent::Call { member, call, what });
             return Ok(());
         }
         let client = self.clients.under_way.get(&call).map_or(0, |it| it.client);
@@ -669,16 +685,16 @@ impl Cluster {
                 process.call(call, user, what);
                 self.work(member)
             }
-            None => self.end_call(call, Some(Reply::Refused("not connected".to_owned()))),
+            None => self.end_call(call, Some(ClientReply::Refused("not connected".to_owned()))),
         }
     }
 
-    fn end_call(&mut self, call: CallId, reply: Option<Reply>) -> Result<(), String> {
+    fn end_call(&mut self, call: CallId, reply: Option<ClientReply>) -> Result<(), String> {
         match self.clients.end_call(call, self.now, reply)? {
             Some(CallEnd { client: OPERATOR, is_done }) => self.operator.end_call(call, is_done),
             Some(CallEnd { client, .. }) => {
                 let pause = self.rng.u64(0..2 * self.settings.think);
-                self.after(pause, Event::Ask { client });
+                self.after(pause, ScheduledEvent::Ask { client });
             }
             None => {}
         }
@@ -692,7 +708,7 @@ impl Cluster {
         let known: Vec<u64> =
             processes.flat_map(|it| it.view.members().iter().map(|member| member.id)).collect();
         for id in known {
-            let is_removed = |it: &Member| {
+            let is_removed = |it: &SimulatedMember| {
                 it.process.as_ref().is_some_and(|it| it.view.is_removed(MemberId(id)))
             };
             if !self.members.contains_key(&id) && !self.members.values().any(is_removed) {
@@ -705,7 +721,7 @@ impl Cluster {
             self.mend_stopped_cluster();
         }
         self.free_space();
-        self.after(self.settings.tick, Event::Admin);
+        self.after(self.settings.tick, ScheduledEvent::Admin);
         let leaders: Vec<u64> = self.members.keys().copied().collect();
         leaders.into_iter().try_for_each(|id| self.work(id))
     }

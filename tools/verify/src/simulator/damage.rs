@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use fastrand::Rng;
-use urd_wal::Position;
+use urd_wal::LogPosition;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::repair::{Repairing, Verdicts};
@@ -17,7 +17,7 @@ pub(super) struct Damage {
     pub(super) flip: Option<Flip>,
     pub(super) repair: Option<Repairing>,
     /// The server's file `log-end`.
-    pub(super) known_end: Rc<Cell<Position>>,
+    pub(super) known_end: Rc<Cell<LogPosition>>,
     pub(super) verdicts: Verdicts,
 }
 

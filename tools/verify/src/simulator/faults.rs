@@ -42,7 +42,7 @@ pub enum Fault {
 }
 
 /// How often each fault was injected.
-pub type Counts = BTreeMap<Fault, u64>;
+pub type FaultCounts = BTreeMap<Fault, u64>;
 
 impl Faults {
     /// Chooses the next fault.

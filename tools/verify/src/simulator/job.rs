@@ -4,18 +4,18 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::Poll;
 
-use urd_member::Event;
+use urd_member::MemberEvent;
 use urd_wal::disk::memory::MemoryDisk;
 
-pub(super) struct Job {
+pub(super) struct SimulatedJob {
     /// Each poll is a step, which the cluster makes at a time of its choice.
-    pub(super) future: Pin<Box<dyn Future<Output = Option<Event<MemoryDisk>>>>>,
+    pub(super) future: Pin<Box<dyn Future<Output = Option<MemberEvent<MemoryDisk>>>>>,
     /// The member whose snapshot this job receives. The job ends if the link to that member breaks.
     pub(super) receives_from: Option<u64>,
 }
 
-impl Job {
-    pub(super) fn new(job: impl Future<Output = Event<MemoryDisk>> + 'static) -> Self {
+impl SimulatedJob {
+    pub(super) fn new(job: impl Future<Output = MemberEvent<MemoryDisk>> + 'static) -> Self {
         let future = Box::pin(async move { Some(job.await) });
         Self { future, receives_from: None }
     }

@@ -11,7 +11,7 @@ use fastrand::Rng;
 use urd_base::ids::{Index, MemberId};
 use urd_engine::Engine;
 use urd_member::raft::replay::ApplyObserver;
-use urd_member::raft::{Flow, Options, entry};
+use urd_member::raft::{DriverOptions, Flow, entry};
 use urd_proto::etcdserverpb::Member as Record;
 use urd_store::Store;
 use urd_store::storage;
@@ -19,7 +19,7 @@ use urd_wal::disk::memory::{MemoryDisk, Survival};
 use urd_wal::{Log, Recovered};
 
 use super::damage::Damage;
-use super::job::Job;
+use super::job::SimulatedJob;
 use super::process::{MemberDriver, Process, ProcessStart};
 use super::settings::{BLOCK, Canary, SEGMENT_BYTES_MIN, Settings, Time};
 use super::sites::{Site, Sites};
@@ -43,7 +43,7 @@ pub(super) enum Loss {
 }
 
 /// The result of a start.
-pub(super) enum Start {
+pub(super) enum StartResult {
     Runs,
     /// The machine lost power meanwhile.
     Lost,
@@ -51,13 +51,13 @@ pub(super) enum Start {
     Refused(String),
 }
 
-pub(super) struct Member {
+pub(super) struct SimulatedMember {
     pub(super) id: u64,
     pub(super) disk: MemoryDisk,
     /// Number of the process. Events for earlier processes are dropped.
     pub(super) life: u64,
     pub(super) process: Option<Process>,
-    pub(super) jobs: BTreeMap<u64, Job>,
+    pub(super) jobs: BTreeMap<u64, SimulatedJob>,
     /// Time of the next planned pass.
     pub(super) wakes_at: Option<Time>,
     /// The process is paused until then.
@@ -84,7 +84,7 @@ pub(super) struct Member {
     sites: Rc<Sites>,
 }
 
-impl Member {
+impl SimulatedMember {
     pub(super) fn new(id: u64, settings: &Settings, sites: &Rc<Sites>, rng: &mut Rng) -> Self {
         let drift = i64::from(settings.drift);
         let too_fast = if settings.canary == Some(Canary::FastClocks) { 2_000_000 } else { 0 };
@@ -196,7 +196,7 @@ impl Member {
         settings: &Rc<Settings>,
         now: Instant,
         rng: &mut Rng,
-    ) -> Start {
+    ) -> StartResult {
         self.life += 1;
         let options = self.options(settings);
         let segment_bytes = match self.sites.acts(Site::SmallSegments) {
@@ -206,8 +206,8 @@ impl Member {
         let opening = Opening { id: self.id, first, settings, segment_bytes };
         let opened = drive(&self.disk, opening.open(&self.disk, options, rng));
         match opened {
-            None => Start::Lost,
-            Some(Err(reason)) => Start::Refused(reason),
+            None => StartResult::Lost,
+            Some(Err(reason)) => StartResult::Refused(reason),
             Some(Ok((driver, entries))) => {
                 let is_newest =
                     self.is_raised || settings.users || settings.faults.outage.is_some();
@@ -223,20 +223,20 @@ impl Member {
                     Ok(process) => {
                         self.is_in_doubt = false;
                         self.process = Some(process);
-                        Start::Runs
+                        StartResult::Runs
                     }
-                    Err(end) => Start::Refused(format!("{end:?}")),
+                    Err(end) => StartResult::Refused(format!("{end:?}")),
                 }
             }
         }
     }
 
-    fn options(&self, settings: &Settings) -> Options {
+    fn options(&self, settings: &Settings) -> DriverOptions {
         let start = match settings.canary {
             Some(Canary::ReuseReadContext) => 1,
             _ => self.life,
         };
-        Options {
+        DriverOptions {
             member: MemberId(self.id),
             election_ticks: settings.election_ticks,
             pre_vote: settings.pre_vote,
@@ -265,7 +265,7 @@ type LogEnd = (u64, Option<Vec<u8>>);
 
 /// The end of the log on a disk, or why it cannot be opened.
 fn log_end(disk: MemoryDisk, settings: &Settings) -> Option<Result<LogEnd, String>> {
-    let options = urd_wal::Options { segment_bytes: settings.segment_bytes, salt: 0 };
+    let options = urd_wal::LogOptions { segment_bytes: settings.segment_bytes, salt: 0 };
     let opened = drive(&disk, Log::open(disk.clone(), options))?;
     let opened = opened.map_err(|error| error.to_string());
     Some(opened.map(|(log, found)| (log.last_index(), found.hard_state)))
@@ -296,7 +296,7 @@ impl Opening<'_> {
     async fn open(
         &self,
         disk: &MemoryDisk,
-        options: Options,
+        options: DriverOptions,
         rng: &mut Rng,
     ) -> Result<(MemberDriver, AppliedEntries), String> {
         let mut engine = storage::open(disk, u64::MAX).await.map_err(|error| error.to_string())?;
@@ -306,7 +306,7 @@ impl Opening<'_> {
         }
         let mut store = Store::open(engine).map_err(|fault| fault.to_string())?;
         let options_of_log =
-            urd_wal::Options { segment_bytes: self.segment_bytes, salt: rng.u64(..) };
+            urd_wal::LogOptions { segment_bytes: self.segment_bytes, salt: rng.u64(..) };
         let (mut log, mut recovered) =
             Log::open(disk.clone(), options_of_log).await.map_err(|error| error.to_string())?;
         match self.settings.canary {
@@ -354,7 +354,7 @@ async fn append_stale(log: &mut Log<MemoryDisk>, rng: &mut Rng) -> Result<(), St
     let stale = rng.u64(first..last);
     let read = log.read(stale, stale + 1, 1).map_err(|error| error.to_string())?;
     let Some((_, payload)) = read.into_iter().next() else { return Ok(()) };
-    let entry = urd_wal::Entry { index: last + 1, payload: [&payload[..], &[]] };
+    let entry = urd_wal::NewEntry { index: last + 1, payload: [&payload[..], &[]] };
     let Ok(write) = log.append(None, &[entry]) else { return Ok(()) };
     let completed = write.done.await.map_err(|error| error.to_string())?;
     log.completed(completed);

@@ -49,8 +49,8 @@ mod versions;
 mod watchers;
 mod world;
 
-pub use self::faults::{Counts, Fault};
-pub use self::report::{Failure, Report};
+pub use self::faults::{Fault, FaultCounts};
+pub use self::report::{SimulationFailure, SimulationReport};
 pub use self::settings::{Canary, Faults, Links, Outage, Settings, Space, Time};
 pub use self::sites::Site;
 
@@ -58,7 +58,7 @@ pub use self::sites::Site;
 ///
 /// # Errors
 /// The first violation.
-pub fn run(settings: Settings) -> Result<Report, Box<Failure>> {
-    let mut cluster = cluster::Cluster::new(settings);
+pub fn run(settings: Settings) -> Result<SimulationReport, Box<SimulationFailure>> {
+    let mut cluster = cluster::SimulatedCluster::new(settings);
     cluster.run().map_err(|violation| Box::new(cluster.failure(violation)))
 }

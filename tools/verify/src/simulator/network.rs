@@ -37,7 +37,7 @@ pub(super) fn cross(message: &Message, bytewise: bool) -> Result<Message, String
 type Link = (u64, u64);
 
 #[derive(Debug)]
-pub(super) struct Network {
+pub(super) struct SimulatedNetwork {
     links: Links,
     /// Links that lose all messages, until this time.
     cut: BTreeMap<Link, Time>,
@@ -49,7 +49,7 @@ pub(super) struct Network {
     pub(super) counts: [u64; 3],
 }
 
-impl Network {
+impl SimulatedNetwork {
     pub(super) fn new(links: Links) -> Self {
         Self {
             links,

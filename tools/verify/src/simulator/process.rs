@@ -7,33 +7,34 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use raft::eraftpb::Message;
-use urd_api::v3::watch::Hub;
+use urd_api::v3::watch::WatchHub;
 use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
 use urd_base::version::Feature;
 use urd_base::version::{FIRST, Version};
 use urd_member::condition::Condition;
-use urd_member::defragmentation::Requests;
+use urd_member::defragmentation::DefragmentationRequests;
 use urd_member::published::Published;
 use urd_member::{
-    self as member, Event, Failure, Member, Next, PeerEvent, ShardRequest, snapshots,
+    self as member, Member, MemberEvent, MemberFailure, NextPass, PeerEvent, ShardRequest,
+    snapshots,
 };
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use urd_store::View;
 use urd_store::command::{Command, raised_version};
-use urd_store::storage::Stream;
+use urd_store::storage::SnapshotExport;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::access::{self, Judged};
-use super::calls::{Call, CallId};
-use super::job::Job;
+use super::calls::{CallId, ClientCall};
+use super::job::SimulatedJob;
 use super::settings::Settings;
-use super::shards::{Owner, Results, Shards};
+use super::shards::{Requester, ShardResults, Shards};
 use super::sites::{Site, Sites};
 use super::v2::Traffic;
-use super::versions::Program;
-use super::world::{AppliedEntries, Effects, PeerCall, PeerReply, Sent, SimulatedWorld};
+use super::versions::ProgramVersions;
+use super::world::{AppliedEntries, Effects, PeerCall, PeerReply, SentSnapshot, SimulatedWorld};
 
 /// Largest entry, so that one fits into the smallest segment.
 const ENTRY_BYTES: usize = 16 << 10;
@@ -46,7 +47,7 @@ pub(super) type MemberDriver = member::MemberDriver<MemoryDisk>;
 
 /// Why a process ends.
 #[derive(Debug)]
-pub(super) enum End {
+pub(super) enum ProcessEnd {
     /// Its disk has failed.
     Disk(String),
     /// A signal has stopped it.
@@ -57,10 +58,10 @@ pub(super) enum End {
     Fatal(String),
 }
 
-impl From<Failure> for End {
-    fn from(failure: Failure) -> Self {
+impl From<MemberFailure> for ProcessEnd {
+    fn from(failure: MemberFailure) -> Self {
         match failure {
-            Failure::Driver(fatal) => Self::Fatal(fatal.to_string()),
+            MemberFailure::Driver(fatal) => Self::Fatal(fatal.to_string()),
             other => Self::Disk(other.to_string()),
         }
     }
@@ -72,15 +73,15 @@ pub(super) struct Process {
     member: Member<SimulatedWorld>,
     disk: MemoryDisk,
     /// Events for the next pass.
-    events: Vec<Event<MemoryDisk>>,
+    events: Vec<MemberEvent<MemoryDisk>>,
     has_ticked: bool,
     shards: Shards,
     /// The last published view.
     pub(super) view: View,
-    pub(super) hub: Hub,
+    pub(super) hub: WatchHub,
     /// The hub does, for watchers that accept fragments.
     pub(super) splits_responses: bool,
-    defragmentations: Arc<Requests>,
+    defragmentations: Arc<DefragmentationRequests>,
     requests: Itself,
     entries: AppliedEntries,
     /// When it got SIGTERM.
@@ -111,10 +112,10 @@ impl Process {
         mut driver: MemberDriver,
         entries: AppliedEntries,
         rng: &mut Rng,
-    ) -> Result<Self, End> {
+    ) -> Result<Self, ProcessEnd> {
         let ProcessStart { id, settings, sites, disk, understands, now } = start;
         let splits_responses = sites.acts(Site::Fragments);
-        let mut hub = Hub::new(if splits_responses { 1 } else { usize::MAX });
+        let mut hub = WatchHub::new(if splits_responses { 1 } else { usize::MAX });
         if sites.acts(Site::SmallOutbox) {
             hub.bound_outboxes(1);
         }
@@ -133,7 +134,7 @@ impl Process {
         };
         let view = published.view.clone();
         let world = SimulatedWorld::new(settings, sites, published, rng.u64(..), now);
-        let defragmentations = Arc::<Requests>::default();
+        let defragmentations = Arc::<DefragmentationRequests>::default();
         let of_member = member_settings(id, settings, sites, understands, rng.usize(1..=6));
         let shards = Shards::new(id, settings, of_member.shards, now);
         let member =
@@ -195,7 +196,7 @@ impl Process {
 
     /// Proposes a request of the member itself.
     pub(super) fn propose(&mut self, command: &Command) {
-        self.shards.enqueue(Owner::Nobody, command);
+        self.shards.enqueue(Requester::Nobody, command);
     }
 
     pub(super) fn bytes_in_use(&self) -> u64 {
@@ -207,7 +208,7 @@ impl Process {
     }
 
     /// A user's call arrives.
-    pub(super) fn call(&mut self, id: CallId, user: &'static str, call: Call) {
+    pub(super) fn call(&mut self, id: CallId, user: &'static str, call: ClientCall) {
         let published = self.world().published();
         self.shards.call(&published, id, user, call);
     }
@@ -223,7 +224,7 @@ impl Process {
     /// An operator requests a defragmentation.
     pub(super) fn defragment(&mut self) {
         self.defragmentations.ask();
-        self.events.push(Event::Request { shard: 0, request: ShardRequest::Defragment });
+        self.events.push(MemberEvent::Request { shard: 0, request: ShardRequest::Defragment });
     }
 
     /// An operator raises or disarms the alarm of a member.
@@ -231,13 +232,13 @@ impl Process {
         let action = action.into();
         let alarm = AlarmType::Nospace.into();
         let request = AlarmRequest { action, member_id, alarm };
-        self.shards.enqueue(Owner::Nobody, &Command::Alarm(request));
+        self.shards.enqueue(Requester::Nobody, &Command::Alarm(request));
     }
 
     /// An operator deletes all of v2's keys.
     pub(super) fn delete_v2(&mut self) {
         for command in self.requests.traffic.delete_all(self.world().now.get()) {
-            self.shards.enqueue(Owner::V2, &command);
+            self.shards.enqueue(Requester::V2, &command);
         }
     }
 
@@ -260,14 +261,14 @@ impl Process {
         }
         for command in self.requests.traffic.tick(self.world().now.get()) {
             match self.shards.has_no_space(&published, &command) {
-                true => _ = self.shards.raise_alarm(&published, Owner::Nobody),
-                false => self.shards.enqueue(Owner::V2, &command),
+                true => _ = self.shards.raise_alarm(&published, Requester::Nobody),
+                false => self.shards.enqueue(Requester::V2, &command),
             }
         }
     }
 
     /// Runs a pass as the server's log shard does.
-    pub(super) fn pass(&mut self, rng: &mut Rng) -> Result<Next, End> {
+    pub(super) fn pass(&mut self, rng: &mut Rng) -> Result<NextPass, ProcessEnd> {
         self.world().begin_pass();
         self.shards.publish_name(&self.world().published());
         let next_revision = if self.hub.is_empty() { None } else { Some(self.hub.next()) };
@@ -296,8 +297,8 @@ impl Process {
             self.shards.drain(now.duration_since(since) > tick * DRAIN_TICKS);
             if let Some(end) = self.member.stop(is_signalled) {
                 return Err(match end {
-                    member::End::Stopped => End::Stopped,
-                    member::End::Removed => End::Removed,
+                    member::MemberEnd::Stopped => ProcessEnd::Stopped,
+                    member::MemberEnd::Removed => ProcessEnd::Removed,
                 });
             }
             next.is_now |= self.member.needs_pass();
@@ -306,7 +307,7 @@ impl Process {
         Ok(next)
     }
 
-    pub(super) fn take_effects(&mut self) -> (Effects, Results) {
+    pub(super) fn take_effects(&mut self) -> (Effects, ShardResults) {
         (self.world().effects.take(), std::mem::take(&mut self.shards.results))
     }
 
@@ -321,9 +322,9 @@ impl Process {
     }
 
     /// The versions that this member reports when it connects.
-    pub(super) fn program(&self) -> Program {
+    pub(super) fn program(&self) -> ProgramVersions {
         let requires = self.driver().required_version();
-        Program { understands: self.member.settings().understands, requires }
+        ProgramVersions { understands: self.member.settings().understands, requires }
     }
 
     /// Whether a program of the first version would exit on this member's data.
@@ -335,14 +336,18 @@ impl Process {
 
     /// A message of another member arrives, which runs `program`. Fails if the message has an entry that this member's program
     /// does not know.
-    pub(super) fn step(&mut self, message: Message, program: Program) -> Result<(), End> {
+    pub(super) fn step(
+        &mut self,
+        message: Message,
+        program: ProgramVersions,
+    ) -> Result<(), ProcessEnd> {
         self.world().record_version(message.from, program.understands);
         let understands = self.member.settings().understands;
         let mut raises = message.entries.iter().filter_map(|entry| raised_version(&entry.data));
         if let Some(version) = raises.find(|version| *version > understands) {
-            return Err(End::Fatal(format!("it was sent an entry of version {version}")));
+            return Err(ProcessEnd::Fatal(format!("it was sent an entry of version {version}")));
         }
-        self.events.push(Event::Peer(PeerEvent::Message(message)));
+        self.events.push(MemberEvent::Peer(PeerEvent::Message(message)));
         Ok(())
     }
 
@@ -353,7 +358,12 @@ impl Process {
     }
 
     /// The member `from` has responded to a ping.
-    pub(super) fn take_pong(&mut self, from: u64, program: Program, condition: Option<Condition>) {
+    pub(super) fn take_pong(
+        &mut self,
+        from: u64,
+        program: ProgramVersions,
+        condition: Option<Condition>,
+    ) {
         self.world().record_version(from, program.understands);
         let mut peers = self.world().peers.borrow_mut();
         peers.pongs.insert(from, self.world().now.get());
@@ -369,7 +379,7 @@ impl Process {
     }
 
     pub(super) fn push_peer(&mut self, event: PeerEvent) {
-        self.events.push(Event::Peer(event));
+        self.events.push(MemberEvent::Peer(event));
     }
 
     /// Another member sends a request.
@@ -383,12 +393,12 @@ impl Process {
     }
 
     /// A job has ended, with an event for the next pass.
-    pub(super) fn done(&mut self, event: Option<Event<MemoryDisk>>) {
+    pub(super) fn done(&mut self, event: Option<MemberEvent<MemoryDisk>>) {
         let now = self.world().now.get();
         match event {
-            Some(Event::Written(mut written)) => {
+            Some(MemberEvent::Written(mut written)) => {
                 written.ended = now;
-                self.events.push(Event::Written(written));
+                self.events.push(MemberEvent::Written(written));
             }
             Some(event) => self.events.push(event),
             None => self.break_off(),
@@ -398,7 +408,7 @@ impl Process {
     /// A snapshot begins to arrive, which `message` announces.
     pub(super) fn receive(&mut self, message: Message, view: &View) {
         let from = message.from;
-        let sent = Sent::by(&message);
+        let sent = SentSnapshot::by(&message);
         let world = self.member.world();
         if world.receives.get().is_some() {
             return world.effects.borrow_mut().verdicts.push((sent, false));
@@ -410,13 +420,13 @@ impl Process {
         let version = self.member.settings().understands;
         let future = Box::pin(async move {
             let stream =
-                Stream::for_version(&MemoryDisk::new(512), &view, version, 0).await.ok()?;
+                SnapshotExport::for_version(&MemoryDisk::new(512), &view, version, 0).await.ok()?;
             let mut stream = stream.in_chunks_of(chunk_bytes);
             let next = async || stream.next_chunk();
             let received = snapshots::receive(disk, message, next, async || {}).await;
-            received.ok().map(|arrived| Event::SnapshotArrived(Box::new(arrived)))
+            received.ok().map(|arrived| MemberEvent::SnapshotArrived(Box::new(arrived)))
         });
-        let job = Job { future, receives_from: Some(from) };
+        let job = SimulatedJob { future, receives_from: Some(from) };
         world.effects.borrow_mut().jobs.push(job);
     }
 
@@ -426,7 +436,7 @@ impl Process {
     }
 
     /// Snapshots whose senders do not know the outcome yet.
-    pub(super) fn unreported(&self) -> Vec<Sent> {
+    pub(super) fn unreported(&self) -> Vec<SentSnapshot> {
         let world = self.world();
         let verdicts = &world.effects.borrow().verdicts;
         verdicts.iter().map(|(sent, _)| *sent).chain(world.receives.get()).collect()
@@ -439,14 +449,14 @@ fn member_settings(
     sites: &Sites,
     understands: Version,
     shards: usize,
-) -> member::Settings {
+) -> member::MemberSettings {
     let tick = Duration::from_micros(settings.tick);
     let election_timeout = tick * u32::try_from(settings.election_ticks).unwrap_or(u32::MAX);
     let request_timeout = Duration::from_micros(settings.patience);
     let is_one = sites.acts(Site::OneRequest);
     let is_due = sites.acts(Site::DueCheckpoint);
     let space = &settings.space;
-    member::Settings {
+    member::MemberSettings {
         member: MemberId(id),
         shards,
         understands,
@@ -454,7 +464,7 @@ fn member_settings(
         election_timeout,
         strict_reconfig_check: true,
         promotes_learners: false,
-        failover: member::Failover {
+        failover: member::FailoverSettings {
             priority: settings.priority(id),
             heartbeat_interval: tick,
             silence_max: if settings.has_given_timeout() { election_timeout } else { 3 * tick },
@@ -473,7 +483,7 @@ fn member_settings(
         upgrade_after: tick * 5,
         random: settings.seed ^ id,
         slow_request: election_timeout,
-        bounds: member::Bounds {
+        bounds: member::WorkBounds {
             entry_bytes: ENTRY_BYTES,
             entry_requests: if is_one { 1 } else { settings.batch_max },
             apply_work: settings.apply_work(),

@@ -9,39 +9,39 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::ids::{Index, MemberId};
 use urd_member::peer_request::PeerRequest;
-use urd_member::repair::{Files, Pieces, Repair, Setback, Surroundings, Wanted};
-use urd_member::snapshots::{self, Arrived};
+use urd_member::repair::{Pieces, Repair, RepairFiles, RepairServices, Setback, WantedPiece};
+use urd_member::snapshots::{self, ArrivedSnapshot};
 use urd_store::View;
-use urd_store::storage::Stream;
-use urd_wal::Position;
+use urd_store::storage::SnapshotExport;
+use urd_wal::LogPosition;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::job::wait;
-use super::world::{PeerCall, Sent};
+use super::world::{PeerCall, SentSnapshot};
 
 /// Polls for which a response or a snapshot is awaited.
 const PATIENCE: u32 = 40;
 
 /// The outcomes of snapshots, for their senders.
-pub(super) type Verdicts = Rc<RefCell<Vec<(Sent, bool)>>>;
+pub(super) type Verdicts = Rc<RefCell<Vec<(SentSnapshot, bool)>>>;
 
 /// A snapshot on its way. Its sender learns the outcome when it is dropped.
-pub(super) struct Transfer {
+pub(super) struct RepairTransfer {
     message: Message,
     view: View,
     is_taken: bool,
     verdicts: Verdicts,
 }
 
-impl Transfer {
+impl RepairTransfer {
     pub(super) fn new(message: Message, view: View, verdicts: &Verdicts) -> Self {
         Self { message, view, is_taken: false, verdicts: Rc::clone(verdicts) }
     }
 }
 
-impl Drop for Transfer {
+impl Drop for RepairTransfer {
     fn drop(&mut self) {
-        self.verdicts.borrow_mut().push((Sent::by(&self.message), self.is_taken));
+        self.verdicts.borrow_mut().push((SentSnapshot::by(&self.message), self.is_taken));
     }
 }
 
@@ -49,7 +49,7 @@ impl Drop for Transfer {
 pub(super) struct Mailbox {
     pub(super) own: MemberId,
     pub(super) disk: MemoryDisk,
-    pub(super) known_end: Rc<Cell<Position>>,
+    pub(super) known_end: Rc<Cell<LogPosition>>,
     /// [`Canary::VoteTooEarly`](super::Canary::VoteTooEarly).
     pub(super) takes_any_snapshot: bool,
     pub(super) next_number: Cell<u64>,
@@ -61,7 +61,7 @@ pub(super) struct Exchange {
     pub(super) peers: Vec<MemberId>,
     pub(super) calls: Vec<PeerCall>,
     pub(super) responses: BTreeMap<u64, Bytes>,
-    pub(super) transfer: Option<Transfer>,
+    pub(super) transfer: Option<RepairTransfer>,
     pub(super) pieces: Rc<Pieces>,
     /// The last poll has waited for the network, and not for the disk.
     pub(super) is_waiting: bool,
@@ -75,14 +75,14 @@ pub(super) struct Repairing {
 }
 
 impl Repairing {
-    pub(super) fn new(mailbox: Mailbox, log_options: urd_wal::Options, first: Index) -> Self {
+    pub(super) fn new(mailbox: Mailbox, log_options: urd_wal::LogOptions, first: Index) -> Self {
         let mailbox = Rc::new(mailbox);
         let around = Rc::clone(&mailbox);
         let store = around.disk.clone();
         let log = around.disk.clone();
         let known_end = around.known_end.get();
         let future = Box::pin(async move {
-            let files = Files { store, log, log_options, known_end, first };
+            let files = RepairFiles { store, log, log_options, known_end, first };
             let mut repair = Repair::begin(files).await.map_err(|it| it.to_string())?;
             around.state.borrow_mut().pieces = repair.pieces();
             loop {
@@ -115,7 +115,7 @@ impl Mailbox {
     }
 }
 
-impl Surroundings for Mailbox {
+impl RepairServices for Mailbox {
     type Disk = MemoryDisk;
 
     fn peers(&self) -> Vec<MemberId> {
@@ -127,9 +127,9 @@ impl Surroundings for Mailbox {
         false
     }
 
-    async fn request(&self, peer: MemberId, mut wanted: Wanted) -> Option<Bytes> {
-        if self.takes_any_snapshot && wanted == Wanted::FreshSnapshot {
-            wanted = Wanted::Snapshot { floor: Index(0), of_leader: false };
+    async fn request(&self, peer: MemberId, mut wanted: WantedPiece) -> Option<Bytes> {
+        if self.takes_any_snapshot && wanted == WantedPiece::FreshSnapshot {
+            wanted = WantedPiece::Snapshot { floor: Index(0), of_leader: false };
         }
         let (kind, body) = PeerRequest::Repair(self.own, wanted).encode();
         let number = self.next_number.replace(self.next_number.get().wrapping_add(1));
@@ -138,11 +138,11 @@ impl Surroundings for Mailbox {
         response.filter(|body| !body.is_empty())
     }
 
-    async fn receive(&self, peer: MemberId) -> Result<Arrived<MemoryDisk>, String> {
+    async fn receive(&self, peer: MemberId) -> Result<ArrivedSnapshot<MemoryDisk>, String> {
         let arrived =
             |state: &mut Exchange| state.transfer.take().filter(|it| it.message.from == peer.0);
         let mut transfer = self.await_some(PATIENCE, arrived).await.ok_or("it has not begun")?;
-        let mut stream = Stream::of(&transfer.view);
+        let mut stream = SnapshotExport::of(&transfer.view);
         let disk = self.disk.clone();
         let message = transfer.message.clone();
         let received =

@@ -5,14 +5,14 @@ use std::ops::AddAssign;
 
 use urd_proto::mvccpb::Event;
 
-use super::faults::Counts;
+use super::faults::FaultCounts;
 use super::settings::Time;
 use super::sites;
-use crate::checkers::history::Operation;
+use crate::checkers::history::ClientOperation;
 
 /// The result of a run, or the sum of many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct SimulationReport {
     /// Microseconds of simulated time.
     pub simulated: Time,
     /// Requests of clients.
@@ -28,9 +28,9 @@ pub struct Report {
     /// Events that watchers have received.
     pub events_watched: u64,
     /// Faults by kind.
-    pub faults: Counts,
+    pub faults: FaultCounts,
     /// How often each site acted.
-    pub sites: sites::Counts,
+    pub sites: sites::SiteCounts,
     /// Requests refused because of the quota, alarms that members raised, and how often all alarms were disarmed afterwards.
     pub space: [u64; 3],
     /// Messages lost, duplicated and delayed.
@@ -45,8 +45,8 @@ pub struct Report {
     pub access: [u64; 4],
 }
 
-impl AddAssign<&Report> for Report {
-    fn add_assign(&mut self, other: &Report) {
+impl AddAssign<&SimulationReport> for SimulationReport {
+    fn add_assign(&mut self, other: &SimulationReport) {
         self.simulated += other.simulated;
         self.operations += other.operations;
         self.unanswered += other.unanswered;
@@ -77,15 +77,15 @@ impl AddAssign<&Report> for Report {
 
 /// A violation, with the history that led to it.
 #[derive(Clone, Debug)]
-pub struct Failure {
+pub struct SimulationFailure {
     pub violation: String,
     /// Requests and responses of clients.
-    pub history: Vec<Operation>,
+    pub history: Vec<ClientOperation>,
     /// Events of all revisions.
     pub events: Vec<(i64, Vec<Event>)>,
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for SimulationFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.violation)
     }

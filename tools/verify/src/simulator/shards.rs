@@ -13,20 +13,20 @@ use urd_base::ids::{LeaseId, MemberId};
 use urd_member::batches::Batches;
 use urd_member::lease_request::LeaseRequest;
 use urd_member::published::Published;
-use urd_member::{Event, Response, ShardRequest};
+use urd_member::{MemberEvent, ShardRequest, ShardResponse};
 use urd_proto::etcdserverpb::{Member as Record, RangeRequest};
 use urd_rpc::status::Status;
 use urd_store::command::{BatchBuilder, Command};
-use urd_store::{self as store, Outcome, v2};
+use urd_store::{self as store, CommandOutcome, v2};
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::access::{self, Judged};
-use super::calls::{Call, CallId, Reply};
+use super::calls::{CallId, ClientCall, ClientReply};
 use super::settings::{Canary, Settings};
 
 /// The sender of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Owner {
+pub(super) enum Requester {
     Call(CallId),
     /// The alarm that is raised before this call is refused.
     Refusal(CallId),
@@ -43,22 +43,22 @@ type Read = (CallId, &'static str, RangeRequest);
 
 #[derive(Default)]
 struct Shard {
-    batches: Batches<Owner, Read>,
+    batches: Batches<Requester, Read>,
     keep_alives: Slab<CallId>,
     /// Leadership transfers without a response.
     transfers: usize,
     /// Messages on their way.
     requests: VecDeque<ShardRequest>,
-    responses: VecDeque<Response>,
+    responses: VecDeque<ShardResponse>,
     has_drained: bool,
 }
 
 /// What clients, watchers and judges get from the shards.
 #[derive(Default)]
-pub(super) struct Results {
-    pub(super) replies: Vec<(CallId, Reply)>,
+pub(super) struct ShardResults {
+    pub(super) replies: Vec<(CallId, ClientReply)>,
     /// Events of requests about v2's keys.
-    pub(super) v2: Vec<v2::Event>,
+    pub(super) v2: Vec<v2::V2Event>,
     /// Reads that were served or refused.
     pub(super) reads: Vec<Judged>,
     /// Alarms that were raised because the quota is used up.
@@ -69,7 +69,7 @@ pub(super) struct Shards {
     member: u64,
     settings: Rc<Settings>,
     shards: Vec<Shard>,
-    pub(super) results: Results,
+    pub(super) results: ShardResults,
     /// The member has published its name, or is about to.
     has_name: bool,
     /// The time of the last delivery.
@@ -80,7 +80,7 @@ impl Shards {
     pub(super) fn new(member: u64, settings: &Rc<Settings>, count: usize, now: Instant) -> Self {
         let shards = (0..count).map(|_| Shard::default()).collect();
         let settings = Rc::clone(settings);
-        let results = Results::default();
+        let results = ShardResults::default();
         Self { member, settings, shards, results, has_name: false, now }
     }
 
@@ -90,31 +90,33 @@ impl Shards {
         published: &Published,
         id: CallId,
         user: &'static str,
-        call: Call,
+        call: ClientCall,
     ) {
         let nth = id as usize % self.shards.len();
         match call {
-            Call::Read(request) if request.serializable || self.skips_read_index(published) => {
+            ClientCall::Read(request)
+                if request.serializable || self.skips_read_index(published) =>
+            {
                 self.read(published, id, user, &request);
             }
-            Call::Read(request) => self.shards[nth].batches.add_read((id, user, request)),
-            Call::KeepAlive(lease) => {
+            ClientCall::Read(request) => self.shards[nth].batches.add_read((id, user, request)),
+            ClientCall::KeepAlive(lease) => {
                 let shard = &mut self.shards[nth];
                 let key = shard.keep_alives.insert(id);
                 let renew = LeaseRequest::Renew(LeaseId(lease));
                 shard.requests.push_back(ShardRequest::Leases(vec![(key, renew)]));
             }
-            Call::Write(command) if self.has_no_space(published, &command) => {
+            ClientCall::Write(command) if self.has_no_space(published, &command) => {
                 if self.settings.canary == Some(Canary::CarryOutRefused) {
-                    self.propose(nth, Owner::Nobody, None, &command);
+                    self.propose(nth, Requester::Nobody, None, &command);
                 }
-                if !self.raise_alarm(published, Owner::Refusal(id)) {
+                if !self.raise_alarm(published, Requester::Refusal(id)) {
                     self.results.replies.push((id, no_space()));
                 }
             }
-            Call::Write(command) => {
+            ClientCall::Write(command) => {
                 let caller = access::caller(&published.view, user);
-                self.propose(nth, Owner::Call(id), caller, &command);
+                self.propose(nth, Requester::Call(id), caller, &command);
             }
         }
     }
@@ -133,7 +135,7 @@ impl Shards {
     fn propose(
         &mut self,
         nth: usize,
-        owner: Owner,
+        owner: Requester,
         caller: Option<store::auth::Caller>,
         command: &Command,
     ) {
@@ -151,14 +153,14 @@ impl Shards {
     }
 
     /// Proposes a request of the member itself, or of an operator.
-    pub(super) fn enqueue(&mut self, owner: Owner, command: &Command) {
+    pub(super) fn enqueue(&mut self, owner: Requester, command: &Command) {
         self.propose(0, owner, None, command);
     }
 
     /// An administrator changes users or roles.
     pub(super) fn change_users(&mut self, published: &Published, command: &Command) {
         let caller = access::caller(&published.view, store::auth::ROOT);
-        self.propose(0, Owner::Nobody, caller, command);
+        self.propose(0, Requester::Nobody, caller, command);
     }
 
     /// An operator changes the members.
@@ -166,7 +168,7 @@ impl Shards {
         let mut batch = BatchBuilder::default();
         batch.append_command(command);
         let shard = &mut self.shards[0];
-        let request = shard.batches.change_members(self.now, batch.finish(), Owner::Nobody);
+        let request = shard.batches.change_members(self.now, batch.finish(), Requester::Nobody);
         shard.requests.push_back(request);
     }
 
@@ -181,7 +183,7 @@ impl Shards {
     pub(super) fn publish_name(&mut self, published: &Published) {
         if !self.has_name && published.leader.is_some() && !published.view.members().is_empty() {
             self.has_name = true;
-            self.enqueue(Owner::Name, &publication(self.member));
+            self.enqueue(Requester::Name, &publication(self.member));
         }
     }
 
@@ -192,7 +194,7 @@ impl Shards {
     }
 
     /// Raises the alarm for a quota that is used up, unless it is raised.
-    pub(super) fn raise_alarm(&mut self, published: &Published, owner: Owner) -> bool {
+    pub(super) fn raise_alarm(&mut self, published: &Published, owner: Requester) -> bool {
         let Some(raise) = quota::alarm_to_raise(&published.view, MemberId(self.member)) else {
             return false;
         };
@@ -210,8 +212,8 @@ impl Shards {
             _ => view.auth().check_range(caller.as_ref(), &it.key, &it.range_end),
         };
         let reply = match permitted.and_then(|()| view.range(it)) {
-            Ok(response) => Reply::Read(response),
-            Err(rejected) => Reply::Refused(rejected.to_string()),
+            Ok(response) => ClientReply::Read(response),
+            Err(rejected) => ClientReply::Refused(rejected.to_string()),
         };
         self.results.reads.push(Judged {
             user,
@@ -224,7 +226,7 @@ impl Shards {
     }
 
     /// Messages of the shards that reach the member now. Each channel keeps its order, and some are late.
-    pub(super) fn deliver(&mut self, now: Instant, rng: &mut Rng) -> Vec<Event<MemoryDisk>> {
+    pub(super) fn deliver(&mut self, now: Instant, rng: &mut Rng) -> Vec<MemberEvent<MemoryDisk>> {
         self.now = now;
         self.end_overdue();
         let mut events = Vec::new();
@@ -232,7 +234,7 @@ impl Shards {
             shard.requests.extend(std::iter::from_fn(|| shard.batches.next_request(now)));
             let arrived = arrivals(rng, shard.requests.len());
             let arrived = shard.requests.drain(..arrived);
-            events.extend(arrived.map(|request| Event::Request { shard: number, request }));
+            events.extend(arrived.map(|request| MemberEvent::Request { shard: number, request }));
         }
         events
     }
@@ -245,7 +247,7 @@ impl Shards {
             let (writes, reads) = self.shards[number].batches.take_overdue(|at| now > at + timeout);
             writes.into_iter().for_each(|owner| self.failed(owner, Unavailable::TimedOut));
             let refused =
-                |(call, ..): Read| (call, Reply::Refused(Unavailable::TimedOut.to_string()));
+                |(call, ..): Read| (call, ClientReply::Refused(Unavailable::TimedOut.to_string()));
             self.results.replies.extend(reads.into_iter().map(refused));
         }
     }
@@ -254,7 +256,7 @@ impl Shards {
     pub(super) fn receive(
         &mut self,
         published: &Published,
-        responses: Vec<(usize, Response)>,
+        responses: Vec<(usize, ShardResponse)>,
         rng: &mut Rng,
     ) {
         for (shard, response) in responses {
@@ -274,10 +276,10 @@ impl Shards {
         self.shards.iter().any(|shard| !shard.requests.is_empty() || !shard.responses.is_empty())
     }
 
-    fn take(&mut self, published: &Published, number: usize, response: Response) {
+    fn take(&mut self, published: &Published, number: usize, response: ShardResponse) {
         let shard = &mut self.shards[number];
         match response {
-            Response::Applied { key, outcomes, view, .. } => {
+            ShardResponse::Applied { key, outcomes, view, .. } => {
                 let owners = shard.batches.settle_writes(key);
                 assert_eq!(owners.len(), outcomes.len(), "an outcome for each request");
                 for (owner, outcome) in owners.into_iter().zip(outcomes) {
@@ -285,62 +287,66 @@ impl Shards {
                     self.applied(owner, outcome.map(|response| view.complete(response)));
                 }
             }
-            Response::Failed { key, unavailable } => {
+            ShardResponse::Failed { key, unavailable } => {
                 let owners = shard.batches.settle_writes(key);
                 owners.into_iter().flatten().for_each(|owner| self.failed(owner, unavailable));
             }
-            Response::Readable { key, outcome } => {
+            ShardResponse::Readable { key, outcome } => {
                 for (call, user, request) in shard.batches.settle_reads(key) {
                     match outcome {
                         Ok(()) => self.read(published, call, user, &request),
                         Err(error) => {
-                            self.results.replies.push((call, Reply::Refused(error.to_string())));
+                            self.results
+                                .replies
+                                .push((call, ClientReply::Refused(error.to_string())));
                         }
                     }
                 }
             }
-            Response::Leases(responses) => {
+            ShardResponse::Leases(responses) => {
                 for (key, response) in responses {
                     let call = shard.keep_alives.remove(key);
                     let reply = match response {
-                        Ok(ttl) => Reply::KeptAlive(ttl),
-                        Err(unavailable) => Reply::Refused(unavailable.to_string()),
+                        Ok(ttl) => ClientReply::KeptAlive(ttl),
+                        Err(unavailable) => ClientReply::Refused(unavailable.to_string()),
                     };
                     self.results.replies.push((call, reply));
                 }
             }
-            Response::LeaderMoved { .. } => shard.transfers -= 1,
+            ShardResponse::LeaderMoved { .. } => shard.transfers -= 1,
         }
     }
 
-    fn applied(&mut self, owner: Owner, outcome: Outcome) {
+    fn applied(&mut self, owner: Requester, outcome: CommandOutcome) {
         match (owner, outcome) {
-            (Owner::Refusal(call), _) => self.results.replies.push((call, no_space())),
-            (Owner::Call(call), Ok(response)) => {
-                self.results.replies.push((call, Reply::Written(response)));
+            (Requester::Refusal(call), _) => self.results.replies.push((call, no_space())),
+            (Requester::Call(call), Ok(response)) => {
+                self.results.replies.push((call, ClientReply::Written(response)));
             }
-            (Owner::Call(call), Err(rejected)) => {
-                self.results.replies.push((call, Reply::Refused(rejected.to_string())));
+            (Requester::Call(call), Err(rejected)) => {
+                self.results.replies.push((call, ClientReply::Refused(rejected.to_string())));
             }
-            (Owner::V2, Ok(store::Response::V2(outcome))) => self.results.v2.extend(*outcome),
-            (Owner::V2 | Owner::Name | Owner::Nobody, _) => {}
+            (Requester::V2, Ok(store::CommandResponse::V2(outcome))) => {
+                self.results.v2.extend(*outcome)
+            }
+            (Requester::V2 | Requester::Name | Requester::Nobody, _) => {}
         }
     }
 
     /// A request was not carried out, or its outcome is unknown. Clients trust the error: if it does not leave the outcome open,
     /// the checkers accept no trace of the request.
-    fn failed(&mut self, owner: Owner, unavailable: Unavailable) {
+    fn failed(&mut self, owner: Requester, unavailable: Unavailable) {
         match owner {
-            Owner::Call(call) => {
+            Requester::Call(call) => {
                 let reply = match unavailable.leaves_outcome_open() {
-                    true => Reply::Unknown,
-                    false => Reply::Refused(unavailable.to_string()),
+                    true => ClientReply::Unknown,
+                    false => ClientReply::Refused(unavailable.to_string()),
                 };
                 self.results.replies.push((call, reply));
             }
-            Owner::Refusal(call) => self.results.replies.push((call, no_space())),
-            Owner::Name => self.has_name = false,
-            Owner::V2 | Owner::Nobody => {}
+            Requester::Refusal(call) => self.results.replies.push((call, no_space())),
+            Requester::Name => self.has_name = false,
+            Requester::V2 | Requester::Nobody => {}
         }
     }
 
@@ -366,8 +372,8 @@ fn arrivals(rng: &mut Rng, messages: usize) -> usize {
 }
 
 /// The response if the quota is used up.
-fn no_space() -> Reply {
-    Reply::Refused(Status::from(Unavailable::NoSpace).message.into_owned())
+fn no_space() -> ClientReply {
+    ClientReply::Refused(Status::from(Unavailable::NoSpace).message.into_owned())
 }
 
 /// The name and URLs that a member publishes.

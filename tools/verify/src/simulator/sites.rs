@@ -59,7 +59,7 @@ const ALL: &[(Site, u32)] = &[
 pub type Odds = BTreeMap<Site, u32>;
 
 /// How often each site has acted.
-pub type Counts = BTreeMap<Site, u64>;
+pub type SiteCounts = BTreeMap<Site, u64>;
 
 /// Half of the seeds draw no sites, the others about half of them.
 pub(super) fn draw(rng: &mut Rng) -> Odds {
@@ -86,7 +86,7 @@ pub(super) fn all() -> Odds {
 pub(super) struct Sites {
     odds: Odds,
     rng: RefCell<Rng>,
-    counts: RefCell<Counts>,
+    counts: RefCell<SiteCounts>,
 }
 
 impl Sites {
@@ -113,7 +113,7 @@ impl Sites {
         self.rng.borrow_mut().u64(0..bound)
     }
 
-    pub(super) fn counts(&self) -> Counts {
+    pub(super) fn counts(&self) -> SiteCounts {
         self.counts.borrow().clone()
     }
 }

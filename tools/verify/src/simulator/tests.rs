@@ -150,7 +150,7 @@ fn finds_a_read_at_a_deposed_leader() {
 fn damage_on_one_member_and_on_all_is_repaired() {
     for name in ["files-are-damaged", "all-members-are-damaged"] {
         let scenario = scenarios::Scenario::find(name).expect("it is there");
-        let mut sum = super::Report::default();
+        let mut sum = super::SimulationReport::default();
         (0..4).for_each(|seed| sum += &run(scenario.settings(seed)).expect("nothing is violated"));
         assert!(sum.faults[&Fault::Repaired] > 5, "{sum:?}");
     }

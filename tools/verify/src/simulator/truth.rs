@@ -12,18 +12,18 @@ use urd_store::{View, v2};
 const COMPARE_EVERY: u64 = 5;
 
 #[derive(Debug, Default)]
-pub(super) struct Truth {
+pub(super) struct ObservedHistory {
     /// From revision 2 on, without gaps.
     pub(super) events: Vec<(i64, Vec<Event>)>,
     /// By index: the first member that applied it, with its revision and hashes.
     states: BTreeMap<Index, (u64, Revision, [u32; 2])>,
     /// Events of v2 that were acknowledged.
-    pub(super) v2_answered: Vec<v2::Event>,
+    pub(super) v2_answered: Vec<v2::V2Event>,
     /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
 }
 
-impl Truth {
+impl ObservedHistory {
     /// A member has published a view.
     pub(super) fn observe(&mut self, member: u64, view: &View) -> Result<(), String> {
         self.extend(view)?;

@@ -8,7 +8,7 @@ use std::time::Instant;
 use fastrand::Rng;
 use urd_store::View;
 use urd_store::command::Command;
-use urd_store::v2::{Action, Event, V2Request};
+use urd_store::v2::{Action, V2Event, V2Request};
 
 /// All events are kept, so that each acknowledged one can be found; unless there is a quota.
 pub(super) const HISTORY: u64 = 1 << 20;
@@ -100,7 +100,7 @@ impl Traffic {
 }
 
 /// Checks that a view has all acknowledged events, of which the last `history` are kept.
-pub(super) fn check(view: &View, answered: &[Event], history: u64) -> Result<(), String> {
+pub(super) fn check(view: &View, answered: &[V2Event], history: u64) -> Result<(), String> {
     let mut events = Vec::new();
     let first = (view.v2_index() + 1).saturating_sub(history).max(1);
     view.v2_for_each_event(first, usize::MAX, |seen| {

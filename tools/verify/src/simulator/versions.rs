@@ -8,14 +8,14 @@ use urd_base::version::{FIRST, UNDERSTOOD, Version};
 
 /// The versions that a member reports when it connects.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Program {
+pub(super) struct ProgramVersions {
     /// The highest version that it understands.
     pub(super) understands: Version,
     /// The lowest version that it accepts in a peer.
     pub(super) requires: Version,
 }
 
-impl Program {
+impl ProgramVersions {
     /// Whether two members accept each other, by the transport's rule.
     pub(super) fn talks_to(self, other: Self) -> bool {
         self.understands >= other.requires && other.understands >= self.requires

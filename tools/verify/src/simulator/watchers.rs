@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use fastrand::Rng;
 use prost::Message;
-use urd_api::v3::watch::Owner;
+use urd_api::v3::watch::WatchOwner;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use urd_store::auth::Caller;
@@ -150,7 +150,7 @@ impl Watcher {
         let caller = access::caller(&process.view, self.user);
         let auth = process.view.auth();
         let permitted = auth.check_range(caller.as_ref(), &request.key, &request.range_end);
-        let owner = |Caller { user, .. }| Owner { user, password_hash: None };
+        let owner = |Caller { user, .. }| WatchOwner { user, password_hash: None };
         let owner = permitted.map(|()| caller.map(owner));
         process.hub.create(stream, &request, &process.view, owner);
         let filters =

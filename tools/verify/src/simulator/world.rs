@@ -13,21 +13,22 @@ use urd_base::history::DiskId;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::Version;
 use urd_member::condition::Condition;
-use urd_member::peer_request::{Kind, PeerRequest, PeerResponse};
+use urd_member::peer_request::{PeerRequest, PeerRequestKind, PeerResponse};
 use urd_member::prefetch::Prefetched;
 use urd_member::published::Published;
-use urd_member::raft::Write;
+use urd_member::raft::PendingLogWrite;
 use urd_member::raft::replay::ApplyObserver;
 use urd_member::{
-    Connection, Event, Measurement, PeerEvent, RequestId, Response, Ticket, World, Written,
+    CompletedLogWrite, Measurement, MemberEvent, PeerConnection, PeerEvent, RequestId,
+    ShardResponse, Ticket, World,
 };
 use urd_store::View;
-use urd_store::auth::Change;
+use urd_store::auth::TokenChange;
 use urd_store::lease::LeaseChange;
 use urd_store::members::Members;
 use urd_wal::disk::memory::MemoryDisk;
 
-use super::job::{Job, wait};
+use super::job::{SimulatedJob, wait};
 use super::settings::{Canary, Settings};
 use super::sites::{Site, Sites};
 use super::v2;
@@ -37,12 +38,12 @@ const PREFETCH_POLLS: u64 = 20;
 
 /// A snapshot that a member has sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Sent {
+pub(super) struct SentSnapshot {
     pub(super) from: u64,
     pub(super) index: Index,
 }
 
-impl Sent {
+impl SentSnapshot {
     /// The snapshot that `message` announces.
     pub(super) fn by(message: &Message) -> Self {
         Self { from: message.from, index: Index(message.get_snapshot().get_metadata().index) }
@@ -53,7 +54,7 @@ impl Sent {
 pub(super) struct PeerCall {
     pub(super) to: u64,
     pub(super) number: u64,
-    pub(super) kind: Kind,
+    pub(super) kind: PeerRequestKind,
     pub(super) body: Bytes,
 }
 
@@ -61,7 +62,7 @@ pub(super) struct PeerCall {
 pub(super) struct PeerReply {
     pub(super) to: u64,
     pub(super) number: u64,
-    pub(super) kind: Kind,
+    pub(super) kind: PeerRequestKind,
     pub(super) body: Bytes,
 }
 
@@ -72,9 +73,9 @@ pub(super) struct Effects {
     pub(super) snapshots: Vec<(Message, View)>,
     pub(super) calls: Vec<PeerCall>,
     pub(super) replies: Vec<PeerReply>,
-    pub(super) jobs: Vec<Job>,
+    pub(super) jobs: Vec<SimulatedJob>,
     /// The outcome of snapshots that were sent to this member.
-    pub(super) verdicts: Vec<(Sent, bool)>,
+    pub(super) verdicts: Vec<(SentSnapshot, bool)>,
     pub(super) leases: Vec<LeaseChange>,
     /// In the order in which they were published.
     pub(super) views: Vec<View>,
@@ -96,12 +97,12 @@ pub(super) struct SimulatedWorld {
     /// [`Canary::RespondBeforePublish`]: what is published with the next pass.
     late: RefCell<Option<Rc<Published>>>,
     /// Responses on their way to the shards.
-    pub(super) responses: RefCell<Vec<(usize, Response)>>,
+    pub(super) responses: RefCell<Vec<(usize, ShardResponse)>>,
     /// The revision that watchers need next.
     pub(super) watched_from: Cell<Option<Revision>>,
     pub(super) peers: RefCell<Peers>,
     /// The snapshot that is being received.
-    pub(super) receives: Cell<Option<Sent>>,
+    pub(super) receives: Cell<Option<SentSnapshot>>,
     calls: RefCell<Calls>,
 }
 
@@ -128,7 +129,7 @@ struct Calls {
     /// Of this member, by number.
     own: BTreeMap<u64, RequestId>,
     /// Of peers, by ticket: the peer, its number, and the kind.
-    of_peers: BTreeMap<Ticket, (u64, u64, Kind)>,
+    of_peers: BTreeMap<Ticket, (u64, u64, PeerRequestKind)>,
     next_ticket: Ticket,
 }
 
@@ -177,13 +178,13 @@ impl SimulatedWorld {
     }
 
     /// A peer has sent a request.
-    pub(super) fn take_call(&self, from: u64, call: &PeerCall) -> Option<Event<MemoryDisk>> {
+    pub(super) fn take_call(&self, from: u64, call: &PeerCall) -> Option<MemberEvent<MemoryDisk>> {
         let request = PeerRequest::decode(call.kind, call.body.clone())?;
         let mut calls = self.calls.borrow_mut();
         let ticket = calls.next_ticket;
         calls.next_ticket += 1;
         calls.of_peers.insert(ticket, (from, call.number, call.kind));
-        Some(Event::Peer(PeerEvent::Request { ticket, request }))
+        Some(MemberEvent::Peer(PeerEvent::Request { ticket, request }))
     }
 
     /// A peer has responded to request `number`, or has not in time.
@@ -191,10 +192,10 @@ impl SimulatedWorld {
         &self,
         number: u64,
         reply: Option<&PeerReply>,
-    ) -> Option<Event<MemoryDisk>> {
+    ) -> Option<MemberEvent<MemoryDisk>> {
         let id = self.calls.borrow_mut().own.remove(&number)?;
         let response = reply.and_then(|it| PeerResponse::decode(it.kind, it.body.clone()));
-        Some(Event::Peer(PeerEvent::Response { id, response }))
+        Some(MemberEvent::Peer(PeerEvent::Response { id, response }))
     }
 }
 
@@ -209,21 +210,26 @@ impl World for SimulatedWorld {
         v2::unix(self.begun, self.now.get())
     }
 
-    fn spawn(&self, job: impl Future<Output = Event<MemoryDisk>> + 'static) {
+    fn spawn(&self, job: impl Future<Output = MemberEvent<MemoryDisk>> + 'static) {
         let is_late = self.sites.acts(Site::LateJob);
         let polls = if is_late { self.sites.below(200) } else { 0 };
-        self.effects.borrow_mut().jobs.push(Job::new(async move {
+        self.effects.borrow_mut().jobs.push(SimulatedJob::new(async move {
             wait(polls).await;
             job.await
         }));
     }
 
-    fn write(&self, write: Write) {
+    fn write(&self, write: PendingLogWrite) {
         let begun = self.now.get();
-        self.effects.borrow_mut().jobs.push(Job::new(async move {
+        self.effects.borrow_mut().jobs.push(SimulatedJob::new(async move {
             let result = write.done.await;
             // The cluster knows when it ended.
-            Event::Written(Written { result, bytes: write.bytes, begun, ended: begun })
+            MemberEvent::Written(CompletedLogWrite {
+                result,
+                bytes: write.bytes,
+                begun,
+                ended: begun,
+            })
         }));
     }
 
@@ -245,13 +251,13 @@ impl World for SimulatedWorld {
 
     fn prefetch(&self, work: impl FnOnce() -> Prefetched + Send + 'static) {
         let polls = self.rng.borrow_mut().u64(..PREFETCH_POLLS);
-        self.effects.borrow_mut().jobs.push(Job::new(async move {
+        self.effects.borrow_mut().jobs.push(SimulatedJob::new(async move {
             wait(polls).await;
-            Event::Prefetched(work())
+            MemberEvent::Prefetched(work())
         }));
     }
 
-    fn respond(&self, shard: usize, response: Response) {
+    fn respond(&self, shard: usize, response: ShardResponse) {
         self.responses.borrow_mut().push((shard, response));
     }
 
@@ -266,7 +272,7 @@ impl World for SimulatedWorld {
         }
     }
 
-    fn update_tokens(&self, _: Vec<Change>) {}
+    fn update_tokens(&self, _: Vec<TokenChange>) {}
 
     fn has_watchers_before(&self, revision: Revision) -> bool {
         self.watched_from.get().is_some_and(|next| next < revision)
@@ -312,7 +318,7 @@ impl World for SimulatedWorld {
     }
 
     /// A peer counts as connected for two election timeouts after its last message.
-    fn connection(&self, member: MemberId) -> Option<Connection> {
+    fn connection(&self, member: MemberId) -> Option<PeerConnection> {
         let (version, last_message) = *self.peers.borrow().versions.get(&member.0)?;
         let silence = self.now.get().duration_since(last_message);
         let ticks = 2 * self.settings.election_ticks as u64;
@@ -321,7 +327,7 @@ impl World for SimulatedWorld {
         }
         let age = Duration::from_secs(10);
         let last_pong = self.peers.borrow().pongs.get(&member.0).copied();
-        Some(Connection {
+        Some(PeerConnection {
             age,
             understands: Some(version),
             priority: self.settings.priority(member.0),

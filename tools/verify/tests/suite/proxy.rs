@@ -13,7 +13,7 @@ use urd_tools::process::Child;
 use urd_tools::server;
 
 use crate::etcdctl::compare_at;
-use crate::harness::names::{Record, with_names};
+use crate::harness::names::{NameRecord, with_names};
 use crate::harness::{
     Client, Cluster, Launch, Program, READY_TIMEOUT, Server, get_request, http, ports, put_request,
     scratch_directory, wait_until,
@@ -294,8 +294,8 @@ fn members_are_found_by_dns() {
         let endpoint = server.endpoint();
         let (_, port) = endpoint.split_once(':').expect("HOST:PORT");
         let host = "infra1.example.com".to_owned();
-        names.add(&host, Record::Address([127, 0, 0, 1]));
-        let record = Record::Service { host, port: port.parse().expect("a port") };
+        names.add(&host, NameRecord::Address([127, 0, 0, 1]));
+        let record = NameRecord::Service { host, port: port.parse().expect("a port") };
         names.add("_etcd-client._tcp.example.com", record);
         for command in ["gateway", "grpc-proxy"] {
             let flags = ["--discovery-srv=example.com", "--insecure-discovery"];

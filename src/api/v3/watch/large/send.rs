@@ -10,19 +10,19 @@ use urd_rpc::fair::{Credit, Share};
 use urd_rpc::reply::ReplyStream;
 use urd_rpc::status::{Code, Status};
 
-use super::{Large, PART_BYTES_MIN};
+use super::{LargeRevision, PART_BYTES_MIN};
 use crate::node::Tasks;
-use crate::v3::watch::groups::Member;
-use crate::v3::watch::stream::End;
+use crate::v3::watch::groups::WatcherId;
+use crate::v3::watch::stream::WatchStreamEnd;
 
 /// Sends the events of one large revision to a watcher. Cancels the watcher if a response is larger than clients accept.
 pub(in crate::v3::watch) async fn send<N: Tasks>(
     node: &N,
     key: usize,
-    mut large: Box<Large>,
+    mut large: Box<LargeRevision>,
     stream: &mut dyn ReplyStream,
     share: &Share,
-) -> Result<(), End> {
+) -> Result<(), WatchStreamEnd> {
     let state = node.state();
     let mut credit = Credit::default();
     while large.unmeasured.is_some() {
@@ -39,7 +39,7 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
                 "etcdserver: the events of revision {} have more than {max} bytes; watch with fragment",
                 revision.0
             );
-            let member = Member { stream: key, id: large.watch_id() };
+            let member = WatcherId { stream: key, id: large.watch_id() };
             state.watchers.borrow_mut().end(member, &reason, revision);
             return Ok(());
         }
@@ -70,7 +70,10 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
 
 /// Waits until the client can take more of a watch response, and returns how many bytes. Fails if the client stalls for too long,
 /// because the response's view keeps obsolete store files on disk.
-async fn capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Result<usize, End> {
+async fn capacity<N: Tasks>(
+    node: &N,
+    stream: &mut dyn ReplyStream,
+) -> Result<usize, WatchStreamEnd> {
     if node.is_draining() {
         return Err(Some(Unavailable::Stopped.into()));
     }

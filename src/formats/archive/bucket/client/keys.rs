@@ -3,13 +3,13 @@
 use std::fs;
 
 use rusty_s3::Credentials;
-use urd_client::http1::Cause;
+use urd_client::http1::HttpCause;
 
 use super::super::variables::Variables;
-use super::retry::Failed;
+use super::retry::FailedAttempt;
 use super::web_identity::WebIdentity;
 
-pub(super) enum Keys {
+pub(super) enum AccessKeys {
     Variables(Credentials),
     WebIdentity(Box<WebIdentity>),
     /// A file of credentials. It is read for each request, so that it can get new keys.
@@ -19,9 +19,9 @@ pub(super) enum Keys {
     },
 }
 
-impl Keys {
+impl AccessKeys {
     /// The first source that `variables` configure. `region` is the bucket's.
-    pub(super) fn of(variables: &Variables, region: &str) -> Result<Self, Cause> {
+    pub(super) fn of(variables: &Variables, region: &str) -> Result<Self, HttpCause> {
         if let Some(keys) = keys(|name| variables.get(&name.to_ascii_uppercase())) {
             return Ok(Self::Variables(keys));
         }
@@ -35,12 +35,12 @@ impl Keys {
     }
 
     /// The keys for the next request.
-    pub(super) fn get(&self) -> Result<Credentials, Failed> {
+    pub(super) fn get(&self) -> Result<Credentials, FailedAttempt> {
         match self {
             Self::Variables(keys) => Ok(keys.clone()),
             Self::WebIdentity(identity) => identity.keys(),
             Self::File { path, profile } => read_profile(path, profile).map_err(|reason| {
-                Failed::for_good(format!(
+                FailedAttempt::for_good(format!(
                     "there are no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_ROLE_ARN and \
                      AWS_WEB_IDENTITY_TOKEN_FILE, or AWS_SHARED_CREDENTIALS_FILE ({path}: {reason})"
                 ))

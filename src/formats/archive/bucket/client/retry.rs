@@ -13,7 +13,7 @@ pub(super) const RETRY_TIME: Duration = Duration::from_secs(30);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// Why one attempt of a request has failed, which decides whether the request is retried.
-pub(super) enum Failed {
+pub(super) enum FailedAttempt {
     /// A retry may succeed, but not before the pause `retry_after`.
     ForNow {
         reason: String,
@@ -22,7 +22,7 @@ pub(super) enum Failed {
     ForGood(io::Error),
 }
 
-impl Failed {
+impl FailedAttempt {
     pub(super) fn for_now(reason: String) -> Self {
         Self::ForNow { reason, retry_after: None }
     }
@@ -46,7 +46,7 @@ pub(super) struct Retries(Mutex<Option<Pause>>);
 
 impl Retries {
     /// Calls `attempt` until it succeeds, fails for good, or the attempts or the time are used up.
-    pub(super) fn run<T>(&self, attempt: impl Fn() -> Result<T, Failed>) -> io::Result<T> {
+    pub(super) fn run<T>(&self, attempt: impl Fn() -> Result<T, FailedAttempt>) -> io::Result<T> {
         let end = Instant::now() + RETRY_TIME;
         let mut attempts = 0;
         loop {
@@ -54,8 +54,8 @@ impl Retries {
             attempts += 1;
             match attempt() {
                 Ok(result) => return Ok(result),
-                Err(Failed::ForGood(error)) => return Err(error),
-                Err(Failed::ForNow { reason, retry_after }) => {
+                Err(FailedAttempt::ForGood(error)) => return Err(error),
+                Err(FailedAttempt::ForNow { reason, retry_after }) => {
                     if let Some(time) = retry_after {
                         self.begin_pause(time, &reason);
                     }

@@ -7,15 +7,17 @@ use bytes::Bytes;
 use chrono::{DateTime, NaiveDateTime, Utc};
 use http::{StatusCode, Uri};
 use urd_base::pem;
-use urd_client::http1::{Agent, Answer, Cause, HttpRequest, Limits, Route, Timeouts};
+use urd_client::http1::{
+    HttpAgent, HttpAnswer, HttpCause, HttpLimits, HttpRequest, Route, Timeouts,
+};
 use urd_client::tls::web_client;
 
 use super::super::variables::Variables;
-use super::retry::{Failed, RETRY_TIME};
+use super::retry::{FailedAttempt, RETRY_TIME};
 use super::xml::Element;
 
 const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(5), response: RETRY_TIME };
-const LIMITS: Limits = Limits { time: Duration::from_secs(120), response_bytes: 64 << 20 };
+const LIMITS: HttpLimits = HttpLimits { time: Duration::from_secs(120), response_bytes: 64 << 20 };
 const PROXY_VARIABLES: [&str; 6] =
     ["ALL_PROXY", "all_proxy", "HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"];
 /// Most characters that an error quotes of a server's text.
@@ -25,14 +27,14 @@ const DATE_FORMS: [&str; 3] =
     ["%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y"];
 
 #[derive(Clone)]
-pub(super) struct Server {
+pub(super) struct BucketServer {
     /// Scheme, host and port, for error messages.
     origin: String,
-    agent: Agent,
+    agent: HttpAgent,
 }
 
 /// A response that reports an error.
-pub(super) struct Refusal {
+pub(super) struct BucketRefusal {
     /// The error code in the body, such as `NoSuchKey`. Empty if there is none.
     pub(super) code: String,
     /// The error text, with the server and the status.
@@ -41,15 +43,15 @@ pub(super) struct Refusal {
     retry_after: Option<Duration>,
 }
 
-impl From<Refusal> for Failed {
-    fn from(Refusal { reason, is_transient, retry_after, .. }: Refusal) -> Self {
+impl From<BucketRefusal> for FailedAttempt {
+    fn from(BucketRefusal { reason, is_transient, retry_after, .. }: BucketRefusal) -> Self {
         if is_transient { Self::ForNow { reason, retry_after } } else { Self::for_good(reason) }
     }
 }
 
-impl Server {
+impl BucketServer {
     /// The server of `url`, with the proxy and the CAs that `variables` name. The first request connects.
-    pub(super) fn at(url: &str, variables: &Variables) -> Result<Self, Cause> {
+    pub(super) fn at(url: &str, variables: &Variables) -> Result<Self, HttpCause> {
         let parsed: Uri = url.parse()?;
         let scheme = parsed.scheme_str().filter(|scheme| ["http", "https"].contains(scheme));
         let scheme = scheme.ok_or("the URL must begin with https:// or http://")?;
@@ -61,7 +63,7 @@ impl Server {
         let exceptions = variables.first(&["NO_PROXY", "no_proxy"]).unwrap_or_default();
         let route =
             Route::to(url, proxy, exceptions, || Ok(web_client(&authorities(variables)?)?))?;
-        let agent = Agent::start(route, TIMEOUTS, LIMITS)?;
+        let agent = HttpAgent::start(route, TIMEOUTS, LIMITS)?;
         Ok(Self { origin: format!("{scheme}://{authority}"), agent })
     }
 
@@ -72,21 +74,21 @@ impl Server {
         url: &str,
         header: Option<(&'static str, String)>,
         body: Bytes,
-    ) -> Result<Answer, Failed> {
+    ) -> Result<HttpAnswer, FailedAttempt> {
         let exchange = || {
             let url = url.parse::<Uri>()?;
             let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
             let path = format!("{}{query}", url.path());
             let mut headers = vec![("user-agent", "urd".to_owned())];
             headers.extend(header);
-            Ok::<_, Cause>(self.agent.send(HttpRequest { method, path, headers, body })?)
+            Ok::<_, HttpCause>(self.agent.send(HttpRequest { method, path, headers, body })?)
         };
-        exchange().map_err(|cause| Failed::for_now(format!("{}: {cause}", self.origin)))
+        exchange().map_err(|cause| FailedAttempt::for_now(format!("{}: {cause}", self.origin)))
     }
 
     /// The error that `answer` reports, if any. S3 may report one in the body of a response with the status 200. With
     /// `is_object`, such a body is data, and is not examined.
-    pub(super) fn refusal(&self, answer: &Answer, is_object: bool) -> Option<Refusal> {
+    pub(super) fn refusal(&self, answer: &HttpAnswer, is_object: bool) -> Option<BucketRefusal> {
         let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
         if status.is_success() && is_object {
             return None;
@@ -107,7 +109,7 @@ impl Server {
             || status.is_server_error()
             || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status)
             || retry_after.is_some();
-        Some(Refusal { code, reason, is_transient, retry_after })
+        Some(BucketRefusal { code, reason, is_transient, retry_after })
     }
 
     /// The error text for a successful response that lacks what it must have.
@@ -117,7 +119,7 @@ impl Server {
 }
 
 /// The server's time when it has sent `answer`, or else this machine's. A time in the response is relative to that clock.
-pub(super) fn time_of(answer: &Answer) -> DateTime<Utc> {
+pub(super) fn time_of(answer: &HttpAnswer) -> DateTime<Utc> {
     answer.header("date").and_then(date).unwrap_or_else(Utc::now)
 }
 
@@ -127,7 +129,7 @@ fn date(text: &str) -> Option<DateTime<Utc>> {
 }
 
 /// The pause that the header `Retry-After` asks for, in seconds or as a date.
-fn retry_after(answer: &Answer) -> Option<Duration> {
+fn retry_after(answer: &HttpAnswer) -> Option<Duration> {
     let text = answer.header("retry-after")?;
     match text.parse() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
@@ -142,7 +144,7 @@ fn authorities(variables: &Variables) -> Result<Vec<Vec<u8>>, String> {
     };
     let text = fs::read(path).map_err(|error| format!("read AWS_CA_BUNDLE {path}: {error}"))?;
     // OpenSSL also reads the labels `X509 CERTIFICATE` and `TRUSTED CERTIFICATE`, and a file with a byte order mark.
-    let blocks = pem::File::parse(text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text)).blocks;
+    let blocks = pem::PemFile::parse(text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text)).blocks;
     let certificates = blocks.into_iter().filter(|block| block.label.ends_with(pem::CERTIFICATE));
     let found: Vec<_> = certificates.map(|block| block.contents).collect();
     if found.is_empty() {

@@ -41,10 +41,10 @@ impl Mock {
         Self { url, requests }
     }
 
-    fn client(&self, variables: &[(&str, &str)]) -> Client {
-        let address = Address::parse(&format!("s3://b/p q?endpoint={}", self.url)).unwrap();
+    fn client(&self, variables: &[(&str, &str)]) -> BucketClient {
+        let address = BucketAddress::parse(&format!("s3://b/p q?endpoint={}", self.url)).unwrap();
         let owned = variables.iter().map(|(name, value)| (name.to_string(), value.to_string()));
-        Client::with(&address, &Variables(owned.collect())).unwrap()
+        BucketClient::with(&address, &Variables(owned.collect())).unwrap()
     }
 
     fn requests(&self) -> Vec<String> {
@@ -170,7 +170,7 @@ fn a_refusal_of_the_path_style_names_the_other_one() {
     assert!(s3.client(&KEYS).list(None).unwrap_err().to_string().contains("style=virtual"));
 }
 
-fn client_of_pod(s3: &Mock, sts: &Mock, token: &tempfile::NamedTempFile) -> Client {
+fn client_of_pod(s3: &Mock, sts: &Mock, token: &tempfile::NamedTempFile) -> BucketClient {
     s3.client(&[
         ("AWS_ROLE_ARN", "arn:r"),
         ("AWS_WEB_IDENTITY_TOKEN_FILE", token.path().to_str().unwrap()),

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use chrono::DateTime;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rusty_s3::Credentials;
-use urd_client::http1::{Answer, Cause};
+use urd_client::http1::{HttpAnswer, HttpCause};
 
 use super::super::address::endpoint_of_aws;
 use super::super::variables::Variables;
-use super::retry::Failed;
-use super::server::{Server, time_of};
+use super::retry::FailedAttempt;
+use super::server::{BucketServer, time_of};
 use super::xml::Element;
 
 /// The longest life of STS' keys. Keys that claim a longer one are renewed as if they had this one.
@@ -30,7 +30,7 @@ pub(super) struct WebIdentity {
     /// The file is read for each renewal, because Kubernetes replaces the token.
     token_file: String,
     url: String,
-    server: Server,
+    server: BucketServer,
     session: Mutex<Option<Session>>,
 }
 
@@ -42,14 +42,14 @@ struct Session {
 
 impl WebIdentity {
     /// `None` unless `variables` name a role and a token's file.
-    pub(super) fn of(variables: &Variables, region: &str) -> Result<Option<Self>, Cause> {
+    pub(super) fn of(variables: &Variables, region: &str) -> Result<Option<Self>, HttpCause> {
         let Some(role) = variables.get("AWS_ROLE_ARN") else { return Ok(None) };
         let Some(token_file) = variables.get("AWS_WEB_IDENTITY_TOKEN_FILE") else {
             return Ok(None);
         };
         let given = variables.first(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"]);
         let url = given.map_or_else(|| endpoint_of_aws("sts", region), str::to_owned);
-        let server = Server::at(&url, variables)
+        let server = BucketServer::at(&url, variables)
             .map_err(|cause| format!("the endpoint of STS (AWS_ENDPOINT_URL_STS): {cause}"))?;
         Ok(Some(Self {
             role: role.trim().to_owned(),
@@ -62,7 +62,7 @@ impl WebIdentity {
     }
 
     /// Keys that have not expired. Blocks while it renews them.
-    pub(super) fn keys(&self) -> Result<Credentials, Failed> {
+    pub(super) fn keys(&self) -> Result<Credentials, FailedAttempt> {
         let mut current = self.lock();
         if let Some(session) = &*current
             && Instant::now() < session.renew_at
@@ -80,8 +80,8 @@ impl WebIdentity {
         let rest = session.expires_at - now;
         session.renew_at = now + rest / 8;
         let error = match failed {
-            Failed::ForNow { reason, .. } => reason,
-            Failed::ForGood(error) => error.to_string(),
+            FailedAttempt::ForNow { reason, .. } => reason,
+            FailedAttempt::ForGood(error) => error.to_string(),
         };
         tracing::warn!(
             error,
@@ -99,7 +99,7 @@ impl WebIdentity {
         self.session.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn assume_role(&self) -> Result<Session, Failed> {
+    fn assume_role(&self) -> Result<Session, FailedAttempt> {
         let token = self.read_token()?;
         let fields = [
             ("RoleArn", &self.role),
@@ -120,17 +120,17 @@ impl WebIdentity {
             return Err(refusal.into());
         }
         read_session(&answer, asked_at)
-            .map_err(|what| Failed::for_now(self.server.unexpected(&what)))
+            .map_err(|what| FailedAttempt::for_now(self.server.unexpected(&what)))
     }
 
-    fn read_token(&self) -> Result<String, Failed> {
+    fn read_token(&self) -> Result<String, FailedAttempt> {
         let reason = match fs::read_to_string(&self.token_file) {
             Ok(text) if text.trim().is_empty() => "it is empty".to_owned(),
             Ok(text) => return Ok(text.trim().to_owned()),
             Err(error) => error.to_string(),
         };
         let path = &self.token_file;
-        Err(Failed::for_good(format!("read AWS_WEB_IDENTITY_TOKEN_FILE {path}: {reason}")))
+        Err(FailedAttempt::for_good(format!("read AWS_WEB_IDENTITY_TOKEN_FILE {path}: {reason}")))
     }
 }
 
@@ -140,7 +140,7 @@ fn before_token<'a>(text: &'a str, token: &str) -> &'a str {
     text.split_once(&mark).map_or(text, |(before, _)| before)
 }
 
-fn read_session(answer: &Answer, asked_at: Instant) -> Result<Session, String> {
+fn read_session(answer: &HttpAnswer, asked_at: Instant) -> Result<Session, String> {
     let response = Element::parse(&answer.body)?;
     let result = response.child("AssumeRoleWithWebIdentityResult");
     let credentials = result.and_then(|it| it.child("Credentials")).ok_or("it has no keys")?;

@@ -39,7 +39,7 @@ impl ApplyObserver for Recorder {
 /// A leader with an observer that needs entries from `needed` on.
 fn observed(disk: &MemoryDisk, start: u64, needed: u64) -> (TestDriver, Seen, Rc<Cell<u64>>) {
     let opened = block_on(urd_engine::open(disk)).unwrap();
-    let options = urd_wal::Options { segment_bytes: SEGMENT_BYTES, salt: start };
+    let options = urd_wal::LogOptions { segment_bytes: SEGMENT_BYTES, salt: start };
     let (log, recovered) = block_on(Log::open(disk.clone(), options)).unwrap();
     let mut store = Store::open(opened).unwrap();
     if store.statistics().checkpoint == 0 {

@@ -6,7 +6,7 @@ use std::cell::Cell;
 
 use raft::eraftpb::{Entry, HardState, Message};
 use urd_base::ids::{Index, Revision, Term};
-use urd_engine::{Import, Incoming};
+use urd_engine::{EngineImport, StagedStore};
 use urd_store::HashKv;
 use urd_wal::Recovered;
 
@@ -49,7 +49,7 @@ fn store_of(entries: Vec<Entry>) -> Store {
 }
 
 async fn open_log(disk: &MemoryDisk, start: u64) -> (Log<MemoryDisk>, Recovered) {
-    let options = urd_wal::Options { segment_bytes: SEGMENT_BYTES, salt: start };
+    let options = urd_wal::LogOptions { segment_bytes: SEGMENT_BYTES, salt: start };
     Log::open(disk.clone(), options).await.unwrap()
 }
 
@@ -59,7 +59,7 @@ async fn append(log: &mut Log<MemoryDisk>, term: u64, commit: u64, entries: &[En
     let records: Vec<_> = entries
         .iter()
         .zip(&heads)
-        .map(|(entry, head)| urd_wal::Entry { index: entry.index, payload: [head, &entry.data] })
+        .map(|(entry, head)| urd_wal::NewEntry { index: entry.index, payload: [head, &entry.data] })
         .collect();
     let write = log.append(Some(&entry::encode_hard_state(&hard_state)), &records).unwrap();
     let completed = write.done.await.unwrap();
@@ -108,7 +108,7 @@ async fn install(disk: MemoryDisk, snapshot: &Snapshot, done: &Cell<u64>) {
     let (mut log, _) = open_log(&disk, 2).await;
     // The leader's term is durable first.
     append(&mut log, NEW_TERM, COMMON, &[]).await;
-    let mut import = Import::begin(disk.clone()).await.unwrap();
+    let mut import = EngineImport::begin(disk.clone()).await.unwrap();
     for chunk in &snapshot.chunks {
         import = import.write(chunk).await.unwrap();
     }
@@ -232,8 +232,8 @@ fn a_later_term_of_the_store_replaces_term_and_vote() {
     assert!(matches!(hard_state(&recorded), Err(Fatal::Gap { what: "the commit index", .. })));
 }
 
-async fn receive(disk: &MemoryDisk, snapshot: &Snapshot) -> Incoming<MemoryDisk> {
-    let mut import = Import::begin(disk.clone()).await.unwrap();
+async fn receive(disk: &MemoryDisk, snapshot: &Snapshot) -> StagedStore<MemoryDisk> {
+    let mut import = EngineImport::begin(disk.clone()).await.unwrap();
     for chunk in &snapshot.chunks {
         import = import.write(chunk).await.unwrap();
     }
@@ -263,7 +263,7 @@ fn a_received_snapshot_is_verified() {
     ] {
         assert!(verify(other.clone()).is_err(), "{other:?}");
     }
-    let store = Store::open(block_on(incoming.look()).unwrap()).unwrap();
+    let store = Store::open(block_on(incoming.open_staged()).unwrap()).unwrap();
     assert_eq!(store.check(), []);
     assert_eq!(store.view().hash_kv(Revision(0)).unwrap(), snapshot.hash);
 }

@@ -9,8 +9,8 @@
 
 use super::plan::{Kubernetes, Listing};
 use crate::failover;
-use crate::scenarios::range::Read;
-use crate::scenarios::site::{Method, Site, within};
+use crate::scenarios::range::RangeTotals;
+use crate::scenarios::site::{Method, ScenarioThread, within};
 use crate::scenarios::watching::{self, CREATE, LOOK};
 use bytes::Bytes;
 use futures_lite::FutureExt;
@@ -26,7 +26,7 @@ use urd_proto::etcdserverpb::{
     watch_request::RequestUnion,
 };
 use urd_proto::mvccpb::{Event, KeyValue, event::EventType};
-use urd_tools::grpc::channel::{Channel, Message, Stream};
+use urd_tools::grpc::channel::{CallStream, Channel, StreamMessage};
 use urd_tools::grpc::status::CallError;
 use urd_tools::grpc::unary::framed;
 use urd_tools::keys::prefix_end;
@@ -52,7 +52,7 @@ pub(super) struct Contents {
 
 pub(super) struct Cache {
     plan: Arc<Kubernetes>,
-    site: Rc<Site>,
+    site: Rc<ScenarioThread>,
     channel: Rc<Channel>,
     listing: Listing,
     contents: RefCell<Contents>,
@@ -138,7 +138,7 @@ impl Cache {
     /// Opens a connection for a new cache, and fills the cache with a list of all objects.
     pub(super) async fn open(
         plan: &Arc<Kubernetes>,
-        site: &Rc<Site>,
+        site: &Rc<ScenarioThread>,
         nth: u64,
     ) -> Result<Rc<Cache>, String> {
         // Odd-numbered caches prefer to list over RangeStream, as Kubernetes does since 1.37. The others follow `--list-stream`.
@@ -207,7 +207,7 @@ impl Cache {
         receive.or(self.ask_for_progress(&stream)).await
     }
 
-    async fn ask_for_progress(&self, stream: &Stream) -> Ended {
+    async fn ask_for_progress(&self, stream: &CallStream) -> Ended {
         let interval = self.plan.args.progress_interval;
         if interval.is_zero() {
             return std::future::pending().await;
@@ -219,7 +219,7 @@ impl Cache {
     }
 
     /// The next watch response. With `--survive-failover`, switches to another member if even progress requests get no response.
-    async fn next(&self, stream: &Stream) -> Result<Message, Ended> {
+    async fn next(&self, stream: &CallStream) -> Result<StreamMessage, Ended> {
         let next = async {
             match stream.next().await {
                 Ok(Some(message)) => Ok(message),
@@ -239,8 +239,8 @@ impl Cache {
         next.or(silence).await
     }
 
-    fn take(&self, message: Message, begin: Instant) -> Result<(), Ended> {
-        let Message { at, bytes } = message;
+    fn take(&self, message: StreamMessage, begin: Instant) -> Result<(), Ended> {
+        let StreamMessage { at, bytes } = message;
         self.site.record.borrow_mut().message_bytes += bytes.len() as u64;
         let response = WatchResponse::decode(Bytes::from(bytes));
         let response =
@@ -289,17 +289,17 @@ impl Cache {
     }
 }
 
-fn send(stream: &Stream, request: RequestUnion) {
+fn send(stream: &CallStream, request: RequestUnion) {
     stream.send(&framed(&WatchRequest { request_union: Some(request) }));
 }
 
 impl Kubernetes {
     pub(super) async fn list_all(
         &self,
-        site: &Site,
+        site: &ScenarioThread,
         channel: &Channel,
         listing: Listing,
-    ) -> Result<(Entries, Read), String> {
+    ) -> Result<(Entries, RangeTotals), String> {
         let take = |entries: &mut Entries, pair: KeyValue| {
             entries.insert(pair.key.clone(), Entry::new(&pair));
         };

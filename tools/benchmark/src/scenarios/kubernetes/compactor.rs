@@ -5,7 +5,7 @@
 
 use super::plan::Kubernetes;
 use crate::scenarios::messages::{get, pair_read, put, put_op, range_op, written_times};
-use crate::scenarios::site::{Client, Method, Site};
+use crate::scenarios::site::{LoadClient, Method, ScenarioThread};
 use bytes::Bytes;
 use std::time::Duration;
 use urd_proto::etcdserverpb::{CompactionRequest, CompactionResponse, TxnRequest, TxnResponse};
@@ -22,7 +22,7 @@ struct Last {
 }
 
 /// Compacts at every `interval` until a request fails. Returns that error.
-pub(super) async fn run(site: &Site, client: &Client, interval: Duration) -> String {
+pub(super) async fn run(site: &ScenarioThread, client: &LoadClient, interval: Duration) -> String {
     let mut last = Last::default();
     loop {
         Timer::new(interval).await;
@@ -33,7 +33,7 @@ pub(super) async fn run(site: &Site, client: &Client, interval: Duration) -> Str
     }
 }
 
-async fn compact(site: &Site, client: &Client, last: Last) -> Result<Last, String> {
+async fn compact(site: &ScenarioThread, client: &LoadClient, last: Last) -> Result<Last, String> {
     let Last { version, revision } = last;
     let transaction = TxnRequest {
         compare: vec![written_times(KEY, version)],

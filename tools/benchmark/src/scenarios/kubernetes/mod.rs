@@ -28,9 +28,9 @@ pub(crate) use self::plan::{Kubernetes, KubernetesArgs};
 use self::plan::Operation;
 use super::lease_keepalive::grant;
 use super::messages::{delete_op, get, pair_read, put, put_op, range_op, unchanged_since};
-use super::site::{Client, Method, Site};
+use super::site::{LoadClient, Method, ScenarioThread};
 use super::watching::{EVENT, LOOK};
-use super::{Running, Scenario};
+use super::{Scenario, ScenarioFuture};
 use crate::arrivals::Arrival;
 use crate::generate::mixed;
 use crate::start::try_join;
@@ -65,7 +65,7 @@ enum Change {
 /// One thread's part of the Kubernetes scenario.
 struct Part {
     plan: Arc<Kubernetes>,
-    site: Rc<Site>,
+    site: Rc<ScenarioThread>,
     objects: RefCell<Objects>,
     lease: Cell<Option<Lease>>,
 }
@@ -98,7 +98,7 @@ impl Part {
     /// time of the response.
     async fn transact(
         &self,
-        client: &Client,
+        client: &LoadClient,
         transaction: &TxnRequest,
     ) -> Result<(Result<i64, i64>, Instant), String> {
         let (response, at): (TxnResponse, _) =
@@ -113,7 +113,7 @@ impl Part {
     /// Changes `object`. If its revision is outdated, retries with the current one. Returns the time of the response.
     async fn change(
         &self,
-        client: &Client,
+        client: &LoadClient,
         object: &mut Object,
         mut revision: i64,
         change: Change,
@@ -145,7 +145,7 @@ impl Part {
     }
 
     /// Writes this thread's initial objects. Objects that an earlier run has left are overwritten.
-    async fn fill(self: Rc<Self>, client: Client) -> Result<(), String> {
+    async fn fill(self: Rc<Self>, client: LoadClient) -> Result<(), String> {
         loop {
             let absent = self.objects.borrow_mut().take_absent_below(self.plan.args.objects);
             let Some(mut object) = absent else { return Ok(()) };
@@ -157,7 +157,7 @@ impl Part {
 
     async fn operate(
         &self,
-        client: &Client,
+        client: &LoadClient,
         request: Arrival,
     ) -> (&'static str, Result<Instant, String>) {
         let random = mixed(!self.plan.seed, request.number);
@@ -178,7 +178,7 @@ impl Part {
         self.plan.writes.acknowledged(0, object.revision, at_ns);
     }
 
-    async fn create(&self, client: &Client) -> Result<Instant, String> {
+    async fn create(&self, client: &LoadClient) -> Result<Instant, String> {
         let mut object = self.objects.borrow_mut().take_absent();
         let created = self.change(client, &mut object, 0, Change::Put).await;
         if let Ok(at) = created {
@@ -189,7 +189,7 @@ impl Part {
         created
     }
 
-    async fn update(&self, client: &Client, random: u64) -> Result<Instant, String> {
+    async fn update(&self, client: &LoadClient, random: u64) -> Result<Instant, String> {
         let mut object = self.objects.borrow_mut().take_present(random);
         let outdated = random % 100 < self.plan.args.conflict_percent;
         let revision = object.revision - i64::from(outdated);
@@ -201,7 +201,7 @@ impl Part {
         updated
     }
 
-    async fn delete(&self, client: &Client, random: u64) -> Result<Instant, String> {
+    async fn delete(&self, client: &LoadClient, random: u64) -> Result<Instant, String> {
         let mut object = self.objects.borrow_mut().take_present(random);
         let revision = object.revision;
         let deleted = self.change(client, &mut object, revision, Change::Delete).await;
@@ -215,7 +215,7 @@ impl Part {
         deleted
     }
 
-    async fn get(&self, client: &Client, random: u64) -> Result<Instant, String> {
+    async fn get(&self, client: &LoadClient, random: u64) -> Result<Instant, String> {
         let number = self.objects.borrow().present(random);
         let request = RangeRequest { limit: 1, ..get(self.plan.key(number)) };
         let (_, at): (RangeResponse, _) =
@@ -223,7 +223,7 @@ impl Part {
         Ok(at)
     }
 
-    async fn list(&self, client: &Client) -> Result<Instant, String> {
+    async fn list(&self, client: &LoadClient) -> Result<Instant, String> {
         let listing = self.plan.listing();
         let ((), read) =
             self.plan.list_with(&self.site, &client.channel, listing, |(), _| ()).await?;
@@ -233,7 +233,7 @@ impl Part {
     }
 
     /// Creates a Kubernetes Event object. Returns the time of the response.
-    async fn record(&self, client: &Client, number: u64) -> Result<Instant, String> {
+    async fn record(&self, client: &LoadClient, number: u64) -> Result<Instant, String> {
         let lease = self.lease(client).await?;
         let name = format!("{}{:x}.{number:x}", self.plan.args.event_prefix, self.plan.run);
         let key = Bytes::from(name);
@@ -248,7 +248,7 @@ impl Part {
     }
 
     /// The lease id for a new Kubernetes Event object. Grants a new lease once the shared one is full or a minute old.
-    async fn lease(&self, client: &Client) -> Result<i64, String> {
+    async fn lease(&self, client: &LoadClient) -> Result<i64, String> {
         let lease = match self.lease.get().filter(Lease::is_good) {
             Some(lease) => lease,
             None => {
@@ -311,7 +311,7 @@ impl Part {
 }
 
 impl Scenario for Kubernetes {
-    fn run(self: Arc<Self>, site: Rc<Site>) -> Running {
+    fn run(self: Arc<Self>, site: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             self.writes.writer_comes();
             // Divide the Kubernetes objects among the threads that have a client. There may be fewer clients than threads.
@@ -322,7 +322,8 @@ impl Scenario for Kubernetes {
                 objects: RefCell::new(Objects::new(site.thread as u64, sharing)),
                 lease: Cell::new(None),
             });
-            let fill = |client: &Client| runtime::spawn_local(part.clone().fill(client.clone()));
+            let fill =
+                |client: &LoadClient| runtime::spawn_local(part.clone().fill(client.clone()));
             try_join(site.clients().iter().map(fill)).await?;
             let mut caches = Vec::new();
             for nth in site.share(self.args.watchers) {
@@ -333,7 +334,7 @@ impl Scenario for Kubernetes {
             site.begin()?;
             let beside = part.accompany(&caches);
             let there = part.clone();
-            site.drive(async move |_: &Site, client: &Client, request| {
+            site.drive(async move |_: &ScenarioThread, client: &LoadClient, request| {
                 there.operate(client, request).await
             })
             .await;

@@ -13,11 +13,11 @@ use urd_tools::grpc::channel::Channel;
 use urd_tools::keys::prefix_end;
 
 use super::values::Values;
-use crate::args::{Amount, Common};
+use crate::args::{Amount, CommonArgs};
 use crate::generate::{below, mixed};
 use crate::scenarios::messages::get;
-use crate::scenarios::range::{INTERRUPTED, NO_RANGE_STREAM, Read, pages, stream};
-use crate::scenarios::site::Site;
+use crate::scenarios::range::{INTERRUPTED, NO_RANGE_STREAM, RangeTotals, pages, stream};
+use crate::scenarios::site::ScenarioThread;
 use crate::scenarios::watching::{Measure, WatchingArgs, Writes};
 
 #[derive(Clone, Debug, Args)]
@@ -123,7 +123,7 @@ pub(crate) struct Kubernetes {
 }
 
 impl Kubernetes {
-    pub(crate) fn new(args: &KubernetesArgs, common: &Common) -> Result<Kubernetes, String> {
+    pub(crate) fn new(args: &KubernetesArgs, common: &CommonArgs) -> Result<Kubernetes, String> {
         if args.prefix.is_empty() || args.event_prefix.starts_with(&args.prefix) {
             return Err("--prefix must not be empty, nor begin --event-prefix".into());
         }
@@ -194,11 +194,11 @@ impl Kubernetes {
     /// Lists all objects over `channel`, and folds them into a `T` with `take`. Returns it with the list's revision and counts.
     pub(super) async fn list_with<T: Default>(
         &self,
-        site: &Site,
+        site: &ScenarioThread,
         channel: &Channel,
         mut listing: Listing,
         take: impl Fn(&mut T, KeyValue),
-    ) -> Result<(T, Read), String> {
+    ) -> Result<(T, RangeTotals), String> {
         let mut request = self.list(listing);
         loop {
             let mut taken = T::default();

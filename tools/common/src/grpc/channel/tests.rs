@@ -11,11 +11,11 @@ use urd_proto::etcdserverpb::AuthenticateResponse;
 use urd_runtime::Executor;
 
 use super::*;
-use crate::grpc::login::Login;
+use crate::grpc::login::SharedLogin;
 use crate::grpc::request_head::RequestHead;
-use crate::grpc::transport::Address;
+use crate::grpc::transport::ResolvedAddress;
 use crate::grpc::unary::framed;
-use crate::login::Credentials;
+use crate::login::ClientCredentials;
 
 const CALL: usize = 0;
 const ECHO: usize = 1;
@@ -39,7 +39,7 @@ fn server(connections: usize, calls: usize) -> Dial {
     Dial::plain(address.into(), head, Duration::from_secs(5))
 }
 
-fn nobodys_address() -> Address {
+fn nobodys_address() -> ResolvedAddress {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().into()
 }
 
@@ -220,8 +220,8 @@ fn expired_tokens_are_renewed() {
         let head = RequestHead::new("localhost", &PATHS).unwrap();
         let plain = Dial::plain(guarded_server().into(), head, Duration::from_secs(5));
         let password = String::from("sesame").into();
-        let credentials = Credentials::Password { user: "me".into(), password };
-        let login = Arc::new(Login::new(&plain, credentials).await.unwrap());
+        let credentials = ClientCredentials::Password { user: "me".into(), password };
+        let login = Arc::new(SharedLogin::new(&plain, credentials).await.unwrap());
         let channel = Channel::connect(Dial { login: Some(login.clone()), ..plain }).await.unwrap();
         for nth in 0..10 {
             let answer = channel.call(CALL, message(b""), Keep::Message).await.outcome;

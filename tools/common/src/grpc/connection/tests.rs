@@ -24,7 +24,7 @@ fn trailers_ok() -> Vec<u8> {
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    Head { length: payload.len(), kind, flags, stream }.put(&mut bytes);
+    FrameHeader { length: payload.len(), kind, flags, stream }.put(&mut bytes);
     bytes.extend_from_slice(payload);
     bytes
 }
@@ -65,18 +65,18 @@ fn receive(connection: &mut Connection<u32>, bytes: &[u8]) {
     assert_eq!(connection.receive(bytes), Ok(bytes.len()));
 }
 
-fn finished(connection: &mut Connection<u32>) -> Vec<(u32, Result<Response, CallError>)> {
+fn finished(connection: &mut Connection<u32>) -> Vec<(u32, Result<CallResponse, CallError>)> {
     let mut finished = Vec::new();
     connection.take_finished(&mut finished);
     finished.into_iter().map(|call| (call.context, call.outcome)).collect()
 }
 
 /// Heads and payloads of the frames to send.
-fn sent(connection: &mut Connection<u32>) -> Vec<(Head, Vec<u8>)> {
+fn sent(connection: &mut Connection<u32>) -> Vec<(FrameHeader, Vec<u8>)> {
     let output = std::mem::take(connection.output());
     let mut rest = &output[..];
     let mut frames = Vec::new();
-    while let Some(head) = Head::parse(rest) {
+    while let Some(head) = FrameHeader::parse(rest) {
         let (payload, tail) = rest[HEAD_BYTES..].split_at(head.length);
         frames.push((head, payload.to_vec()));
         rest = tail;
@@ -85,12 +85,12 @@ fn sent(connection: &mut Connection<u32>) -> Vec<(Head, Vec<u8>)> {
     frames
 }
 
-fn data_bytes(frames: &[(Head, Vec<u8>)]) -> usize {
+fn data_bytes(frames: &[(FrameHeader, Vec<u8>)]) -> usize {
     frames.iter().filter(|(head, _)| head.kind == kind::DATA).map(|(head, _)| head.length).sum()
 }
 
-fn good(payload: &[u8]) -> Result<Response, CallError> {
-    Ok(Response { message_bytes: payload.len() as u64, message: payload.to_vec() })
+fn good(payload: &[u8]) -> Result<CallResponse, CallError> {
+    Ok(CallResponse { message_bytes: payload.len() as u64, message: payload.to_vec() })
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn responses_may_arrive_in_parts() {
         receive(&mut connection, &bytes[parsed..]);
         let outcomes = finished(&mut connection);
         assert_eq!(outcomes[0], (1, good(b"an answer")), "cut at {cut}");
-        let not_kept = Response { message_bytes: 7, message: Vec::new() };
+        let not_kept = CallResponse { message_bytes: 7, message: Vec::new() };
         assert_eq!(outcomes[1], (2, Ok(not_kept)), "cut at {cut}");
     }
 }

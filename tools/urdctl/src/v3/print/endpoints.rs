@@ -1,6 +1,6 @@
 //! The rows that `endpoint health`, `status` and `hashkv` print.
 
-use urd_base::history::History;
+use urd_base::history::ClusterHistory;
 use urd_proto::etcdserverpb as pb;
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ impl EndpointStatus {
         mut status: pb::StatusResponse,
         shows_history: bool,
     ) -> Self {
-        let history = History::decode(&std::mem::take(&mut status.urd_history));
+        let history = ClusterHistory::decode(&std::mem::take(&mut status.urd_history));
         status.urd_is_standby = false;
         let mut extra = Vec::new();
         if shows_history {

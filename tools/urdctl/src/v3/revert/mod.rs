@@ -13,7 +13,7 @@ use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use urd_proto::etcdserverpb::request_op::Request;
 
-use self::plan::{Change, Plan};
+use self::plan::{KeyRevert, RevertPlan};
 use super::client::Client;
 use super::global::Global;
 use super::history::quote;
@@ -71,7 +71,7 @@ pub(crate) async fn run(global: &Global, args: RevertArgs) -> Result<(), Failure
     }
     let span = Span::of_key(args.word, args.prefix)?;
     let client = Client::new(global)?;
-    let Plan { changes, ended } =
+    let RevertPlan { changes, ended } =
         plan::read(&client, &span, args.to_revision, args.without_ended_leases).await?;
     for change in &changes {
         report(format!("{}\n", change.describe(&quote(printer, change.key()))))?;
@@ -115,7 +115,7 @@ struct Writer {
 }
 
 impl Writer {
-    async fn write(&mut self, mut changes: &[Change]) -> Result<(), Failure> {
+    async fn write(&mut self, mut changes: &[KeyRevert]) -> Result<(), Failure> {
         while !changes.is_empty() {
             let mut bytes = 0;
             let fitting = changes.iter().take(CHANGES_MAX).take_while(|change| {
@@ -131,7 +131,7 @@ impl Writer {
 
     /// Writes `changes` in one transaction. If another client has changed a key, or the error is in `REFUSALS`, retries each half
     /// recursively, and skips single keys that still fail. Returns any other error.
-    async fn write_together(&mut self, changes: &[Change]) -> Result<(), Failure> {
+    async fn write_together(&mut self, changes: &[KeyRevert]) -> Result<(), Failure> {
         let mut parts = vec![changes];
         while let Some(part) = parts.pop() {
             let reason = match self.client.call(&TXN, &transaction(part)).await {
@@ -156,7 +156,7 @@ impl Writer {
     }
 }
 
-fn transaction(changes: &[Change]) -> pb::TxnRequest {
+fn transaction(changes: &[KeyRevert]) -> pb::TxnRequest {
     let compare = changes.iter().map(|change| pb::Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),

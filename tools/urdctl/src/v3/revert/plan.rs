@@ -19,21 +19,21 @@ use crate::v3::methods::{LEASE_TIME_TO_LIVE, RANGE};
 const PAGE_KEYS: i64 = 1000;
 
 #[derive(Default)]
-pub(super) struct Plan {
+pub(super) struct RevertPlan {
     /// The puts and deletions that revert the keys, sorted by key.
-    pub(super) changes: Vec<Change>,
+    pub(super) changes: Vec<KeyRevert>,
     /// Keys that are not put back, because their lease has ended. They may be locks or registrations of dead clients.
     pub(super) ended: Vec<Bytes>,
 }
 
-pub(super) struct Change {
+pub(super) struct KeyRevert {
     /// The put or deletion that returns one key to its state at the target revision.
     pub(super) request: Request,
     /// The key's mod revision when the revert was planned, 0 if it was absent. A key that has changed since is not reverted.
     pub(super) seen: i64,
 }
 
-impl Change {
+impl KeyRevert {
     pub(super) fn key(&self) -> &Bytes {
         match &self.request {
             Request::RequestPut(put) => &put.key,
@@ -61,7 +61,7 @@ pub(super) async fn read(
     span: &Span,
     revision: i64,
     drops_leases: bool,
-) -> Result<Plan, Failure> {
+) -> Result<RevertPlan, Failure> {
     let newest = span.revision(client).await?;
     if revision > newest {
         let text = format!("--to-revision={revision} is in the future: the newest is {newest}");
@@ -69,7 +69,7 @@ pub(super) async fn read(
     }
     let mut before = Pages::new(span, revision);
     let mut now = Pages::new(span, newest);
-    let mut plan = Plan::default();
+    let mut plan = RevertPlan::default();
     let mut leases = Leases::default();
     loop {
         let order = match (before.peek(client).await?, now.peek(client).await?) {
@@ -89,7 +89,7 @@ pub(super) async fn read(
         let Some(mut old) = old else {
             let key = copy(&new.expect("invariant: one of both has the key").key);
             let delete = pb::DeleteRangeRequest { key, ..Default::default() };
-            plan.changes.push(Change { request: Request::RequestDeleteRange(delete), seen });
+            plan.changes.push(KeyRevert { request: Request::RequestDeleteRange(delete), seen });
             continue;
         };
         if !is_same(&old) && leases.has_ended(client, old.lease).await? {
@@ -103,7 +103,7 @@ pub(super) async fn read(
             let key = copy(&old.key);
             let value = copy(&old.value);
             let put = pb::PutRequest { key, value, lease: old.lease, ..Default::default() };
-            plan.changes.push(Change { request: Request::RequestPut(put), seen });
+            plan.changes.push(KeyRevert { request: Request::RequestPut(put), seen });
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use urd_base::history::{History, Origin, Timeline};
+use urd_base::history::{ClusterHistory, Origin, Timeline};
 use urd_proto::etcdserverpb::{HashKvRequest, HashKvResponse, StatusRequest};
 use urd_proto::urdpb::ScrubResponse;
 
@@ -27,9 +27,9 @@ pub(super) struct Scrubbed {
 
 impl Scrubbed {
     /// The member's origin and timeline. `None` if its release or its cluster has no history.
-    fn history(&self) -> Option<History> {
+    fn history(&self) -> Option<ClusterHistory> {
         let origin = Origin::unless_zero(self.response.origin)?;
-        Some(History::new(origin, Timeline(self.response.timeline)))
+        Some(ClusterHistory::new(origin, Timeline(self.response.timeline)))
     }
 }
 

@@ -24,12 +24,12 @@ const PIECES_WAITING_MAX: usize = 16;
 const SYNC_BYTES: u64 = 32 << 20;
 
 #[derive(Debug)]
-pub(super) struct Writer {
+pub(super) struct SnapshotFileWriter {
     pieces: mpsc::Sender<Bytes>,
     written: oneshot::Receiver<Result<(), Failure>>,
 }
 
-impl Writer {
+impl SnapshotFileWriter {
     /// Creates or truncates the snapshot file, and starts the thread that writes it.
     pub(super) fn create(path: &Path) -> Result<Self, Failure> {
         let mut options = File::options();

@@ -9,7 +9,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 const BAR_CHARACTERS: usize = 30;
 
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(super) struct DownloadProgress {
     is_shown: bool,
     begun: Instant,
     shown: Option<Instant>,
@@ -17,7 +17,7 @@ pub(super) struct Progress {
     all: u64,
 }
 
-impl Progress {
+impl DownloadProgress {
     pub(super) fn new() -> Self {
         let is_shown = std::io::stderr().is_terminal();
         Self { is_shown, begun: Instant::now(), shown: None, done: 0, all: 0 }
@@ -42,7 +42,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for DownloadProgress {
     /// Ends the line of an unfinished progress bar, so that an error begins on a new line.
     fn drop(&mut self) {
         if self.shown.is_some() && self.done < self.all {

@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use urd_verify::fuzz::run::{self, Bounds};
-use urd_verify::fuzz::{self, Target};
+use urd_verify::fuzz::run::{self, FuzzBounds};
+use urd_verify::fuzz::{self, FuzzTarget};
 
 /// Runs a part of the server with changed inputs, and prints findings: panics, wrong results and runs that do not end.
 ///
@@ -83,7 +83,7 @@ fn run(cli: &Cli) -> Result<bool, Box<dyn std::error::Error>> {
         return Ok(true);
     }
     let name = cli.target.as_deref().unwrap_or_default();
-    let targets: Vec<Box<dyn Target>> = match name {
+    let targets: Vec<Box<dyn FuzzTarget>> = match name {
         "all" => fuzz::targets(),
         name => vec![fuzz::target(name).ok_or(format!("there is no target {name:?}, see --list"))?],
     };
@@ -104,7 +104,7 @@ fn run(cli: &Cli) -> Result<bool, Box<dyn std::error::Error>> {
                 };
                 let time = seconds.map(Duration::from_secs);
                 let bounds =
-                    Bounds { time, executions: cli.executions, prints_outcomes: cli.outcomes };
+                    FuzzBounds { time, executions: cli.executions, prints_outcomes: cli.outcomes };
                 let folder = cli.corpus.as_ref().map(|path| path.join(target.name()));
                 let earlier = folder.as_deref().map_or(Ok(Vec::new()), kept)?;
                 let report = run::run(&*target, seed, bounds, earlier);
@@ -139,7 +139,7 @@ fn keep(folder: &Path, corpus: &[Vec<u8>]) -> io::Result<()> {
 }
 
 /// Runs one input and prints its outcome.
-fn replay(target: &dyn Target, bytes: &[u8], out: &mut impl Write) -> io::Result<()> {
+fn replay(target: &dyn FuzzTarget, bytes: &[u8], out: &mut impl Write) -> io::Result<()> {
     let decoded = str::from_utf8(bytes).ok().and_then(run::from_hex);
     let input = decoded.as_deref().filter(|input| !input.is_empty()).unwrap_or(bytes);
     // Without the panic hook of the loop, a panic prints a backtrace and ends the process.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Instant;
 use std::{panic, thread};
 
-use urd_verify::simulator::bucket::{Canary, Report, run};
+use urd_verify::simulator::bucket::{BucketReport, Canary, run};
 
 use crate::seed::SEED;
 
@@ -16,7 +16,7 @@ pub(super) fn run_seeds(seeds: Range<u64>, canary: Option<Canary>, threads: usiz
     let next = AtomicU64::new(seeds.start);
     let end = AtomicU64::new(seeds.end);
     let work = || {
-        let mut sum = Report::default();
+        let mut sum = BucketReport::default();
         loop {
             SEED.set(next.fetch_add(1, SeqCst));
             if SEED.get() >= end.load(SeqCst) {
@@ -31,7 +31,7 @@ pub(super) fn run_seeds(seeds: Range<u64>, canary: Option<Canary>, threads: usiz
             }
         }
     };
-    let mut sum = Report::default();
+    let mut sum = BucketReport::default();
     thread::scope(|scope| {
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         for worker in workers {

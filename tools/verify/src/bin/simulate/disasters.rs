@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Instant;
 
-use urd_verify::simulator::disasters::{self, Bug, Counts};
+use urd_verify::simulator::disasters::{self, Bug, DisasterCounts};
 
 use crate::seed::SEED;
 
@@ -20,7 +20,7 @@ pub(crate) fn run(seeds: Range<u64>, bug: Option<Bug>, threads: usize) -> ExitCo
         let running: Vec<_> = (0..threads).map(start).collect();
         running.into_iter().map(|thread| thread.join().expect("a seed has panicked")).collect()
     });
-    let mut sum = Counts::new();
+    let mut sum = DisasterCounts::new();
     let mut is_violated = false;
     for (counts, has_found) in outcomes {
         add(&mut sum, counts);
@@ -39,8 +39,8 @@ pub(crate) fn print_history(seed: u64, bug: Option<Bug>) {
 }
 
 /// Prints each violation, and returns whether there was one. The search for a planted bug ends with the first.
-fn work(seeds: impl Iterator<Item = u64>, bug: Option<Bug>) -> (Counts, bool) {
-    let mut sum = Counts::new();
+fn work(seeds: impl Iterator<Item = u64>, bug: Option<Bug>) -> (DisasterCounts, bool) {
+    let mut sum = DisasterCounts::new();
     let mut has_found = false;
     for seed in seeds {
         SEED.set(seed);
@@ -58,7 +58,7 @@ fn work(seeds: impl Iterator<Item = u64>, bug: Option<Bug>) -> (Counts, bool) {
     (sum, has_found)
 }
 
-fn add(sum: &mut Counts, counts: Counts) {
+fn add(sum: &mut DisasterCounts, counts: DisasterCounts) {
     for (event, count) in counts {
         *sum.entry(event).or_default() += count;
     }

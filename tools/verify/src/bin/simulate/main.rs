@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use urd_verify::simulator::disasters::Bug;
 use urd_verify::simulator::scenarios::{self, Scenario};
-use urd_verify::simulator::{Canary, Failure, Report, Settings, run};
+use urd_verify::simulator::{Canary, Settings, SimulationFailure, SimulationReport, run};
 
 use self::seed::SEED;
 
@@ -113,8 +113,8 @@ struct Shared {
     /// No seed from here on.
     end: AtomicU64,
     until: Option<Instant>,
-    sum: Mutex<(u64, Report)>,
-    found: Mutex<Option<(u64, Box<Failure>)>>,
+    sum: Mutex<(u64, SimulationReport)>,
+    found: Mutex<Option<(u64, Box<SimulationFailure>)>>,
 }
 
 fn main() -> ExitCode {
@@ -222,7 +222,7 @@ fn work(shared: &Shared, plan: Plan) {
     }
 }
 
-fn print(seeds: u64, report: &Report, took: Duration) {
+fn print(seeds: u64, report: &SimulationReport, took: Duration) {
     let simulated = Duration::from_micros(report.simulated);
     println!(
         "{seeds} seeds in {:.1} s: {:.1} h simulated, {:.0} h an hour",
@@ -260,7 +260,7 @@ fn print(seeds: u64, report: &Report, took: Duration) {
     }
 }
 
-fn print_history(failure: &Failure) {
+fn print_history(failure: &SimulationFailure) {
     for (nth, operation) in failure.history.iter().enumerate() {
         println!("{nth}: {operation}");
     }

@@ -13,7 +13,7 @@ use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::unary::{UnaryError, call};
 use urd_tools::lab::disk;
 use urd_tools::lab::network::Network;
-use urd_tools::member::{self, Member, name};
+use urd_tools::member::{self, MemberProcess, name};
 use urd_tools::members;
 
 /// Time for members to recover after the last fault.
@@ -27,7 +27,7 @@ const BYTES_LEFT: u64 = 256 << 10;
 const LOG_LINES_SHOWN: usize = 20;
 
 pub(crate) struct Cluster {
-    pub(crate) members: Vec<Member>,
+    pub(crate) members: Vec<MemberProcess>,
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) network: Option<Network>,
     /// The mount point of each member's disk, if it has one.
@@ -51,7 +51,7 @@ impl Cluster {
         let mut members = Vec::new();
         let mut disks = Vec::new();
         for nth in 0..count {
-            let mut member = Member::new(directory, nth);
+            let mut member = MemberProcess::new(directory, nth);
             // A small disk is mounted there, if this run can do that.
             let own = directory.join(&member.name);
             disks.push(if own.is_dir() { Some(own.clone()) } else { None });
@@ -62,7 +62,7 @@ impl Cluster {
             }
             members.push(member);
         }
-        Member::join(&mut members);
+        MemberProcess::join(&mut members);
         let endpoints = member::endpoints(&members).map_err(|error| error.to_string())?;
         let filled = vec![false; count];
         let programs = vec![urd; count];

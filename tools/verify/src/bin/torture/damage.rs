@@ -82,7 +82,7 @@ fn harm(data: &Path, rng: &mut Rng) -> io::Result<String> {
         return Ok("wipe the directory".to_owned());
     }
     let directory = match rng.usize(..6) {
-        0..3 => urd_config::tree_dir(&state),
+        0..3 => urd_config::engine_dir(&state),
         3..5 => urd_config::log_dir(data, None),
         _ => state,
     };

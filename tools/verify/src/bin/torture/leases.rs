@@ -13,10 +13,10 @@ use urd_proto::etcdserverpb::{
     PutRequest,
 };
 use urd_runtime::{self as runtime, Timer};
-use urd_tools::grpc::channel::Stream;
+use urd_tools::grpc::channel::CallStream;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::unary::framed;
-use urd_verify::checkers::history::{Answer, ClientRequest, Response};
+use urd_verify::checkers::history::{ClientOutcome, ClientRequest, ClientResponse};
 use urd_verify::checkers::leases::LeaseRecord;
 
 use crate::line::{KEEP_ALIVE, Line, Task};
@@ -62,7 +62,7 @@ impl Holder {
         }
     }
 
-    async fn ask(&mut self, request: ClientRequest) -> Option<Answer> {
+    async fn ask(&mut self, request: ClientRequest) -> Option<ClientOutcome> {
         self.line.ask(&self.record, self.client, request).await
     }
 
@@ -76,7 +76,7 @@ impl Holder {
         let grant = LeaseGrantRequest { ttl: self.rng.i64(TTL), id: lease.id };
         let asked = self.record.now();
         match self.ask(ClientRequest::LeaseGrant(grant)).await {
-            Some(Answer::Done(Response::LeaseGrant(granted))) => {
+            Some(ClientOutcome::Done(ClientResponse::LeaseGrant(granted))) => {
                 lease.renewals.push((asked, granted.ttl));
             }
             _ => return lease,
@@ -113,7 +113,7 @@ impl Holder {
     }
 
     /// Returns the time of the request and the remaining TTL. 0: the lease has expired.
-    async fn keep_alive(&mut self, stream: &mut Option<Stream>, id: i64) -> Option<(u64, i64)> {
+    async fn keep_alive(&mut self, stream: &mut Option<CallStream>, id: i64) -> Option<(u64, i64)> {
         if !self.line.connect().await {
             *stream = None;
             return None;

@@ -7,12 +7,14 @@ use futures_lite::FutureExt;
 use prost::Message;
 use urd_runtime as runtime;
 use urd_runtime::Timer;
-use urd_tools::grpc::channel::{Channel, Stream};
+use urd_tools::grpc::channel::{CallStream, Channel};
 use urd_tools::grpc::connection::Keep;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::status::{CallError, leaves_outcome_open};
 use urd_tools::grpc::unary::framed;
-use urd_verify::checkers::history::{Answer, ClientRequest, Operation, Response};
+use urd_verify::checkers::history::{
+    ClientOperation, ClientOutcome, ClientRequest, ClientResponse,
+};
 
 use crate::large_values;
 use crate::record::Record;
@@ -73,7 +75,7 @@ impl Line {
     }
 
     /// Opens a stream on the current connection.
-    pub(crate) fn open(&self, path: &str) -> Option<Stream> {
+    pub(crate) fn open(&self, path: &str) -> Option<CallStream> {
         self.channel.as_ref().map(|channel| channel.open(place(path)))
     }
 
@@ -83,36 +85,42 @@ impl Line {
         record: &Record,
         client: u32,
         request: ClientRequest,
-    ) -> Option<Answer> {
+    ) -> Option<ClientOutcome> {
         if !self.connect().await {
             return None;
         }
         let begun = record.now();
         let expired = async {
             Timer::new(record.call_timeout).await;
-            Answer::Unknown
+            ClientOutcome::Unknown
         };
         let answer = self.answer(&request).or(expired).await;
         let ended = Some(record.now());
-        if answer == Answer::Unknown {
+        if answer == ClientOutcome::Unknown {
             self.leave();
         }
-        let operation = Operation { client, begun, ended, request, answer: answer.clone() };
+        let operation = ClientOperation { client, begun, ended, request, answer: answer.clone() };
         record.operation(operation);
         Some(answer)
     }
 
-    async fn answer(&self, request: &ClientRequest) -> Answer {
+    async fn answer(&self, request: &ClientRequest) -> ClientOutcome {
         match request {
-            ClientRequest::Range(range) => self.call(0, range, Response::Range).await,
-            ClientRequest::Put(put) => self.call(1, put, Response::Put).await,
-            ClientRequest::DeleteRange(delete) => self.call(2, delete, Response::DeleteRange).await,
-            ClientRequest::Txn(txn) => self.call(3, txn, Response::Txn).await,
-            ClientRequest::Compaction(compaction) => {
-                self.call(4, compaction, Response::Compaction).await
+            ClientRequest::Range(range) => self.call(0, range, ClientResponse::Range).await,
+            ClientRequest::Put(put) => self.call(1, put, ClientResponse::Put).await,
+            ClientRequest::DeleteRange(delete) => {
+                self.call(2, delete, ClientResponse::DeleteRange).await
             }
-            ClientRequest::LeaseGrant(grant) => self.call(5, grant, Response::LeaseGrant).await,
-            ClientRequest::LeaseRevoke(revoke) => self.call(6, revoke, Response::LeaseRevoke).await,
+            ClientRequest::Txn(txn) => self.call(3, txn, ClientResponse::Txn).await,
+            ClientRequest::Compaction(compaction) => {
+                self.call(4, compaction, ClientResponse::Compaction).await
+            }
+            ClientRequest::LeaseGrant(grant) => {
+                self.call(5, grant, ClientResponse::LeaseGrant).await
+            }
+            ClientRequest::LeaseRevoke(revoke) => {
+                self.call(6, revoke, ClientResponse::LeaseRevoke).await
+            }
         }
     }
 
@@ -120,9 +128,9 @@ impl Line {
         &self,
         path: usize,
         request: &Q,
-        wrap: fn(R) -> Response,
-    ) -> Answer {
-        let Some(channel) = &self.channel else { return Answer::Unknown };
+        wrap: fn(R) -> ClientResponse,
+    ) -> ClientOutcome {
+        let Some(channel) = &self.channel else { return ClientOutcome::Unknown };
         match channel.call(path, framed(request), Keep::Message).await.outcome {
             Ok(response) => match R::decode(Bytes::from(response.message)) {
                 Ok(decoded) => {
@@ -130,15 +138,15 @@ impl Line {
                     if response.message_bytes > large_values::SHARED_BYTES_MIN as u64 {
                         wrapped.for_each_key_value(&mut large_values::share);
                     }
-                    Answer::Done(wrapped)
+                    ClientOutcome::Done(wrapped)
                 }
-                Err(_) => Answer::Unknown,
+                Err(_) => ClientOutcome::Unknown,
             },
             Err(CallError::Status { code, message }) if !leaves_outcome_open(code, &message) => {
-                Answer::Refused(message)
+                ClientOutcome::Refused(message)
             }
-            Err(error @ CallError::Unprocessed) => Answer::Refused(error.to_string()),
-            Err(_) => Answer::Unknown,
+            Err(error @ CallError::Unprocessed) => ClientOutcome::Refused(error.to_string()),
+            Err(_) => ClientOutcome::Unknown,
         }
     }
 }

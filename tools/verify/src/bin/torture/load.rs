@@ -17,7 +17,7 @@ use urd_proto::etcdserverpb::{
 use urd_proto::mvccpb::KeyValue;
 use urd_runtime::{self as runtime, Timer};
 use urd_tools::grpc::endpoint::Endpoint;
-use urd_verify::checkers::history::{Answer, ClientRequest, Response};
+use urd_verify::checkers::history::{ClientOutcome, ClientRequest, ClientResponse};
 
 use crate::line::Line;
 use crate::record::Record;
@@ -89,7 +89,8 @@ impl Client {
         let record = Arc::clone(&self.record);
         while !record.load_is_over() {
             let request = self.request();
-            if let Some(Answer::Done(response)) = self.line.ask(&record, self.number, request).await
+            if let Some(ClientOutcome::Done(response)) =
+                self.line.ask(&record, self.number, request).await
             {
                 self.learn(response);
             }
@@ -101,7 +102,7 @@ impl Client {
         }
     }
 
-    fn learn(&mut self, mut response: Response) {
+    fn learn(&mut self, mut response: ClientResponse) {
         self.revision = response.revision();
         response.for_each_key_value(&mut |kv| {
             self.known.insert(kv.key.clone(), kv.clone());

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use urd_proto::mvccpb::Event;
-use urd_verify::checkers::history::{Answer, Operation, revision_of};
+use urd_verify::checkers::history::{ClientOperation, ClientOutcome, revision_of};
 use urd_verify::checkers::leases::LeaseRecord;
 use urd_verify::checkers::watching::WatchRecord;
 
@@ -14,7 +14,7 @@ pub(crate) struct Record {
     begun: Instant,
     /// How long a client waits for a response.
     pub(crate) call_timeout: Duration,
-    operations: Mutex<Vec<Operation>>,
+    operations: Mutex<Vec<ClientOperation>>,
     watches: Mutex<Vec<WatchRecord>>,
     leases: Mutex<Vec<LeaseRecord>>,
     events: Mutex<Vec<Event>>,
@@ -30,7 +30,7 @@ pub(crate) struct Record {
 }
 
 pub(crate) struct Collected {
-    pub(crate) operations: Vec<Operation>,
+    pub(crate) operations: Vec<ClientOperation>,
     pub(crate) watches: Vec<WatchRecord>,
     pub(crate) leases: Vec<LeaseRecord>,
     pub(crate) events: Vec<Event>,
@@ -77,7 +77,7 @@ impl Record {
         u64::try_from(instant.saturating_duration_since(self.begun).as_nanos()).unwrap_or(u64::MAX)
     }
 
-    pub(crate) fn operation(&self, operation: Operation) {
+    pub(crate) fn operation(&self, operation: ClientOperation) {
         push(&self.operations, operation);
     }
 
@@ -89,7 +89,7 @@ impl Record {
     pub(crate) fn cost_since(&self, begin: u64) -> Cost {
         let operations = self.operations.lock().expect("no holder panics");
         let recent = operations.iter().rev().take_while(|it| it.ended >= Some(begin));
-        let recent: Vec<&Operation> = recent.collect();
+        let recent: Vec<&ClientOperation> = recent.collect();
         let mut cost = Cost::default();
         let mut clients = BTreeMap::new();
         for operation in recent.into_iter().rev() {
@@ -98,9 +98,11 @@ impl Record {
             let waited = operation.ended.unwrap_or(since).saturating_sub(since);
             cost.longest_wait = cost.longest_wait.max(Duration::from_nanos(waited));
             let is_answered = match &operation.answer {
-                Answer::Done(_) => true,
-                Answer::Refused(reason) => ANSWERS.iter().any(|answer| reason.contains(answer)),
-                Answer::Unknown => false,
+                ClientOutcome::Done(_) => true,
+                ClientOutcome::Refused(reason) => {
+                    ANSWERS.iter().any(|answer| reason.contains(answer))
+                }
+                ClientOutcome::Unknown => false,
             };
             if is_answered {
                 *waits_since = None;

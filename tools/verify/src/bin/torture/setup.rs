@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use tempfile::TempDir;
-use urd_tools::lab::disk::Disk;
+use urd_tools::lab::disk::LoopDisk;
 use urd_tools::lab::network::Namespaces;
 use urd_tools::process::Stat;
 
@@ -55,7 +55,7 @@ pub(crate) fn run(cli: &Cli, seed: u64) -> ExitCode {
 /// Fields are dropped in this order: a disk must be unmounted before its directory is removed.
 struct Setup {
     namespaces: Option<Namespaces>,
-    disks: Vec<Disk>,
+    disks: Vec<LoopDisk>,
     directory: TempDir,
 }
 
@@ -71,7 +71,7 @@ impl Setup {
         setup.namespaces = Some(Namespaces::create(KIND, members)?);
         for nth in 0..members {
             let name = urd_tools::member::name(nth);
-            match Disk::mount(setup.directory.path(), &name, DISK_BYTES) {
+            match LoopDisk::mount(setup.directory.path(), &name, DISK_BYTES) {
                 Ok(disk) => setup.disks.push(disk),
                 Err(error) => {
                     println!("no full disks, as none can be mounted: {error}");

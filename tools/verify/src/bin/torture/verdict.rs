@@ -10,8 +10,10 @@ use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::mvccpb::Event;
 use urd_runtime::Timer;
 use urd_tools::member::name;
-use urd_verify::checkers::history::{Answer, ClientRequest, Operation, Response, Timeline};
-use urd_verify::checkers::watching::Truth;
+use urd_verify::checkers::history::{
+    ClientOperation, ClientOutcome, ClientRequest, ClientResponse, EventTimeline,
+};
+use urd_verify::checkers::watching::ExpectedEvents;
 use urd_verify::checkers::{Violation, leases as lease_checker, linearizability, watching};
 
 use crate::cluster::{Cluster, POLL_INTERVAL, SETTLE_TIMEOUT};
@@ -51,7 +53,7 @@ async fn wait_for_leases(line: &mut Line, record: &Record) -> Result<(), String>
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
         let answer = line.ask(record, CLIENT, ClientRequest::Range(range.clone())).await;
-        if let Some(Answer::Done(Response::Range(response))) = &answer
+        if let Some(ClientOutcome::Done(ClientResponse::Range(response))) = &answer
             && response.count == 0
         {
             return Ok(());
@@ -70,7 +72,7 @@ async fn read_everything(line: &mut Line, record: &Record) -> Result<i64, String
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
         match line.ask(record, CLIENT, ClientRequest::Range(range.clone())).await {
-            Some(Answer::Done(response)) => return Ok(response.revision()),
+            Some(ClientOutcome::Done(response)) => return Ok(response.revision()),
             answer if Instant::now() >= deadline => {
                 return Err(format!("no last read: {answer:?}"));
             }
@@ -132,13 +134,13 @@ pub(crate) fn judge(mut collected: Collected, seed: u64) -> Result<(), String> {
 }
 
 fn check(collected: &Collected) -> Result<String, Violation> {
-    let timeline = Timeline::of_events(collected.events.iter().cloned())?;
+    let timeline = EventTimeline::of_events(collected.events.iter().cloned())?;
     let summary = linearizability::check(&collected.operations, &timeline)?;
     let compactions = collected.operations.iter().filter_map(|operation| match operation.request {
         ClientRequest::Compaction(compaction) => Some(compaction.revision),
         _ => None,
     });
-    let truth = Truth::new(&timeline, compactions.max().unwrap_or(0));
+    let truth = ExpectedEvents::new(&timeline, compactions.max().unwrap_or(0));
     watching::check(&collected.watches, &truth)?;
     let seen = collected.seen();
     lease_checker::check(&collected.leases, &timeline, |revision| seen.get(&revision).copied())?;
@@ -185,11 +187,11 @@ fn write_out(file: &str, collected: &mut Collected, violation: &Violation) -> io
 }
 
 /// Shortens large values.
-fn shorten(operation: &mut Operation) {
+fn shorten(operation: &mut ClientOperation) {
     if let ClientRequest::Put(put) = &mut operation.request {
         put.value.truncate(SHOWN_BYTES);
     }
-    if let Answer::Done(response) = &mut operation.answer {
+    if let ClientOutcome::Done(response) = &mut operation.answer {
         response.for_each_key_value(&mut |kv| kv.value.truncate(SHOWN_BYTES));
     }
 }

@@ -15,7 +15,7 @@ use urd_proto::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use urd_runtime::{self as runtime, Timer};
-use urd_tools::grpc::channel::Stream;
+use urd_tools::grpc::channel::CallStream;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::unary::framed;
 use urd_verify::checkers::history::revision_of;
@@ -178,6 +178,6 @@ fn create_request(watch: &WatchRecord) -> WatchCreateRequest {
     }
 }
 
-fn send(stream: &Stream, request: RequestUnion) {
+fn send(stream: &CallStream, request: RequestUnion) {
     stream.send(&framed(&WatchRequest { request_union: Some(request) }));
 }

@@ -19,16 +19,16 @@ use urd_proto::mvccpb::{Event, KeyValue};
 
 use super::violations::accuse;
 use crate::checkers::Violation;
-use crate::checkers::execute::{Point, State, execute};
+use crate::checkers::execute::{ModelState, Point, execute};
 use crate::checkers::history::{
-    Answer, ClientRequest, FIRST_REVISION, Operation, Response, in_range,
+    ClientOperation, ClientOutcome, ClientRequest, ClientResponse, FIRST_REVISION, in_range,
 };
 
 /// The end of a range of one key.
 static NO_END: Bytes = Bytes::new();
 
 /// Fails if no order of the operations explains all responses.
-pub fn search(operations: &[Operation]) -> Result<(), Violation> {
+pub fn search(operations: &[ClientOperation]) -> Result<(), Violation> {
     for group in groups(operations) {
         let mut order = Order { operations, group: &group, seen: HashSet::new(), furthest: 0 };
         if !order.find(&mut vec![false; group.len()], 0, &Keys::default()) {
@@ -72,12 +72,12 @@ fn txn_footprint(txn: &TxnRequest) -> Vec<(&Bytes, &Bytes)> {
 }
 
 /// Splits the operations into groups without common keys. Each group is in the order of starts.
-fn groups(operations: &[Operation]) -> Vec<Vec<usize>> {
-    let judged = |operation: &Operation| {
+fn groups(operations: &[ClientOperation]) -> Vec<Vec<usize>> {
+    let judged = |operation: &ClientOperation| {
         let of_the_past =
             matches!(&operation.request, ClientRequest::Range(range) if range.revision > 0);
-        let refused = matches!(operation.answer, Answer::Refused(_));
-        let idle = operation.answer == Answer::Unknown && !operation.request.may_write();
+        let refused = matches!(operation.answer, ClientOutcome::Refused(_));
+        let idle = operation.answer == ClientOutcome::Unknown && !operation.request.may_write();
         !refused && !idle && !of_the_past && !operation.request.is_serializable()
     };
     let judged = (0..operations.len()).filter(|nth| judged(&operations[*nth]));
@@ -147,7 +147,7 @@ impl Keys {
     }
 }
 
-impl State for Keys {
+impl ModelState for Keys {
     fn find(&self, key: &[u8], _: i64) -> Option<&KeyValue> {
         self.keys.get(key)
     }
@@ -163,7 +163,7 @@ impl State for Keys {
 
 /// The search of one group.
 struct Order<'a> {
-    operations: &'a [Operation],
+    operations: &'a [ClientOperation],
     group: &'a [usize],
     /// Sets of applied operations, with their states, from which no order continues.
     seen: HashSet<(Vec<bool>, Vec<u8>)>,
@@ -176,7 +176,7 @@ impl Order<'_> {
         let pending = |at: &usize| !carried_out[*at];
         let pending: Vec<usize> = (0..self.group.len()).filter(pending).collect();
         let operation = |at: usize| &self.operations[self.group[at]];
-        let answered = pending.iter().filter(|at| operation(**at).answer != Answer::Unknown);
+        let answered = pending.iter().filter(|at| operation(**at).answer != ClientOutcome::Unknown);
         // An operation that starts after another one's end must follow it.
         let Some(first_end) = answered.filter_map(|at| operation(*at).ended).min() else {
             return true;
@@ -225,7 +225,7 @@ impl Order<'_> {
 }
 
 /// Whether two responses are equal. Unknown revisions are equal to any.
-fn same_but_for_names(mut expected: Response, mut given: Response) -> bool {
+fn same_but_for_names(mut expected: ClientResponse, mut given: ClientResponse) -> bool {
     for response in [&mut expected, &mut given] {
         response.for_each_header(&mut |header| *header = ResponseHeader::default());
     }

@@ -11,11 +11,11 @@ use urd_proto::mvccpb::Event;
 
 use super::violations::{accuse, cut};
 use crate::checkers::Violation;
-use crate::checkers::history::{Answer, ClientRequest, Operation, key_of};
-use crate::checkers::model::Model;
+use crate::checkers::history::{ClientOperation, ClientOutcome, ClientRequest, key_of};
+use crate::checkers::model::StoreModel;
 
 pub(super) struct Unanswered<'a> {
-    operations: &'a [Operation],
+    operations: &'a [ClientOperation],
     /// The writes without a response by their start.
     writes: Vec<usize>,
     /// By revision: the writes that match it.
@@ -25,11 +25,11 @@ pub(super) struct Unanswered<'a> {
 }
 
 impl<'a> Unanswered<'a> {
-    pub(super) fn new(operations: &'a [Operation]) -> Unanswered<'a> {
+    pub(super) fn new(operations: &'a [ClientOperation]) -> Unanswered<'a> {
         let mut writes: Vec<usize> = (0..operations.len())
             .filter(|nth| {
-                let Operation { request, answer, .. } = &operations[*nth];
-                *answer == Answer::Unknown && request.may_write()
+                let ClientOperation { request, answer, .. } = &operations[*nth];
+                *answer == ClientOutcome::Unknown && request.may_write()
             })
             .collect();
         writes.sort_by_key(|nth| operations[*nth].begun);
@@ -42,7 +42,7 @@ impl<'a> Unanswered<'a> {
         revision: i64,
         events: &[Event],
         known: Option<u64>,
-        model: &Model,
+        model: &StoreModel,
     ) -> Result<(), Violation> {
         let in_time = |nth: usize| known.is_none_or(|known| self.operations[nth].begun <= known);
         let candidates: Vec<usize> = self
@@ -80,16 +80,16 @@ impl<'a> Unanswered<'a> {
     }
 
     /// An error for a revision without a write, with the most similar one.
-    fn unexplained(&self, revision: i64, events: &[Event], model: &Model) -> Violation {
+    fn unexplained(&self, revision: i64, events: &[Event], model: &StoreModel) -> Violation {
         let all = 0..self.operations.len();
         let alike: Vec<usize> = all
             .filter(|nth| makes(&self.operations[*nth], revision, events, model))
             .take(2)
             .collect();
         let why = alike.first().map(|nth| match &self.operations[*nth].answer {
-            Answer::Refused(_) => "; a refused request was carried out",
-            Answer::Done(_) => "; a write was carried out twice",
-            Answer::Unknown => "; too often, or too early, for these",
+            ClientOutcome::Refused(_) => "; a refused request was carried out",
+            ClientOutcome::Done(_) => "; a write was carried out twice",
+            ClientOutcome::Unknown => "; too often, or too early, for these",
         });
         let what = format!(
             "revision {revision} was made by nobody: {}{}",
@@ -106,7 +106,7 @@ impl<'a> Unanswered<'a> {
 }
 
 /// Whether a request has exactly these events at the state before `revision`.
-fn makes(operation: &Operation, revision: i64, events: &[Event], model: &Model) -> bool {
+fn makes(operation: &ClientOperation, revision: i64, events: &[Event], model: &StoreModel) -> bool {
     let request = &operation.request;
     // Most requests are puts of another key and need no test.
     if let ClientRequest::Put(put) = request

@@ -1,13 +1,13 @@
 //! The texts of violations, with the operations concerned.
 
 use crate::checkers::Violation;
-use crate::checkers::history::Operation;
+use crate::checkers::history::ClientOperation;
 
 /// Length of a response in a text.
 const SHOWN_CHARACTERS: usize = 600;
 
 /// A violation with its text and the operations concerned.
-pub(super) fn accuse(operations: &[Operation], concerned: &[usize], what: &str) -> Violation {
+pub(super) fn accuse(operations: &[ClientOperation], concerned: &[usize], what: &str) -> Violation {
     let mut text = what.to_owned();
     for nth in concerned {
         text.push_str(&format!("\n  operation {nth}: {}", operations[*nth]));

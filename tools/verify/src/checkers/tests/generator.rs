@@ -9,8 +9,8 @@ use urd_proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-use crate::checkers::history::{Answer, ClientRequest, Operation, Timeline};
-use crate::checkers::model::Model;
+use crate::checkers::history::{ClientOperation, ClientOutcome, ClientRequest, EventTimeline};
+use crate::checkers::model::StoreModel;
 
 /// Parameters of a history.
 #[derive(Clone, Copy, Debug)]
@@ -30,9 +30,9 @@ pub(super) const SMALL: Taste =
 pub(super) const LARGE: Taste =
     Taste { operations: 1_500, clients: 8, keys: 12, unanswered: 5, all_kinds: true };
 
-pub(super) fn history(rng: &mut Rng, taste: Taste) -> (Vec<Operation>, Timeline) {
-    let mut maker = Maker { model: Model::with_leases(), made: 0, leases: 0, taste };
-    let mut timeline = Timeline::default();
+pub(super) fn history(rng: &mut Rng, taste: Taste) -> (Vec<ClientOperation>, EventTimeline) {
+    let mut maker = Maker { model: StoreModel::with_leases(), made: 0, leases: 0, taste };
+    let mut timeline = EventTimeline::default();
     // When each client may start its next request.
     let mut free = vec![0_u64; taste.clients as usize];
     let mut operations = Vec::new();
@@ -45,9 +45,9 @@ pub(super) fn history(rng: &mut Rng, taste: Taste) -> (Vec<Operation>, Timeline)
         free[client] = ended;
         // The request is chosen when it runs, so that it fits the state.
         let request = ClientRequest::Range(RangeRequest::default());
-        let answer = Answer::Unknown;
+        let answer = ClientOutcome::Unknown;
         let client = client as u32;
-        operations.push(Operation { client, begun, ended: Some(ended), request, answer });
+        operations.push(ClientOperation { client, begun, ended: Some(ended), request, answer });
         points.push((point, nth));
     }
     points.sort_unstable();
@@ -58,7 +58,7 @@ pub(super) fn history(rng: &mut Rng, taste: Taste) -> (Vec<Operation>, Timeline)
         if lost && rng.bool() {
             // The request is lost and never runs.
             operation.ended = None;
-            operation.answer = Answer::Unknown;
+            operation.answer = ClientOutcome::Unknown;
             continue;
         }
         match maker.model.run(&operation.request) {
@@ -66,13 +66,13 @@ pub(super) fn history(rng: &mut Rng, taste: Taste) -> (Vec<Operation>, Timeline)
                 if !executed.events.is_empty() {
                     timeline.push(maker.model.revision(), executed.events).unwrap();
                 }
-                operation.answer = Answer::Done(executed.response);
+                operation.answer = ClientOutcome::Done(executed.response);
             }
-            Err(refusal) => operation.answer = Answer::Refused(refusal.to_string()),
+            Err(refusal) => operation.answer = ClientOutcome::Refused(refusal.to_string()),
         }
         if lost {
             operation.ended = None;
-            operation.answer = Answer::Unknown;
+            operation.answer = ClientOutcome::Unknown;
         }
         if taste.all_kinds && rng.u32(..40) == 0 && maker.leases > 0 {
             let events = maker.model.expire(rng.i64(1..=maker.leases));
@@ -85,7 +85,7 @@ pub(super) fn history(rng: &mut Rng, taste: Taste) -> (Vec<Operation>, Timeline)
 }
 
 struct Maker {
-    model: Model,
+    model: StoreModel,
     /// Number of values so far. Each is put once.
     made: u64,
     leases: i64,

@@ -6,16 +6,17 @@ use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, Resp
 
 use super::generator::{LARGE, SMALL, history, key};
 use crate::checkers::history::{
-    Answer, ClientRequest, FIRST_REVISION, Operation, Response, Timeline, key_of,
+    ClientOperation, ClientOutcome, ClientRequest, ClientResponse, EventTimeline, FIRST_REVISION,
+    key_of,
 };
 use crate::checkers::linearizability::{check, refusals_by_quota, search};
-use crate::checkers::model::Model;
+use crate::checkers::model::StoreModel;
 
 /// A history to change.
 struct Case {
-    operations: Vec<Operation>,
-    timeline: Timeline,
-    model: Model,
+    operations: Vec<ClientOperation>,
+    timeline: EventTimeline,
+    model: StoreModel,
     rng: Rng,
 }
 
@@ -24,7 +25,7 @@ impl Case {
     fn new(seed: u64) -> Case {
         let mut rng = Rng::with_seed(seed);
         let (operations, timeline) = history(&mut rng, SMALL);
-        let model = Model::of(&timeline);
+        let model = StoreModel::of(&timeline);
         let mut case = Case { operations, timeline, model, rng };
         for nth in 0..SMALL.keys {
             case.add_read(key(nth));
@@ -32,24 +33,24 @@ impl Case {
         case
     }
 
-    fn add(&mut self, request: ClientRequest, answer: Answer) {
+    fn add(&mut self, request: ClientRequest, answer: ClientOutcome) {
         // Operations without a response count too, as later ones see their changes.
         let last = self.operations.iter().map(|one| one.begun.max(one.ended.unwrap_or(0))).max();
         let begun = last.unwrap_or(0) + 100;
         let ended = Some(begun + 10);
-        self.operations.push(Operation { client: 99, begun, ended, request, answer });
+        self.operations.push(ClientOperation { client: 99, begun, ended, request, answer });
     }
 
     fn add_read(&mut self, key: Bytes) {
         let request = ClientRequest::Range(RangeRequest { key, ..RangeRequest::default() });
         let executed = self.model.execute(&request).unwrap();
-        self.add(request, Answer::Done(executed.response));
+        self.add(request, ClientOutcome::Done(executed.response));
     }
 
     /// A random operation for which `wanted` returns something.
     fn pick<T>(
         &mut self,
-        mut wanted: impl FnMut(&Case, usize, &Operation) -> Option<T>,
+        mut wanted: impl FnMut(&Case, usize, &ClientOperation) -> Option<T>,
     ) -> Option<(usize, T)> {
         let mut order: Vec<usize> = (0..self.operations.len()).collect();
         self.rng.shuffle(&mut order);
@@ -58,7 +59,7 @@ impl Case {
     }
 
     /// The position of a random operation that is wanted.
-    fn pick_position(&mut self, is_wanted: impl Fn(&Operation) -> bool) -> Option<usize> {
+    fn pick_position(&mut self, is_wanted: impl Fn(&ClientOperation) -> bool) -> Option<usize> {
         let mut order: Vec<usize> = (0..self.operations.len()).collect();
         self.rng.shuffle(&mut order);
         order.into_iter().find(|nth| is_wanted(&self.operations[*nth]))
@@ -80,8 +81,8 @@ impl Case {
     }
 }
 
-fn set_revision(operation: &mut Operation, revision: i64) {
-    if let Answer::Done(response) = &mut operation.answer {
+fn set_revision(operation: &mut ClientOperation, revision: i64) {
+    if let ClientOutcome::Done(response) = &mut operation.answer {
         response.for_each_header(&mut |header| {
             *header = ResponseHeader { revision, ..ResponseHeader::default() };
         });
@@ -143,12 +144,13 @@ fn stale_reads_are_found() {
                 };
                 let before = put.key == range.key && write.ended? < read.begun;
                 let old = case.model.execute_at(revision - 1, &read.request).ok()?;
-                let held = matches!(&old.response, Response::Range(old) if !old.kvs.is_empty());
+                let held =
+                    matches!(&old.response, ClientResponse::Range(old) if !old.kvs.is_empty());
                 if before && held { Some(old.response) } else { None }
             })
         });
         let Some((nth, old)) = picked else { return false };
-        case.operations[nth].answer = Answer::Done(old);
+        case.operations[nth].answer = ClientOutcome::Done(old);
         true
     });
 }
@@ -162,7 +164,7 @@ fn lost_writes_are_found() {
             put.value = "lost".into();
         }
         let answer = case.model.execute(&request).unwrap().response;
-        case.add(request, Answer::Done(answer));
+        case.add(request, ClientOutcome::Done(answer));
         case.add_read(key);
         true
     });
@@ -184,19 +186,19 @@ fn repeated_writes_are_found() {
 fn applied_writes_with_an_error_are_found() {
     both_object("a refused request was carried out", |case| {
         let Some((nth, ..)) = case.pick_last_put() else { return false };
-        case.operations[nth].answer = Answer::Refused("etcdserver: no leader".into());
+        case.operations[nth].answer = ClientOutcome::Refused("etcdserver: no leader".into());
         true
     });
 }
 
 #[test]
 fn wrong_refusals_by_a_quota_are_found() {
-    let refused = |request| Operation {
+    let refused = |request| ClientOperation {
         client: 0,
         begun: 1,
         ended: Some(2),
         request,
-        answer: Answer::Refused("etcdserver: mvcc: database space exceeded".into()),
+        answer: ClientOutcome::Refused("etcdserver: mvcc: database space exceeded".into()),
     };
     let check = |request| refusals_by_quota(&[refused(request)]);
     assert!(check(ClientRequest::Put(PutRequest::default())).is_ok());
@@ -208,12 +210,13 @@ fn wrong_refusals_by_a_quota_are_found() {
 fn wrong_previous_values_are_found() {
     both_object("the answer is wrong", |case| {
         let picked = case.pick(|_, _, operation| match operation.response()? {
-            Response::Put(response) => response.prev_kv.clone(),
+            ClientResponse::Put(response) => response.prev_kv.clone(),
             _ => None,
         });
         let Some((nth, mut kv)) = picked else { return false };
         kv.value = "never put".into();
-        if let Answer::Done(Response::Put(response)) = &mut case.operations[nth].answer {
+        if let ClientOutcome::Done(ClientResponse::Put(response)) = &mut case.operations[nth].answer
+        {
             response.prev_kv = Some(kv);
         }
         true
@@ -232,13 +235,13 @@ fn wrong_revisions_are_found() {
 #[test]
 fn real_time_inversions_are_found() {
     both_object("", |case| {
-        let put_key = |operation: &Operation| match &operation.request {
+        let put_key = |operation: &ClientOperation| match &operation.request {
             ClientRequest::Put(put) if operation.revision().is_some() => Some(put.key.clone()),
             _ => None,
         };
         let picked = case.pick(|case, _, one| {
             let key = put_key(one)?;
-            let after = |other: &Operation| Some(other.begun) > one.ended;
+            let after = |other: &ClientOperation| Some(other.begun) > one.ended;
             case.operations
                 .iter()
                 .position(|other| after(other) && put_key(other) == Some(key.clone()))
@@ -258,11 +261,12 @@ fn real_time_inversions_are_found() {
 fn wrong_branches_are_found() {
     both_object("the answer is wrong", |case| {
         let picked = case.pick(|_, _, operation| match operation.response()? {
-            Response::Txn(response) => Some(response.succeeded),
+            ClientResponse::Txn(response) => Some(response.succeeded),
             _ => None,
         });
         let Some((nth, succeeded)) = picked else { return false };
-        if let Answer::Done(Response::Txn(response)) = &mut case.operations[nth].answer {
+        if let ClientOutcome::Done(ClientResponse::Txn(response)) = &mut case.operations[nth].answer
+        {
             response.succeeded = !succeeded;
         }
         true
@@ -273,16 +277,18 @@ fn wrong_branches_are_found() {
 fn wrong_counts_of_deletions_are_found() {
     both_object("", |case| {
         let picked = case.pick(|_, _, operation| match operation.response()? {
-            Response::DeleteRange(response) => Some(response.deleted),
+            ClientResponse::DeleteRange(response) => Some(response.deleted),
             _ => None,
         });
         let Some((nth, deleted)) = picked else { return false };
         // The response may be that of another deletion.
-        let unknown = |operation: &Operation| operation.answer == Answer::Unknown;
+        let unknown = |operation: &ClientOperation| operation.answer == ClientOutcome::Unknown;
         if case.operations.iter().any(unknown) {
             return false;
         }
-        if let Answer::Done(Response::DeleteRange(response)) = &mut case.operations[nth].answer {
+        if let ClientOutcome::Done(ClientResponse::DeleteRange(response)) =
+            &mut case.operations[nth].answer
+        {
             response.deleted = 1 - deleted;
         }
         true
@@ -295,7 +301,7 @@ fn check_objects(text: &str, spoil: impl Fn(&mut Case) -> bool) {
     for seed in 0..100 {
         let mut rng = Rng::with_seed(seed);
         let (operations, timeline) = history(&mut rng, LARGE);
-        let mut case = Case { model: Model::of(&timeline), operations, timeline, rng };
+        let mut case = Case { model: StoreModel::of(&timeline), operations, timeline, rng };
         check(&case.operations, &case.timeline).expect("it is not spoiled yet");
         if !spoil(&mut case) {
             continue;
@@ -317,7 +323,7 @@ fn serializable_reads_of_the_future_are_found() {
         let last = case.timeline.last();
         let maker = case.operations.iter().find(|operation| {
             operation.revision() == Some(last)
-                && operation.response().is_some_and(Response::says_it_wrote)
+                && operation.response().is_some_and(ClientResponse::says_it_wrote)
         });
         let Some(begun) = maker.map(|maker| maker.begun) else { return false };
         let picked = case.pick_position(|read| {
@@ -327,7 +333,7 @@ fn serializable_reads_of_the_future_are_found() {
         });
         let Some(nth) = picked else { return false };
         let Ok(executed) = case.model.execute(&case.operations[nth].request) else { return false };
-        case.operations[nth].answer = Answer::Done(executed.response);
+        case.operations[nth].answer = ClientOutcome::Done(executed.response);
         true
     });
 }
@@ -338,7 +344,7 @@ fn serializable_reads_may_be_old_but_not_wrong() {
     for seed in 0..10 {
         let mut rng = Rng::with_seed(seed);
         let (mut operations, timeline) = history(&mut rng, LARGE);
-        let model = Model::of(&timeline);
+        let model = StoreModel::of(&timeline);
         for operation in &mut operations {
             let Some(revision) = operation.revision() else { continue };
             let at = rng.i64(FIRST_REVISION..=revision);
@@ -346,7 +352,7 @@ fn serializable_reads_may_be_old_but_not_wrong() {
                 continue;
             }
             let Ok(executed) = model.execute_at(at, &operation.request) else { continue };
-            operation.answer = Answer::Done(executed.response);
+            operation.answer = ClientOutcome::Done(executed.response);
             old += 1;
         }
         check(&operations, &timeline).unwrap_or_else(|violation| panic!("{seed}: {violation}"));
@@ -354,13 +360,15 @@ fn serializable_reads_may_be_old_but_not_wrong() {
     assert!(old > 100, "only {old}");
     check_objects("the answer is wrong", |case| {
         let picked = case.pick_position(|read| match (&read.request, read.response()) {
-            (ClientRequest::Range(range), Some(Response::Range(response))) => {
+            (ClientRequest::Range(range), Some(ClientResponse::Range(response))) => {
                 range.serializable && !response.kvs.is_empty()
             }
             _ => false,
         });
         let Some(nth) = picked else { return false };
-        if let Answer::Done(Response::Range(response)) = &mut case.operations[nth].answer {
+        if let ClientOutcome::Done(ClientResponse::Range(response)) =
+            &mut case.operations[nth].answer
+        {
             response.kvs[0].version += 1;
         }
         true
@@ -396,7 +404,7 @@ fn reads_of_compacted_revisions_are_found() {
         let range = RangeRequest { key, revision: compacted - 1, ..RangeRequest::default() };
         let request = ClientRequest::Range(range);
         let executed = case.model.execute(&request).unwrap();
-        case.add(request, Answer::Done(executed.response));
+        case.add(request, ClientOutcome::Done(executed.response));
         true
     });
 }

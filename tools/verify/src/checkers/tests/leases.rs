@@ -2,19 +2,19 @@
 
 use urd_proto::etcdserverpb::PutRequest;
 
-use crate::checkers::history::{ClientRequest, Timeline};
+use crate::checkers::history::{ClientRequest, EventTimeline};
 use crate::checkers::leases::{LeaseRecord, check};
-use crate::checkers::model::Model;
+use crate::checkers::model::StoreModel;
 
 const SECOND: u64 = 1_000_000_000;
 
 #[test]
 fn early_ends_are_found() {
-    let mut model = Model::new();
+    let mut model = StoreModel::new();
     let put = PutRequest { key: "a".into(), lease: 7, ..PutRequest::default() };
     let put = model.run(&ClientRequest::Put(put)).unwrap().events;
     let end = model.expire(7);
-    let timeline = Timeline::new([(2, put), (3, end)]).unwrap();
+    let timeline = EventTimeline::new([(2, put), (3, end)]).unwrap();
     let record =
         LeaseRecord { id: 7, renewals: vec![(SECOND, 5), (3 * SECOND, 5)], revoked: false };
     let at = |seen: u64| move |revision| if revision == 3 { Some(seen) } else { None };

@@ -7,9 +7,9 @@ use urd_proto::etcdserverpb::{
     RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
 
-use crate::checkers::execute::{Executed, Refusal, State};
-use crate::checkers::history::{ClientRequest, Response, Timeline};
-use crate::checkers::model::Model;
+use crate::checkers::execute::{Executed, ModelRefusal, ModelState};
+use crate::checkers::history::{ClientRequest, ClientResponse, EventTimeline};
+use crate::checkers::model::StoreModel;
 
 fn put(key: &str, value: &str) -> PutRequest {
     let key = Bytes::from(key.to_owned());
@@ -21,9 +21,9 @@ fn all() -> RangeRequest {
     RangeRequest { key: "a".into(), range_end: Bytes::from_static(&[0]), ..RangeRequest::default() }
 }
 
-fn range(model: &Model, request: RangeRequest) -> RangeResponse {
+fn range(model: &StoreModel, request: RangeRequest) -> RangeResponse {
     match model.execute(&ClientRequest::Range(request)).unwrap().response {
-        Response::Range(response) => response,
+        ClientResponse::Range(response) => response,
         other => panic!("{other:?}"),
     }
 }
@@ -32,13 +32,13 @@ fn keys(response: &RangeResponse) -> Vec<&[u8]> {
     response.kvs.iter().map(|kv| &kv.key[..]).collect()
 }
 
-fn run(model: &mut Model, request: ClientRequest) -> Executed {
+fn run(model: &mut StoreModel, request: ClientRequest) -> Executed {
     model.run(&request).unwrap()
 }
 
 /// a = 3, b = 2 (put twice), c = 1.
-fn three() -> Model {
-    let mut model = Model::with_leases();
+fn three() -> StoreModel {
+    let mut model = StoreModel::with_leases();
     for (key, value) in [("a", "3"), ("b", "9"), ("c", "1"), ("b", "2")] {
         run(&mut model, ClientRequest::Put(put(key, value)));
     }
@@ -99,9 +99,9 @@ fn operations_of_a_transaction_share_a_revision_and_see_each_other() {
     };
     let executed = run(&mut model, ClientRequest::Txn(txn));
     assert_eq!((executed.events.len(), model.revision()), (2, 6));
-    let Response::Txn(response) = executed.response else { panic!("a txn's response") };
+    let ClientResponse::Txn(response) = executed.response else { panic!("a txn's response") };
     let mut kvs = Vec::new();
-    Response::Txn(response).for_each_key_value(&mut |kv| kvs.push(kv.clone()));
+    ClientResponse::Txn(response).for_each_key_value(&mut |kv| kvs.push(kv.clone()));
     assert_eq!(kvs.iter().map(|kv| kv.mod_revision).collect::<Vec<_>>(), [6, 5, 4, 6]);
 }
 
@@ -109,10 +109,10 @@ fn operations_of_a_transaction_share_a_revision_and_see_each_other() {
 fn leases_delete_their_keys() {
     let mut model = three();
     let with = |key: &str, lease| ClientRequest::Put(PutRequest { lease, ..put(key, "leased") });
-    assert_eq!(model.run(&with("a", 7)), Err(Refusal::LeaseNotFound));
+    assert_eq!(model.run(&with("a", 7)), Err(ModelRefusal::LeaseNotFound));
     let grant = ClientRequest::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 9 });
     run(&mut model, grant.clone());
-    assert_eq!(model.run(&grant), Err(Refusal::LeaseExists));
+    assert_eq!(model.run(&grant), Err(ModelRefusal::LeaseExists));
     run(&mut model, with("b", 7));
     run(&mut model, with("a", 7));
     run(&mut model, with("x", 7));
@@ -123,7 +123,7 @@ fn leases_delete_their_keys() {
     let deleted: Vec<_> =
         executed.events.iter().map(|event| event.kv.clone().unwrap().key).collect();
     assert_eq!(deleted, ["a", "b"]);
-    assert_eq!(model.run(&with("a", 7)), Err(Refusal::LeaseNotFound));
+    assert_eq!(model.run(&with("a", 7)), Err(ModelRefusal::LeaseNotFound));
     assert!(!model.is_attached(7, model.revision()) && model.is_attached(7, 7));
 }
 
@@ -132,25 +132,25 @@ fn errors_are_those_of_etcd() {
     let mut model = three();
     let compact =
         |revision| ClientRequest::Compaction(CompactionRequest { revision, physical: false });
-    assert_eq!(model.run(&compact(6)), Err(Refusal::FutureRevision));
+    assert_eq!(model.run(&compact(6)), Err(ModelRefusal::FutureRevision));
     run(&mut model, compact(4));
-    assert_eq!(model.run(&compact(4)), Err(Refusal::Compacted));
+    assert_eq!(model.run(&compact(4)), Err(ModelRefusal::Compacted));
     let at = |revision| ClientRequest::Range(RangeRequest { revision, ..all() });
-    assert_eq!(model.execute(&at(3)), Err(Refusal::Compacted));
-    assert_eq!(model.execute(&at(6)), Err(Refusal::FutureRevision));
+    assert_eq!(model.execute(&at(3)), Err(ModelRefusal::Compacted));
+    assert_eq!(model.execute(&at(6)), Err(ModelRefusal::FutureRevision));
     assert!(model.execute(&at(4)).is_ok());
     let ignore = ClientRequest::Put(PutRequest { ignore_value: true, ..put("none", "") });
-    assert_eq!(model.run(&ignore), Err(Refusal::KeyNotFound));
+    assert_eq!(model.run(&ignore), Err(ModelRefusal::KeyNotFound));
 }
 
 #[test]
 fn timelines_have_no_gaps() {
     let mut model = three();
-    let event = |model: &mut Model| run(model, ClientRequest::Put(put("a", "x"))).events;
+    let event = |model: &mut StoreModel| run(model, ClientRequest::Put(put("a", "x"))).events;
     let sixth = event(&mut model);
     let seventh = event(&mut model);
-    assert!(Timeline::new([(6, sixth.clone())]).is_err(), "it does not begin at 2");
-    assert!(Timeline::new([(2, sixth.clone())]).is_err(), "the event is another revision's");
-    assert!(Timeline::new([(2, Vec::new())]).is_err());
-    assert!(Timeline::of_events(sixth.into_iter().chain(seventh)).is_err());
+    assert!(EventTimeline::new([(6, sixth.clone())]).is_err(), "it does not begin at 2");
+    assert!(EventTimeline::new([(2, sixth.clone())]).is_err(), "the event is another revision's");
+    assert!(EventTimeline::new([(2, Vec::new())]).is_err());
+    assert!(EventTimeline::of_events(sixth.into_iter().chain(seventh)).is_err());
 }

@@ -9,13 +9,13 @@ use urd_proto::mvccpb::event::EventType;
 
 use super::generator::{LARGE, history, key};
 use crate::checkers::Violation;
-use crate::checkers::history::{Timeline, in_range, key_of, revision_of};
+use crate::checkers::history::{EventTimeline, in_range, key_of, revision_of};
 use crate::checkers::watching::{
-    Truth, WatchRecord, atomic, bookmarkable, check, filtered, is_create_right, ordered,
+    ExpectedEvents, WatchRecord, atomic, bookmarkable, check, filtered, is_create_right, ordered,
     prev_kv_right, reliable, resumable, unique,
 };
 
-fn timeline() -> Timeline {
+fn timeline() -> EventTimeline {
     history(&mut Rng::with_seed(5), LARGE).1
 }
 
@@ -25,7 +25,7 @@ fn response(revision: i64, events: Vec<Event>) -> (u64, WatchResponse) {
 }
 
 /// The responses of a correct server, with some revisions each and progress notifications in between.
-fn served(timeline: &Timeline, mut record: WatchRecord, rng: &mut Rng) -> WatchRecord {
+fn served(timeline: &EventTimeline, mut record: WatchRecord, rng: &mut Rng) -> WatchRecord {
     let mut events = Vec::new();
     for (revision, made) in timeline.since(record.start_revision) {
         let filter = |event: &Event| match event.r#type() {
@@ -65,7 +65,7 @@ fn everything() -> WatchRecord {
 #[test]
 fn valid_watches_pass() {
     let timeline = timeline();
-    let truth = Truth::new(&timeline, 0);
+    let truth = ExpectedEvents::new(&timeline, 0);
     let mut rng = Rng::with_seed(1);
     let mut records = vec![served(&timeline, everything(), &mut rng)];
     for _ in 0..50 {
@@ -100,11 +100,11 @@ fn valid_watches_pass() {
 /// Changes a watch on all keys. Returns the error that its check finds.
 fn spoiled(
     spoil: impl FnOnce(&mut WatchRecord),
-    validator: impl FnOnce(&WatchRecord, &Truth<'_>) -> Result<(), Violation>,
+    validator: impl FnOnce(&WatchRecord, &ExpectedEvents<'_>) -> Result<(), Violation>,
     text: &str,
 ) {
     let timeline = timeline();
-    let truth = Truth::new(&timeline, 0);
+    let truth = ExpectedEvents::new(&timeline, 0);
     let mut record = served(&timeline, everything(), &mut Rng::with_seed(2));
     validator_of_all(&record, &truth);
     spoil(&mut record);
@@ -113,7 +113,7 @@ fn spoiled(
     check([&record], &truth).expect_err("it was spoiled");
 }
 
-fn validator_of_all(record: &WatchRecord, truth: &Truth<'_>) {
+fn validator_of_all(record: &WatchRecord, truth: &ExpectedEvents<'_>) {
     check([record], truth).expect("it was not spoiled yet");
 }
 
@@ -170,7 +170,7 @@ fn split_revisions_are_found() {
     split(&mut record);
     let first = find_txn(&served(&timeline, everything(), &mut Rng::with_seed(2))).0;
     record.responses[first].1.fragment = true;
-    check([&record], &Truth::new(&timeline, 0)).expect("fragments were asked for");
+    check([&record], &ExpectedEvents::new(&timeline, 0)).expect("fragments were asked for");
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn wrong_previous_values_are_found() {
     let timeline = timeline();
     let mut record = served(&timeline, everything(), &mut Rng::with_seed(2));
     missing(&mut record);
-    let compacted = Truth::new(&timeline, timeline.last());
+    let compacted = ExpectedEvents::new(&timeline, timeline.last());
     prev_kv_right(&record, &compacted).expect("it was compacted");
 }
 

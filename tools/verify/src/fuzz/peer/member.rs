@@ -6,14 +6,14 @@ use bytes::Bytes;
 use futures_lite::future::block_on;
 use raft::eraftpb::{Message, MessageType};
 use urd_base::ids::{Index, MemberId, Term};
-use urd_member::raft::{Driver, Fatal, Flow, Options, Output, Write};
+use urd_member::raft::{Driver, DriverOptions, DriverOutput, Fatal, Flow, PendingLogWrite};
 use urd_store::Store;
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_wal::Log;
 use urd_wal::disk::memory::MemoryDisk;
 
-use super::piece::{Piece, local};
-use crate::fuzz::{Outcome, samples};
+use super::piece::{SentFrame, local};
+use crate::fuzz::{FuzzOutcome, samples};
 
 const BLOCK: u32 = 4096;
 const SEGMENT_BYTES: u32 = 64 << 10;
@@ -23,13 +23,13 @@ const REQUEST_TICKS: u64 = 30;
 const TURNS_MAX: usize = 10_000;
 
 /// The member has ended.
-pub(super) struct Ended;
+pub(super) struct MemberEnded;
 
-pub(super) struct Member {
+pub(super) struct FuzzedMember {
     id: u64,
     driver: Driver<MemoryDisk, u64, u64>,
     disk: MemoryDisk,
-    writes: VecDeque<Write>,
+    writes: VecDeque<PendingLogWrite>,
     pub(super) holds_writes: bool,
     /// Messages that the member has sent.
     sent: Vec<Message>,
@@ -39,7 +39,7 @@ pub(super) struct Member {
     has_snapshot: bool,
 }
 
-impl Member {
+impl FuzzedMember {
     /// Creates an initial member that has applied `commands`.
     pub(super) fn new(id: u64, commands: &[Command]) -> Self {
         Self::begin(id, |store| {
@@ -57,11 +57,11 @@ impl Member {
 
     fn begin(id: u64, with: impl FnOnce(&mut Store)) -> Self {
         let disk = MemoryDisk::new(BLOCK);
-        let options = urd_wal::Options { segment_bytes: SEGMENT_BYTES, salt: id };
+        let options = urd_wal::LogOptions { segment_bytes: SEGMENT_BYTES, salt: id };
         let (log, recovered) = block_on(Log::open(disk.clone(), options)).expect("a fresh log");
         let mut store = Store::new();
         with(&mut store);
-        let options = Options {
+        let options = DriverOptions {
             member: MemberId(id),
             election_ticks: ELECTION_TICKS,
             pre_vote: true,
@@ -95,7 +95,11 @@ impl Member {
     }
 
     /// Handles a raft message like the log shard.
-    pub(super) fn step(&mut self, message: Message, outcome: &mut Outcome) -> Result<(), Ended> {
+    pub(super) fn step(
+        &mut self,
+        message: Message,
+        outcome: &mut FuzzOutcome,
+    ) -> Result<(), MemberEnded> {
         outcome.once(&format!("{:?}", message.get_msg_type()));
         let bytes = message.entries.iter().map(|entry| entry.data.len() + entry.context.len());
         if !message.entries.is_empty()
@@ -164,8 +168,8 @@ impl Member {
     pub(super) fn take_snapshot(
         &mut self,
         message: Message,
-        outcome: &mut Outcome,
-    ) -> Result<(), Ended> {
+        outcome: &mut FuzzOutcome,
+    ) -> Result<(), MemberEnded> {
         let metadata = message.get_snapshot().get_metadata();
         let index = Index(metadata.index);
         let term = Term(metadata.term);
@@ -190,7 +194,7 @@ impl Member {
     }
 
     /// Runs the driver until it is idle. Completes its writes unless `holds_writes` is set.
-    pub(super) fn work(&mut self, outcome: &mut Outcome) -> Result<(), Ended> {
+    pub(super) fn work(&mut self, outcome: &mut FuzzOutcome) -> Result<(), MemberEnded> {
         for _ in 0..TURNS_MAX {
             if let Some(prepare) = self.driver.log().prepare() {
                 let prepared = block_on(prepare.run());
@@ -216,7 +220,7 @@ impl Member {
         true
     }
 
-    fn carry_out(&mut self, output: Output<u64, u64>) {
+    fn carry_out(&mut self, output: DriverOutput<u64, u64>) {
         self.sent.extend(output.messages);
         for (message, _) in output.snapshots {
             // There is no receiver.
@@ -231,7 +235,7 @@ impl Member {
         }
     }
 
-    pub(super) fn describe(&mut self, outcome: &mut Outcome) {
+    pub(super) fn describe(&mut self, outcome: &mut FuzzOutcome) {
         let role = match self.driver.node().leader() {
             Some(leader) if leader.0 == self.id => "leads",
             Some(_) => "follows",
@@ -245,33 +249,33 @@ impl Member {
     }
 }
 
-fn end(result: Result<(), Fatal>, outcome: &mut Outcome) -> Result<(), Ended> {
+fn end(result: Result<(), Fatal>, outcome: &mut FuzzOutcome) -> Result<(), MemberEnded> {
     result.map_err(|fatal| {
         outcome.add_word("FATAL");
         outcome.text(&fatal);
-        Ended
+        MemberEnded
     })
 }
 
 /// A cluster of three members. Records the messages to member 1 and the events there.
 struct Group {
-    members: Vec<Member>,
-    recorded: Vec<Piece>,
+    members: Vec<FuzzedMember>,
+    recorded: Vec<SentFrame>,
 }
 
 impl Group {
     fn new() -> Self {
-        let members = (1..=3).map(|id| Member::new(id, &[])).collect();
+        let members = (1..=3).map(|id| FuzzedMember::new(id, &[])).collect();
         Self { members, recorded: Vec::new() }
     }
 
-    fn member(&mut self, id: u64) -> &mut Member {
+    fn member(&mut self, id: u64) -> &mut FuzzedMember {
         &mut self.members[id as usize - 1]
     }
 
     fn tick(&mut self, id: u64) {
         if id == 1 {
-            self.recorded.push(Piece::ticks(1));
+            self.recorded.push(SentFrame::ticks(1));
         }
         self.member(id).tick();
         self.deliver();
@@ -280,7 +284,7 @@ impl Group {
     /// Causes an event at a member.
     fn happen(&mut self, id: u64, kind: u8) {
         if id == 1 {
-            self.recorded.push(Piece::happening(kind, b"\x02"));
+            self.recorded.push(SentFrame::happening(kind, b"\x02"));
         }
         let member = self.member(id);
         match kind {
@@ -297,7 +301,7 @@ impl Group {
 
     /// Delivers all messages.
     fn deliver(&mut self) {
-        let mut outcome = Outcome::default();
+        let mut outcome = FuzzOutcome::default();
         loop {
             let mut messages = Vec::new();
             for member in &mut self.members {
@@ -309,7 +313,7 @@ impl Group {
             }
             for message in messages {
                 if message.to == 1 {
-                    self.recorded.push(Piece::message(&message));
+                    self.recorded.push(SentFrame::message(&message));
                 }
                 let to = (message.to as usize).checked_sub(1);
                 if let Some(member) = to.and_then(|to| self.members.get_mut(to)) {
@@ -324,7 +328,7 @@ impl Group {
 }
 
 /// Returns recorded inputs.
-pub(super) fn conversations() -> Vec<Vec<Piece>> {
+pub(super) fn conversations() -> Vec<Vec<SentFrame>> {
     let mut all = Vec::new();
     for first in 1..=3 {
         let mut group = Group::new();

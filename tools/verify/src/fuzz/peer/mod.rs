@@ -15,15 +15,15 @@ use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use urd_api::member_report::MemberReport;
 use urd_base::ids::MemberId;
-use urd_member::peer_request::{HistoryHash, Kind, PeerRequest, PeerResponse};
+use urd_member::peer_request::{HistoryHash, PeerRequest, PeerRequestKind, PeerResponse};
 use urd_peer::probe::{self, Received};
 use urd_server::admission::wire;
 use urd_server::start::member_list::{self, MemberList};
 
-use self::member::Member;
-use self::piece::{OWN, Piece, any_type, local};
-use super::target::Target;
-use super::{Outcome, mutate, samples};
+use self::member::FuzzedMember;
+use self::piece::{OWN, SentFrame, any_type, local};
+use super::target::FuzzTarget;
+use super::{FuzzOutcome, mutate, samples};
 
 const PIECE_HEAD_BYTES: usize = 3;
 /// Maximum number of ticks of one ping.
@@ -33,16 +33,16 @@ const LAST_TICKS: usize = 30;
 /// Further pieces are ignored.
 const PIECES_MAX: usize = 96;
 
-pub struct Peer {
+pub struct PeerTarget {
     seeds: Vec<Vec<u8>>,
 }
 
-impl Peer {
+impl PeerTarget {
     /// Records the messages of simulated clusters.
     pub fn new() -> Self {
         let mut seeds = member::conversations();
-        let join = |pieces: &Vec<Piece>| {
-            let joins = Piece::happening(local::JOIN, b"");
+        let join = |pieces: &Vec<SentFrame>| {
+            let joins = SentFrame::happening(local::JOIN, b"");
             std::iter::once(joins).chain(pieces.iter().cloned()).collect()
         };
         seeds.extend(seeds.iter().map(join).collect::<Vec<_>>());
@@ -50,7 +50,7 @@ impl Peer {
     }
 }
 
-impl Target for Peer {
+impl FuzzTarget for PeerTarget {
     fn name(&self) -> &'static str {
         "peer"
     }
@@ -90,10 +90,11 @@ impl Target for Peer {
         *input = encode(&pieces);
     }
 
-    fn run(&self, input: &[u8]) -> Outcome {
-        let mut outcome = Outcome::default();
-        let joins = decode(input).first().is_some_and(Piece::joins);
-        let mut member = if joins { Member::joining(OWN.0) } else { Member::new(OWN.0, &[]) };
+    fn run(&self, input: &[u8]) -> FuzzOutcome {
+        let mut outcome = FuzzOutcome::default();
+        let joins = decode(input).first().is_some_and(SentFrame::joins);
+        let mut member =
+            if joins { FuzzedMember::joining(OWN.0) } else { FuzzedMember::new(OWN.0, &[]) };
         let mut rest = input;
         for _ in 0..PIECES_MAX {
             let Some((from, bytes)) = next_piece(&mut rest) else { break };
@@ -104,7 +105,7 @@ impl Target for Peer {
                 }
             }
             if let Some(malformed) = malformed {
-                let mut part = Outcome::default();
+                let mut part = FuzzOutcome::default();
                 part.text(&malformed);
                 outcome.part(&part);
             }
@@ -123,11 +124,11 @@ impl Target for Peer {
 
 /// Passes a frame to the member. Fails if the member has ended.
 fn take(
-    member: &mut Member,
+    member: &mut FuzzedMember,
     from: MemberId,
     received: Received,
-    outcome: &mut Outcome,
-) -> Result<(), member::Ended> {
+    outcome: &mut FuzzOutcome,
+) -> Result<(), member::MemberEnded> {
     match received {
         Received::Message(message) => member.step(message, outcome)?,
         Received::Ping(body) => {
@@ -158,33 +159,39 @@ fn take(
 }
 
 /// Decodes a request or response that is not part of raft.
-fn ask(kind: u8, body: Bytes, outcome: &mut Outcome) {
-    let decoded = match Kind::from_byte(kind) {
-        Some(kind @ (Kind::Leases | Kind::ChangeMembers | Kind::Repair)) => {
+fn ask(kind: u8, body: Bytes, outcome: &mut FuzzOutcome) {
+    let decoded = match PeerRequestKind::from_byte(kind) {
+        Some(
+            kind @ (PeerRequestKind::Leases
+            | PeerRequestKind::ChangeMembers
+            | PeerRequestKind::Repair),
+        ) => {
             PeerRequest::decode(kind, body.clone()).is_some()
                 || PeerResponse::decode(kind, body).is_some()
         }
-        Some(Kind::Hash) => HistoryHash::decode(&body).is_some(),
-        Some(Kind::Report) => MemberReport::decode(body).is_ok(),
-        Some(Kind::Members) => member_list::is_request(&body) || MemberList::decode(&body).is_ok(),
-        Some(Kind::Admission) => {
+        Some(PeerRequestKind::Hash) => HistoryHash::decode(&body).is_some(),
+        Some(PeerRequestKind::Report) => MemberReport::decode(body).is_ok(),
+        Some(PeerRequestKind::Members) => {
+            member_list::is_request(&body) || MemberList::decode(&body).is_ok()
+        }
+        Some(PeerRequestKind::Admission) => {
             wire::decode_request(&body).is_ok() || wire::decode_response(&body).is_ok()
         }
-        Some(Kind::Differs | Kind::Rejoin) | None => false,
+        Some(PeerRequestKind::Differs | PeerRequestKind::Rejoin) | None => false,
     };
     outcome.once(if decoded { "understood" } else { "not-understood" });
 }
 
 /// Returns a random event at the member.
-fn happening(random: &mut Rng) -> Piece {
+fn happening(random: &mut Rng) -> SentFrame {
     match random.u8(..10) {
-        0..4 => Piece::ticks(random.u8(..24)),
-        _ => Piece::happening(random.u8(local::PUT..=local::JOIN), &[random.u8(..4)]),
+        0..4 => SentFrame::ticks(random.u8(..24)),
+        _ => SentFrame::happening(random.u8(local::PUT..=local::JOIN), &[random.u8(..4)]),
     }
 }
 
 /// Returns a random raft message with small numbers.
-fn made_up(random: &mut Rng) -> Piece {
+fn made_up(random: &mut Rng) -> SentFrame {
     let mut message = Message::default();
     message.set_msg_type(any_type(random));
     message.from = random.u64(2..4);
@@ -209,13 +216,13 @@ fn made_up(random: &mut Rng) -> Piece {
         }
         message.mut_entries().push(entry);
     }
-    let mut piece = Piece::message(&message);
+    let mut piece = SentFrame::message(&message);
     if message.get_msg_type() == MessageType::MsgSnapshot {
         let metadata = message.mut_snapshot().mut_metadata();
         metadata.index = random.u64(..20);
         metadata.term = random.u64(..5);
         metadata.mut_conf_state().voters = vec![1, 2, 3];
-        piece = Piece::message(&message);
+        piece = SentFrame::message(&message);
         piece.kind = if random.bool() { probe::SNAPSHOT } else { probe::MESSAGE };
     }
     piece
@@ -230,19 +237,19 @@ fn next_piece<'a>(bytes: &mut &'a [u8]) -> Option<(MemberId, &'a [u8])> {
 }
 
 /// Decodes an input as if each piece was one frame.
-fn decode(mut bytes: &[u8]) -> Vec<Piece> {
+fn decode(mut bytes: &[u8]) -> Vec<SentFrame> {
     let mut pieces = Vec::new();
     while let Some((from, frame)) = next_piece(&mut bytes) {
         if let Some((head, body)) = frame.split_first_chunk::<{ probe::HEAD_BYTES }>() {
-            pieces.push(Piece { from: from.0, kind: head[4], body: body.to_vec() });
+            pieces.push(SentFrame { from: from.0, kind: head[4], body: body.to_vec() });
         }
     }
     pieces
 }
 
-fn encode(pieces: &[Piece]) -> Vec<u8> {
+fn encode(pieces: &[SentFrame]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for Piece { from, kind, body } in pieces {
+    for SentFrame { from, kind, body } in pieces {
         let body = &body[..body.len().min(usize::from(u16::MAX) - probe::HEAD_BYTES)];
         let frame = probe::frame(*kind, body).unwrap_or_default();
         bytes.push(u8::try_from(from % 2).unwrap_or(0));

@@ -30,13 +30,13 @@ pub mod local {
 
 /// A decoded piece: the sender and a frame.
 #[derive(Clone, Debug)]
-pub(super) struct Piece {
+pub(super) struct SentFrame {
     pub(super) from: u64,
     pub(super) kind: u8,
     pub(super) body: Vec<u8>,
 }
 
-impl Piece {
+impl SentFrame {
     pub(super) fn message(message: &Message) -> Self {
         let body = message.write_to_bytes().expect("invariant: it has all its fields");
         Self { from: message.from, kind: probe::MESSAGE, body }

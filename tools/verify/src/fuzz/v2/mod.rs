@@ -20,17 +20,17 @@ use bytes::Bytes;
 use fastrand::Rng;
 use http::Method;
 use serde_json::Value;
-use urd_api::node::{State, Tasks};
+use urd_api::node::{StateAccess, Tasks};
 use urd_net::http1_probe::{self, Client};
 use urd_rpc::{Body, Call, Scope, Service};
 use urd_store::command::Command;
 
 use self::request::RequestParts;
-use self::responses::{Head, Reader, Received};
-use self::step::{STEPS_MAX, Step, encode, state, steps, who};
-use super::node::Member;
-use super::target::Target;
-use super::{Outcome, mutate};
+use self::responses::{Head, ResponseParser, ResponsePiece};
+use self::step::{InputStep, STEPS_MAX, encode, state, steps, who};
+use super::node::RaftlessMember;
+use super::target::FuzzTarget;
+use super::{FuzzOutcome, mutate};
 
 /// Maximum size of a body, low enough for inputs to reach it.
 const BODY_BYTES_MAX: usize = 8192;
@@ -38,19 +38,19 @@ const CONNECTIONS: usize = 4;
 /// Words of an error that are part of the outcome. Later ones can be names from the request.
 const WORDS: usize = 2;
 
-pub struct V2 {
+pub struct V2Target {
     /// Commands that were applied before, by [`state`].
     states: Vec<Vec<Command>>,
 }
 
-impl V2 {
+impl V2Target {
     /// Prepares all states.
     pub fn new() -> Self {
         Self { states: (0..state::ALL).map(seeds::commands).collect() }
     }
 }
 
-impl Target for V2 {
+impl FuzzTarget for V2Target {
     fn name(&self) -> &'static str {
         "v2"
     }
@@ -82,10 +82,10 @@ impl Target for V2 {
         *input = encode(first, &steps);
     }
 
-    fn run(&self, input: &[u8]) -> Outcome {
-        let mut outcome = Outcome::default();
+    fn run(&self, input: &[u8]) -> FuzzOutcome {
+        let mut outcome = FuzzOutcome::default();
         let (&first, rest) = input.split_first().unwrap_or((&0, &[]));
-        let member = Member::with(&self.states[usize::from(first % state::ALL)]);
+        let member = RaftlessMember::with(&self.states[usize::from(first % state::ALL)]);
         let mut connections: [Option<Connection>; CONNECTIONS] = Default::default();
         for step in steps(rest).into_iter().take(STEPS_MAX) {
             if step.who & who::TIME != 0 {
@@ -115,7 +115,7 @@ impl Target for V2 {
     }
 }
 
-fn change(step: &mut Step, others: &[Step], random: &mut Rng) {
+fn change(step: &mut InputStep, others: &[InputStep], random: &mut Rng) {
     let other = others.get(random.usize(..others.len().max(1))).map_or(&[][..], |it| &it.bytes);
     match (random.u8(..12), RequestParts::parse(&step.bytes)) {
         (0, _) => {
@@ -143,14 +143,14 @@ struct Connection {
     client: Client,
     has_ended: Rc<Cell<bool>>,
     methods: Rc<RefCell<VecDeque<Method>>>,
-    reader: Reader,
+    reader: ResponseParser,
     /// The response that is being read.
     response: Option<Response>,
 }
 
 /// Serves one connection, and saves the methods of its requests.
 struct Front {
-    member: Rc<Member>,
+    member: Rc<RaftlessMember>,
     methods: Rc<RefCell<VecDeque<Method>>>,
 }
 
@@ -162,7 +162,7 @@ impl Service for Front {
     async fn http(
         self: &Rc<Self>,
         scope: Scope,
-        client: &Rc<urd_rpc::Client>,
+        client: &Rc<urd_rpc::ClientInfo>,
         request: http::Request<Bytes>,
     ) -> http::Response<Body> {
         self.methods.borrow_mut().push_back(request.method().clone());
@@ -171,7 +171,7 @@ impl Service for Front {
 }
 
 impl Connection {
-    fn open(member: &Rc<Member>) -> Self {
+    fn open(member: &Rc<RaftlessMember>) -> Self {
         let client = Client::default();
         let methods = Rc::default();
         let front = Rc::new(Front { member: Rc::clone(member), methods: Rc::clone(&methods) });
@@ -182,23 +182,23 @@ impl Connection {
             served.await;
             ended.set(true);
         });
-        Self { client, has_ended, methods, reader: Reader::default(), response: None }
+        Self { client, has_ended, methods, reader: ResponseParser::default(), response: None }
     }
 
-    fn read(&mut self, member: &Member, outcome: &mut Outcome) {
+    fn read(&mut self, member: &RaftlessMember, outcome: &mut FuzzOutcome) {
         let methods = &self.methods;
         let received = self.reader.read(&self.client.take(), || methods.borrow_mut().pop_front());
         for received in received {
             match received {
-                Received::Head(head) => {
+                ResponsePiece::Head(head) => {
                     head.check(member.published().view.v2_index());
                     self.response = Some(Response::new(head));
                 }
-                Received::Piece(piece) => {
+                ResponsePiece::Piece(piece) => {
                     let response = self.response.as_mut().expect("a head before the body");
                     response.read(&piece);
                 }
-                Received::End => {
+                ResponsePiece::End => {
                     let response = self.response.take().expect("a head before the end");
                     outcome.part(&response.part);
                 }
@@ -215,12 +215,12 @@ struct Response {
     head: Head,
     /// The index of the last event.
     index: u64,
-    part: Outcome,
+    part: FuzzOutcome,
 }
 
 impl Response {
     fn new(head: Head) -> Self {
-        let mut part = Outcome::default();
+        let mut part = FuzzOutcome::default();
         part.add_word(head.method.as_ref().map_or("?", |method| method.as_str()));
         part.add_word(&head.status.to_string());
         Self { head, index: 0, part }
@@ -273,19 +273,19 @@ mod tests {
     use super::*;
 
     fn run(state: u8, steps: &[(u8, &str)]) -> String {
-        let steps: Vec<Step> = steps
+        let steps: Vec<InputStep> = steps
             .iter()
-            .map(|(who, text)| Step { who: *who, bytes: text.as_bytes().to_vec() })
+            .map(|(who, text)| InputStep { who: *who, bytes: text.as_bytes().to_vec() })
             .collect();
-        V2::new().run(&encode(state, &steps)).to_string()
+        V2Target::new().run(&encode(state, &steps)).to_string()
     }
 
     #[test]
     fn inputs_are_steps() {
         let steps = [
-            Step { who: 1, bytes: b"GET".to_vec() },
-            Step { who: who::TIME, bytes: vec![2, 1] },
-            Step { who: 0, bytes: Vec::new() },
+            InputStep { who: 1, bytes: b"GET".to_vec() },
+            InputStep { who: who::TIME, bytes: vec![2, 1] },
+            InputStep { who: 0, bytes: Vec::new() },
         ];
         let bytes = encode(5, &steps);
         let read = self::steps(&bytes[1..]);

@@ -77,7 +77,7 @@ impl Head {
 
 /// A part of a response.
 #[derive(Clone, Debug)]
-pub(super) enum Received {
+pub(super) enum ResponsePiece {
     Head(Head),
     /// The body, or a part of it.
     Piece(Vec<u8>),
@@ -89,7 +89,7 @@ const HEAD_END: &[u8] = b"\r\n\r\n";
 const LINE_END: &[u8] = b"\r\n";
 
 #[derive(Debug, Default)]
-pub(super) struct Reader {
+pub(super) struct ResponseParser {
     unread: Vec<u8>,
     /// The length of the current body.
     length: Option<Length>,
@@ -97,14 +97,14 @@ pub(super) struct Reader {
     is_lost: bool,
 }
 
-impl Reader {
+impl ResponseParser {
     /// Adds `bytes` and returns the complete parts. `method` returns the method of the next request that the service
     /// received.
     pub(super) fn read(
         &mut self,
         bytes: &[u8],
         mut method: impl FnMut() -> Option<Method>,
-    ) -> Vec<Received> {
+    ) -> Vec<ResponsePiece> {
         self.unread.extend_from_slice(bytes);
         let mut received = Vec::new();
         while !self.is_lost {
@@ -118,7 +118,7 @@ impl Reader {
                     // Without the method it is unknown whether the response has a body.
                     self.is_lost = head.method.is_none() && head.length != Length::Bytes(0);
                     self.length = Some(head.length);
-                    received.push(Received::Head(head));
+                    received.push(ResponsePiece::Head(head));
                 }
                 Some(Length::Bytes(length)) => {
                     if self.unread.len() < length {
@@ -126,24 +126,24 @@ impl Reader {
                     }
                     let body: Vec<u8> = self.unread.drain(..length).collect();
                     if !body.is_empty() {
-                        received.push(Received::Piece(body));
+                        received.push(ResponsePiece::Piece(body));
                     }
                     self.length = None;
-                    received.push(Received::End);
+                    received.push(ResponsePiece::End);
                 }
                 Some(Length::Chunks) => {
                     let Some(chunk) = self.take_chunk() else { break };
                     if chunk.is_empty() {
                         self.length = None;
-                        received.push(Received::End);
+                        received.push(ResponsePiece::End);
                     } else {
-                        received.push(Received::Piece(chunk));
+                        received.push(ResponsePiece::Piece(chunk));
                     }
                 }
                 Some(Length::Endless) => {
                     let piece = std::mem::take(&mut self.unread);
                     if !piece.is_empty() {
-                        received.push(Received::Piece(piece));
+                        received.push(ResponsePiece::Piece(piece));
                     }
                     break;
                 }
@@ -201,14 +201,16 @@ mod tests {
                      HTTP/1.0 200 OK\r\n\r\n[2]";
         for size in [1, 7, wire.len()] {
             let mut methods = [Method::PUT, Method::HEAD, Method::GET, Method::GET].into_iter();
-            let mut reader = Reader::default();
+            let mut reader = ResponseParser::default();
             let mut said = String::new();
             for bytes in wire.chunks(size) {
                 for received in reader.read(bytes, || methods.next()) {
                     match received {
-                        Received::Head(head) => said.push_str(head.method.unwrap().as_str()),
-                        Received::Piece(piece) => said.push_str(str::from_utf8(&piece).unwrap()),
-                        Received::End => said.push('.'),
+                        ResponsePiece::Head(head) => said.push_str(head.method.unwrap().as_str()),
+                        ResponsePiece::Piece(piece) => {
+                            said.push_str(str::from_utf8(&piece).unwrap())
+                        }
+                        ResponsePiece::End => said.push('.'),
                     }
                 }
             }

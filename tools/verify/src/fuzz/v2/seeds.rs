@@ -7,7 +7,7 @@ use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, V2Request};
 
 use super::dictionary::AUTHORIZATIONS;
 use super::request::RequestParts;
-use super::step::{Step, encode, state, who};
+use super::step::{InputStep, encode, state, who};
 
 const FORM: &str = "application/x-www-form-urlencoded";
 const JSON: &str = "application/json";
@@ -139,7 +139,7 @@ pub(super) fn request(random: &mut Rng) -> Vec<u8> {
 /// Returns inputs with single requests and with sequences of them.
 pub(super) fn all() -> Vec<Vec<u8>> {
     let groups = [KEYS, WATCHES, MEMBERS, AUTH];
-    let step = |who: u8| move |request: &Sent| Step { who, bytes: sent(request) };
+    let step = |who: u8| move |request: &Sent| InputStep { who, bytes: sent(request) };
     let mut seeds = Vec::new();
     for request in groups.into_iter().flatten() {
         let is_judged = AUTH.contains(request);
@@ -148,8 +148,8 @@ pub(super) fn all() -> Vec<Vec<u8>> {
     for group in groups {
         seeds.push(encode(0, &group.iter().map(step(0)).collect::<Vec<_>>()));
     }
-    let time = Step { who: who::TIME, bytes: vec![100, 0] };
-    let mut waits: Vec<Step> =
+    let time = InputStep { who: who::TIME, bytes: vec![100, 0] };
+    let mut waits: Vec<InputStep> =
         WATCHES.iter().zip(1..).map(|(request, connection)| step(connection)(request)).collect();
     waits.extend(KEYS.iter().map(step(0)));
     waits.push(time);
@@ -163,7 +163,8 @@ pub(super) fn all() -> Vec<Vec<u8>> {
     let first = sent(&KEYS[0]);
     let second = sent(&KEYS[1]);
     let wire = [&first[..], &second[..]].concat();
-    let pieces = wire.chunks(wire.len() / 3).map(|bytes| Step { who: 0, bytes: bytes.to_vec() });
+    let pieces =
+        wire.chunks(wire.len() / 3).map(|bytes| InputStep { who: 0, bytes: bytes.to_vec() });
     seeds.push(encode(0, &pieces.collect::<Vec<_>>()));
     let chunked = "PUT /v2/keys/a HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nTransfer-Encoding: chunked\r\n\
                    Content-Type: application/x-www-form-urlencoded\r\n\r\n7\r\nvalue=x\r\n0\r\n\r\n";
@@ -171,7 +172,7 @@ pub(super) fn all() -> Vec<Vec<u8>> {
     for text in [chunked, old] {
         seeds.push(encode(
             0,
-            &[Step { who: 0, bytes: text.as_bytes().to_vec() }, step(1)(&KEYS[7])],
+            &[InputStep { who: 0, bytes: text.as_bytes().to_vec() }, step(1)(&KEYS[7])],
         ));
     }
     seeds

@@ -23,32 +23,32 @@ pub(super) mod who {
 
 /// A decoded step.
 #[derive(Clone, Debug)]
-pub(super) struct Step {
+pub(super) struct InputStep {
     pub(super) who: u8,
     pub(super) bytes: Vec<u8>,
 }
 
-impl Step {
+impl InputStep {
     /// The seconds of a step that advances the time.
     pub(super) fn seconds(&self) -> u16 {
         self.bytes.first_chunk().map_or(1, |seconds| u16::from_le_bytes(*seconds))
     }
 }
 
-pub(super) fn steps(mut bytes: &[u8]) -> Vec<Step> {
+pub(super) fn steps(mut bytes: &[u8]) -> Vec<InputStep> {
     let mut steps = Vec::new();
     while let Some((&[who, low, high], rest)) = bytes.split_first_chunk::<STEP_HEAD_BYTES>() {
         let length = usize::from(u16::from_le_bytes([low, high])).min(rest.len());
         let (sent, rest) = rest.split_at(length);
-        steps.push(Step { who, bytes: sent.to_vec() });
+        steps.push(InputStep { who, bytes: sent.to_vec() });
         bytes = rest;
     }
     steps
 }
 
-pub(super) fn encode(state: u8, steps: &[Step]) -> Vec<u8> {
+pub(super) fn encode(state: u8, steps: &[InputStep]) -> Vec<u8> {
     let mut bytes = vec![state];
-    for Step { who, bytes: sent } in steps {
+    for InputStep { who, bytes: sent } in steps {
         let length = u16::try_from(sent.len()).unwrap_or(u16::MAX);
         bytes.push(*who);
         bytes.extend_from_slice(&length.to_le_bytes());

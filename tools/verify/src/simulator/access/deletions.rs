@@ -13,7 +13,7 @@ use urd_proto::mvccpb::event::EventType;
 use urd_store::auth::Caller;
 use urd_store::command::Command;
 
-use super::model::{Model, is_in};
+use super::model::{AccessModel, is_in};
 
 /// Why an entry may have deleted keys.
 enum Cause {
@@ -25,7 +25,7 @@ enum Cause {
     Revocation {
         lease: i64,
         caller: Option<Caller>,
-        model: Box<Model>,
+        model: Box<AccessModel>,
     },
     /// All keys of an expired lease.
     Expiry {
@@ -77,7 +77,7 @@ impl Deletions {
         index: u64,
         command: &Command,
         caller: Option<&Caller>,
-        model: &Model,
+        model: &AccessModel,
         is_allowed: bool,
     ) {
         let mut ranges = Vec::new();
@@ -152,8 +152,8 @@ mod tests {
     use super::*;
 
     /// The user `ann` may write `k1`.
-    fn model() -> Model {
-        let mut model = Model::new();
+    fn model() -> AccessModel {
+        let mut model = AccessModel::new();
         model.is_enabled = true;
         model.users.insert("ann".to_owned(), ["red".to_owned()].into());
         let permission = ((Bytes::from("k1"), Bytes::new()), Type::Write.into());

@@ -11,7 +11,7 @@ use urd_store::command::Command;
 
 /// Users and roles after an entry.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Model {
+pub(super) struct AccessModel {
     pub(super) is_enabled: bool,
     pub(super) revision: u64,
     /// Users with their roles.
@@ -20,7 +20,7 @@ pub(super) struct Model {
     pub(super) roles: BTreeMap<String, BTreeMap<(Bytes, Bytes), i32>>,
 }
 
-impl Model {
+impl AccessModel {
     pub(super) fn new() -> Self {
         let users = BTreeMap::new();
         let roles = BTreeMap::new();

@@ -7,54 +7,54 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use urd_base::ids::{Index, Term};
-use urd_formats::archive::Status;
-use urd_formats::archive::catalogue::{Moment, Piece};
-use urd_formats::archive::uploader::{Applied, Seen, Settings, Uploader};
+use urd_formats::archive::ArchiveStatus;
+use urd_formats::archive::catalogue::{ArchiveFile, Moment};
+use urd_formats::archive::uploader::{AppliedRecord, Uploader, UploaderInput, UploaderSettings};
 
 use super::canary::Canary;
 use super::memory::MemoryBucket;
 
 /// Drop it to kill the process between two steps. Step it at least every few simulated seconds: the checkers expect that it
 /// notices a lost object within a minute.
-pub struct Agent {
+pub struct UploadAgent {
     uploader: Uploader,
-    status: Arc<Status>,
+    status: Arc<ArchiveStatus>,
     needed_at_start: Index,
-    entries: Vec<Applied>,
+    entries: Vec<AppliedRecord>,
     requests_left: Rc<Cell<Option<u32>>>,
     canary: Option<Canary>,
 }
 
-impl Agent {
+impl UploadAgent {
     /// `keys` represents `--archive-recipient`: 0 for none, and any other number for a set of keys.
     pub fn start(
         bucket: &MemoryBucket,
-        settings: Settings,
+        settings: UploaderSettings,
         keys: u32,
         canary: Option<Canary>,
     ) -> Self {
         let connection = bucket.connect(keys, canary);
         let requests_left = Rc::clone(&connection.requests_left);
-        let status = Arc::new(Status::default());
+        let status = Arc::new(ArchiveStatus::default());
         let needed_at_start = Uploader::needed_at_start(settings.progress.as_ref());
         let uploader = Uploader::new(settings, Box::new(connection), Arc::clone(&status));
         Self { uploader, status, needed_at_start, entries: Vec::new(), requests_left, canary }
     }
 
-    /// The first entry that the member's log should keep, and that a start should pass to [`Agent::applied`].
+    /// The first entry that the member's log should keep, and that a start should pass to [`UploadAgent::applied`].
     pub fn needed(&self) -> Index {
         self.progress().map_or(self.needed_at_start, |progress| progress.end.index)
     }
 
-    /// Queues an applied entry for the next step. The arguments are those of [`Applied::new`].
+    /// Queues an applied entry for the next step. The arguments are those of [`AppliedRecord::new`].
     pub fn applied(&mut self, moment: Moment, term: Term, proposal: &[u8], batch: Bytes) {
         let is_ignored = self.canary == Some(Canary::IgnoresProposals) && !proposal.is_empty();
         let proposal = if is_ignored { &[0; 8][..] } else { proposal };
-        self.entries.push(Applied::new(moment, term, proposal, batch));
+        self.entries.push(AppliedRecord::new(moment, term, proposal, batch));
     }
 
     /// Runs one step. True while a base is partly uploaded.
-    pub fn step(&mut self, seen: &Seen) -> bool {
+    pub fn step(&mut self, seen: &UploaderInput) -> bool {
         self.uploader.step(seen, std::mem::take(&mut self.entries))
     }
 
@@ -63,13 +63,13 @@ impl Agent {
         self.requests_left.set(Some(requests));
     }
 
-    /// The value of [`Settings::progress`] that the member's directory keeps after a step.
-    pub fn progress(&self) -> Option<Piece> {
+    /// The value of [`UploaderSettings::progress`] that the member's directory keeps after a step.
+    pub fn progress(&self) -> Option<ArchiveFile> {
         self.uploader.progress().copied()
     }
 
     /// The file that the metrics call restorable. `None` while they report a failure, or no revision.
-    pub fn claim(&self) -> Option<Piece> {
+    pub fn claim(&self) -> Option<ArchiveFile> {
         let claim = self.uploader.restorable().copied();
         let revision = claim.map_or(0, |piece| piece.end.revision.0);
         assert_eq!(

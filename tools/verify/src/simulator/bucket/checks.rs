@@ -1,4 +1,4 @@
-//! The checkers. They restore from the bucket, and compare the results with the [`Truth`].
+//! The checkers. They restore from the bucket, and compare the results with the [`DigestGraph`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,15 +6,15 @@ use std::fmt;
 use bytes::Bytes;
 use fastrand::Rng;
 use futures_lite::future::block_on;
-use urd_formats::archive::Source;
-use urd_formats::archive::catalogue::{Catalogue, Piece, Span, Target};
+use urd_formats::archive::ArchiveSource;
+use urd_formats::archive::catalogue::{ArchiveFile, Catalogue, RestorableSpan, RestoreTarget};
 use urd_formats::archive::restore::{RestoreError, plan, replay};
 use urd_wal::disk::memory::MemoryDisk;
 
-use super::agent::Agent;
+use super::agent::UploadAgent;
 use super::canary::Canary;
-use super::memory::{File, MemoryBucket};
-use super::truth::{State, Truth};
+use super::memory::{BucketFile, MemoryBucket};
+use super::truth::{DataDigest, DigestGraph};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Checker {
@@ -55,22 +55,22 @@ impl fmt::Display for Violation {
 type Fingerprint = Vec<usize>;
 
 #[derive(Default)]
-pub struct Checks {
-    pub truth: Truth,
+pub struct ArchiveChecks {
+    pub truth: DigestGraph,
     /// The results of earlier restores. Each keeps its files alive, so that their addresses are not used again.
-    restored: BTreeMap<Fingerprint, (State, Vec<Bytes>)>,
+    restored: BTreeMap<Fingerprint, (DataDigest, Vec<Bytes>)>,
     /// The claims that were restored while [`MemoryBucket::forgotten`] was `forgotten`.
-    claims: Vec<(Piece, State)>,
+    claims: Vec<(ArchiveFile, DataDigest)>,
     forgotten: u64,
 }
 
-impl Checks {
+impl ArchiveChecks {
     /// Call it after each step of an agent, also after the step in which it was killed. `own` is its member's newest state.
     pub fn after_step(
         &mut self,
         bucket: &MemoryBucket,
-        agent: &Agent,
-        own: State,
+        agent: &UploadAgent,
+        own: DataDigest,
     ) -> Result<(), Violation> {
         self.check_last_copies(bucket)?;
         let Some(claim) = agent.claim() else { return Ok(()) };
@@ -90,9 +90,9 @@ impl Checks {
     ) -> Result<(), Violation> {
         let files = bucket.files();
         let Some((piece, _)) = rng.choice(&files).cloned() else { return Ok(()) };
-        self.restore(&Source::in_memory(files.clone()), Target::Newest)?;
-        let source = Source::in_memory(files).with_timeline(Some(piece.series.to_string()));
-        self.restore(&source, Target::Time(piece.end.time)).map(drop)
+        self.restore(&ArchiveSource::in_memory(files.clone()), RestoreTarget::Newest)?;
+        let source = ArchiveSource::in_memory(files).with_timeline(Some(piece.series.to_string()));
+        self.restore(&source, RestoreTarget::Time(piece.end.time)).map(drop)
     }
 
     /// Number of different restores so far.
@@ -100,7 +100,11 @@ impl Checks {
         self.restored.len()
     }
 
-    fn restore_claim(&mut self, bucket: &MemoryBucket, claim: &Piece) -> Result<State, Violation> {
+    fn restore_claim(
+        &mut self,
+        bucket: &MemoryBucket,
+        claim: &ArchiveFile,
+    ) -> Result<DataDigest, Violation> {
         if self.forgotten != bucket.forgotten() {
             self.forgotten = bucket.forgotten();
             self.claims.clear();
@@ -142,12 +146,16 @@ impl Checks {
     }
 
     /// The state after `piece`. `None` if a file is missing.
-    fn restore_up_to(&mut self, files: &[File], piece: &Piece) -> Result<Option<State>, Violation> {
-        let own: Vec<File> =
+    fn restore_up_to(
+        &mut self,
+        files: &[BucketFile],
+        piece: &ArchiveFile,
+    ) -> Result<Option<DataDigest>, Violation> {
+        let own: Vec<BucketFile> =
             files.iter().filter(|(it, _)| it.series == piece.series).cloned().collect();
         let name = format!("{}-{}", piece.series, piece.link);
-        let source = Source::in_memory(own.clone()).with_timeline(Some(name));
-        let Ok((base, logs)) = plan(&source, Target::Newest) else { return Ok(None) };
+        let source = ArchiveSource::in_memory(own.clone()).with_timeline(Some(name));
+        let Ok((base, logs)) = plan(&source, RestoreTarget::Newest) else { return Ok(None) };
         let used = [base]
             .into_iter()
             .chain(logs)
@@ -157,16 +165,20 @@ impl Checks {
         if let Some((state, _)) = self.restored.get(&fingerprint) {
             return Ok(Some(*state));
         }
-        let state = self.restore(&source, Target::Newest)?;
+        let state = self.restore(&source, RestoreTarget::Newest)?;
         self.restored.extend(state.map(|state| (fingerprint, (state, contents))));
         Ok(state)
     }
 
     /// Every restore of the checkers comes here. `None` if it reports that the archive lacks `target`.
-    fn restore(&self, source: &Source, target: Target) -> Result<Option<State>, Violation> {
+    fn restore(
+        &self,
+        source: &ArchiveSource,
+        target: RestoreTarget,
+    ) -> Result<Option<DataDigest>, Violation> {
         let violation = |what| Err(Violation { checker: Checker::Restore, what });
         let state = match block_on(replay(source, target, MemoryDisk::new(512))) {
-            Ok(restored) => State::of(&restored.store.view()),
+            Ok(restored) => DataDigest::of(&restored.store.view()),
             Err(RestoreError::NotArchived(_)) => return Ok(None),
             Err(error) => return violation(format!("{target:?} fails: {error}")),
         };
@@ -180,7 +192,7 @@ impl Checks {
     }
 }
 
-fn ends(files: &[File]) -> Vec<Piece> {
+fn ends(files: &[BucketFile]) -> Vec<ArchiveFile> {
     let catalogue: Catalogue = files.iter().map(|(piece, _)| *piece).collect();
-    catalogue.spans().iter().map(Span::newest).collect()
+    catalogue.spans().iter().map(RestorableSpan::newest).collect()
 }

@@ -5,23 +5,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use fastrand::Rng;
 use futures_lite::future::block_on;
-use urd_base::history::{History, LogId, Origin, Timeline};
+use urd_base::history::{ClusterHistory, LogId, Origin, Timeline};
 use urd_base::ids::{Revision, Term};
-use urd_formats::archive::Time;
-use urd_formats::archive::catalogue::{Moment, Piece};
-use urd_formats::archive::uploader::Role;
+use urd_formats::archive::UtcTime;
+use urd_formats::archive::catalogue::{ArchiveFile, Moment};
+use urd_formats::archive::uploader::UploaderRole;
 use urd_proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserDeleteRequest, Member as Record, PutRequest,
 };
 use urd_store::auth::AuthRequest;
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::history::Identify;
-use urd_store::storage::Import;
+use urd_store::storage::SnapshotImport;
 use urd_store::{Store, View};
 use urd_wal::disk::memory::MemoryDisk;
 
-use super::agent::Agent;
-use super::truth::{State, Truth};
+use super::agent::UploadAgent;
+use super::truth::{DataDigest, DigestGraph};
 
 /// A committed entry, with the store after it.
 #[derive(Clone)]
@@ -29,22 +29,22 @@ pub(super) struct Entry {
     proposal: Vec<u8>,
     batch: Bytes,
     pub(super) view: View,
-    pub(super) state: State,
+    pub(super) state: DataDigest,
 }
 
-/// A member's data directory. Entries are counted by their places in [`Cluster::entries`].
+/// A member's data directory. Entries are counted by their places in [`ArchivedCluster::entries`].
 #[derive(Clone, Copy)]
 pub(super) struct Directory {
     pub(super) applied: usize,
     /// The first entry that the log has.
     pub(super) first: usize,
-    pub(super) progress: Option<Piece>,
+    pub(super) progress: Option<ArchiveFile>,
 }
 
-pub(super) struct Member {
+pub(super) struct ArchivedMember {
     pub(super) directory: Directory,
     /// `None` while the member is down.
-    pub(super) agent: Option<Agent>,
+    pub(super) agent: Option<UploadAgent>,
     /// Until then the member is cut off, and believes that it still leads.
     pub(super) deposed_until: Duration,
     /// Milliseconds by which its clock is ahead.
@@ -67,11 +67,11 @@ impl Backup {
     }
 }
 
-pub(super) struct Cluster {
+pub(super) struct ArchivedCluster {
     store: Store,
     /// The first one only has the cluster's first state, and is in no log.
     pub(super) entries: Vec<Entry>,
-    pub(super) members: Vec<Member>,
+    pub(super) members: Vec<ArchivedMember>,
     pub(super) leader: Option<usize>,
     /// The random part of the ids of proposals. It changes with the leader.
     start_id: u64,
@@ -84,7 +84,7 @@ fn records(members: usize) -> Vec<Record> {
 /// A store with the data of `view`.
 pub(super) fn revive(view: &View) -> Store {
     let mut export = view.export();
-    let mut import = Import::new(MemoryDisk::new(512));
+    let mut import = SnapshotImport::new(MemoryDisk::new(512));
     while let Some(chunk) = export.next_chunk().expect("the view is sound") {
         import = block_on(import.write(&chunk)).expect("the disk works");
     }
@@ -100,9 +100,9 @@ fn found(store: &mut Store, rng: &mut Rng) {
     store.found(LogId { origin, timeline, is_late: false });
 }
 
-impl Cluster {
+impl ArchivedCluster {
     /// An empty cluster. One in four is like those of an earlier release, and has no history yet.
-    pub(super) fn empty(members: usize, truth: &mut Truth, rng: &mut Rng) -> Self {
+    pub(super) fn empty(members: usize, truth: &mut DigestGraph, rng: &mut Rng) -> Self {
         let mut store = Store::new();
         store.bootstrap(&records(members));
         if rng.u8(..4) > 0 {
@@ -115,7 +115,7 @@ impl Cluster {
     pub(super) fn restored(
         mut store: Store,
         members: usize,
-        truth: &mut Truth,
+        truth: &mut DigestGraph,
         rng: &mut Rng,
     ) -> Self {
         store.begin_cluster(&records(members));
@@ -123,7 +123,7 @@ impl Cluster {
         Self::of_store(store, members, truth)
     }
 
-    fn of_store(mut store: Store, members: usize, truth: &mut Truth) -> Self {
+    fn of_store(mut store: Store, members: usize, truth: &mut DigestGraph) -> Self {
         let view = store.publish();
         let state = truth.record(None, &view);
         let entries = vec![Entry { proposal: Vec::new(), batch: Bytes::new(), view, state }];
@@ -137,8 +137,12 @@ impl Cluster {
     }
 
     fn new(store: Store, Backup { entries, directories }: Backup) -> Self {
-        let member =
-            |directory| Member { directory, agent: None, deposed_until: Duration::ZERO, skew: 0 };
+        let member = |directory| ArchivedMember {
+            directory,
+            agent: None,
+            deposed_until: Duration::ZERO,
+            skew: 0,
+        };
         let members = directories.into_iter().map(member).collect();
         Self { store, entries, members, leader: None, start_id: 0 }
     }
@@ -152,7 +156,7 @@ impl Cluster {
         self.entries.len() - 1
     }
 
-    fn commit(&mut self, term: Term, command: Option<Command>, truth: &mut Truth) {
+    fn commit(&mut self, term: Term, command: Option<Command>, truth: &mut DigestGraph) {
         let index = self.store.applied().next();
         let mut proposal = Vec::new();
         let mut builder = BatchBuilder::default();
@@ -168,14 +172,14 @@ impl Cluster {
     }
 
     /// Begins the next term. Without a `leader`, the cluster runs without its archive.
-    pub(super) fn elect(&mut self, leader: Option<usize>, truth: &mut Truth, rng: &mut Rng) {
+    pub(super) fn elect(&mut self, leader: Option<usize>, truth: &mut DigestGraph, rng: &mut Rng) {
         self.leader = leader;
         self.start_id = rng.u64(..);
         self.commit(Term(self.store.term().0 + 1), None, truth);
     }
 
     /// Commits one of a few requests, so that different clusters often have equal entries. Changes of users raise no revision.
-    pub(super) fn write(&mut self, truth: &mut Truth, rng: &mut Rng) {
+    pub(super) fn write(&mut self, truth: &mut DigestGraph, rng: &mut Rng) {
         let name = ["a", "b"][rng.usize(..2)];
         let command = match rng.u8(..6) {
             0 => Command::Auth(AuthRequest::UserAdd(AuthUserAddRequest {
@@ -195,10 +199,12 @@ impl Cluster {
     }
 
     /// Changes the history by an entry, as after an upgrade, or when a standby takes over.
-    pub(super) fn identify(&mut self, truth: &mut Truth, rng: &mut Rng) {
+    pub(super) fn identify(&mut self, truth: &mut DigestGraph, rng: &mut Rng) {
         let current = self.store.members().history().cloned();
-        let mut next =
-            History::new(Origin::from_random(rng.u64(..)), Timeline::from_random(rng.u64(..)));
+        let mut next = ClusterHistory::new(
+            Origin::from_random(rng.u64(..)),
+            Timeline::from_random(rng.u64(..)),
+        );
         if current.is_some() {
             next =
                 next.branch(Timeline::from_random(rng.u64(..)), self.store.applied(), Revision(1));
@@ -208,7 +214,7 @@ impl Cluster {
     }
 
     /// Passes the entry at `place` to the uploader of `member`.
-    pub(super) fn pass(&mut self, member: usize, place: usize, time: Time) {
+    pub(super) fn pass(&mut self, member: usize, place: usize, time: UtcTime) {
         let Entry { proposal, batch, view, .. } = &self.entries[place];
         let moment = Moment { index: view.applied(), revision: view.revision(), time };
         if let Some(agent) = &mut self.members[member].agent {
@@ -216,14 +222,14 @@ impl Cluster {
         }
     }
 
-    pub(super) fn role(&self, member: usize, now: Duration) -> Role {
-        let Member { directory, deposed_until, .. } = &self.members[member];
+    pub(super) fn role(&self, member: usize, now: Duration) -> UploaderRole {
+        let ArchivedMember { directory, deposed_until, .. } = &self.members[member];
         let has_term = self.entries[directory.applied].view.term() == self.store.term();
         match self.leader {
-            _ if now < *deposed_until => Role::Leader,
-            Some(leader) if has_term && leader == member => Role::Leader,
-            Some(_) if has_term => Role::Follower,
-            _ => Role::Unsettled,
+            _ if now < *deposed_until => UploaderRole::Leader,
+            Some(leader) if has_term && leader == member => UploaderRole::Leader,
+            Some(_) if has_term => UploaderRole::Follower,
+            _ => UploaderRole::Unsettled,
         }
     }
 }

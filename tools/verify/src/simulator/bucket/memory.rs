@@ -9,18 +9,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use fastrand::Rng;
 use urd_formats::archive::Error;
-use urd_formats::archive::catalogue::Piece;
-use urd_formats::archive::uploader::{Scope, Sent, Storage, Transfer};
+use urd_formats::archive::catalogue::ArchiveFile;
+use urd_formats::archive::uploader::{
+    ArchiveStorage, FileTransfer, ListingScope, TransferProgress,
+};
 
 use super::canary::Canary;
-use super::report::Report;
+use super::report::BucketReport;
 
 /// How long a member may take to notice that an object is gone.
 const NOTICE: Duration = Duration::from_secs(60);
 
 /// The bucket's present faults.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Faults {
+pub struct BucketFaults {
     /// The share of requests that fail. Half of those that change the bucket have had their effect.
     pub failure_percent: u8,
     pub is_down: bool,
@@ -30,17 +32,17 @@ pub struct Faults {
 }
 
 /// An object with the description in its name.
-pub type File = (Piece, Bytes);
+pub type BucketFile = (ArchiveFile, Bytes);
 
 struct Object {
-    file: File,
+    file: BucketFile,
     created: Duration,
     writer: u64,
 }
 
 /// An object that the bucket no longer has.
 struct Gone {
-    file: File,
+    file: BucketFile,
     time: Duration,
     /// Whether the bucket has lost it. Otherwise a member has removed it.
     is_lost: bool,
@@ -49,18 +51,18 @@ struct Gone {
 struct Inner {
     rng: Rng,
     now: Duration,
-    faults: Faults,
+    faults: BucketFaults,
     objects: BTreeMap<String, Object>,
     /// The objects that went within the last [`NOTICE`].
     gone: Vec<Gone>,
     /// Number of objects that went before that.
     forgotten: u64,
     /// The objects that members have removed or overwritten since the last check.
-    destroyed: Vec<File>,
+    destroyed: Vec<BucketFile>,
     /// All objects that the bucket has lost, for a planted bug.
-    lost: Vec<Piece>,
+    lost: Vec<ArchiveFile>,
     connections: u64,
-    report: Report,
+    report: BucketReport,
 }
 
 /// The bucket. Clones share it.
@@ -76,14 +78,14 @@ impl MemoryBucket {
         let inner = Inner {
             rng: Rng::with_seed(seed),
             now: Duration::ZERO,
-            faults: Faults::default(),
+            faults: BucketFaults::default(),
             objects: BTreeMap::new(),
             gone: Vec::new(),
             forgotten: 0,
             destroyed: Vec::new(),
             lost: Vec::new(),
             connections: 0,
-            report: Report::default(),
+            report: BucketReport::default(),
         };
         Self { inner: Rc::new(RefCell::new(inner)), is_shared }
     }
@@ -97,11 +99,11 @@ impl MemoryBucket {
         inner.forgotten += (count - inner.gone.len()) as u64;
     }
 
-    pub fn faults(&self) -> Faults {
+    pub fn faults(&self) -> BucketFaults {
         self.inner.borrow().faults
     }
 
-    pub fn set_faults(&self, faults: Faults) {
+    pub fn set_faults(&self, faults: BucketFaults) {
         self.inner.borrow_mut().faults = faults;
     }
 
@@ -114,23 +116,23 @@ impl MemoryBucket {
     }
 
     /// The objects that a restore finds now.
-    pub fn files(&self) -> Vec<File> {
+    pub fn files(&self) -> Vec<BucketFile> {
         self.inner.borrow().objects.values().map(|object| object.file.clone()).collect()
     }
 
     /// Counts of requests and faults.
-    pub fn report(&self) -> Report {
+    pub fn report(&self) -> BucketReport {
         self.inner.borrow().report.clone()
     }
 
     /// The objects that the bucket has lost so recently that a member may not know it.
-    pub(super) fn just_lost(&self) -> Vec<File> {
+    pub(super) fn just_lost(&self) -> Vec<BucketFile> {
         let inner = self.inner.borrow();
         inner.gone.iter().filter(|gone| gone.is_lost).map(|gone| gone.file.clone()).collect()
     }
 
     /// The objects that went in any way so recently that a member may not know it.
-    pub(super) fn just_gone(&self) -> Vec<File> {
+    pub(super) fn just_gone(&self) -> Vec<BucketFile> {
         self.inner.borrow().gone.iter().map(|gone| gone.file.clone()).collect()
     }
 
@@ -139,7 +141,7 @@ impl MemoryBucket {
         self.inner.borrow().forgotten
     }
 
-    pub(super) fn take_destroyed(&self) -> Vec<File> {
+    pub(super) fn take_destroyed(&self) -> Vec<BucketFile> {
         std::mem::take(&mut self.inner.borrow_mut().destroyed)
     }
 
@@ -163,9 +165,9 @@ impl Inner {
         self.gone.push(Gone { file, time: self.now, is_lost });
     }
 
-    fn store(&mut self, piece: &Piece, bytes: Bytes, writer: u64) {
+    fn store(&mut self, piece: &ArchiveFile, bytes: Bytes, writer: u64) {
         let name = piece.name();
-        assert_eq!(Piece::parse(&name).as_ref(), Some(piece), "invariant: a name says all");
+        assert_eq!(ArchiveFile::parse(&name).as_ref(), Some(piece), "invariant: a name says all");
         let object = Object { file: (*piece, bytes), created: self.now, writer };
         self.destroyed.extend(self.objects.insert(name, object).map(|former| former.file));
         self.report.add("objects uploaded", 1);
@@ -205,7 +207,7 @@ impl Connection {
     }
 }
 
-impl Storage for Connection {
+impl ArchiveStorage for Connection {
     fn is_shared(&self) -> bool {
         self.bucket.is_shared
     }
@@ -214,9 +216,9 @@ impl Storage for Connection {
         self.keys
     }
 
-    fn list(&mut self, scope: Scope) -> Result<Vec<(Piece, u64)>, Error> {
+    fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, Error> {
         let (prefix, bound) = scope.names();
-        let mut listed: Vec<(Piece, u64)> = self.request(|inner| {
+        let mut listed: Vec<(ArchiveFile, u64)> = self.request(|inner| {
             let comes_first = inner.faults.has_races && self.bucket.is_shared && inner.rng.bool();
             let is_listed = |(name, object): &(&String, &Object)| {
                 let is_later =
@@ -233,16 +235,16 @@ impl Storage for Connection {
         Ok(listed)
     }
 
-    fn put(&mut self, piece: &Piece, bytes: &[u8]) -> Result<u64, Error> {
+    fn put(&mut self, piece: &ArchiveFile, bytes: &[u8]) -> Result<u64, Error> {
         self.request(|inner| inner.store(piece, Bytes::copy_from_slice(bytes), self.id))?;
         Ok(bytes.len() as u64)
     }
 
-    fn begin(&mut self, piece: &Piece, _: u64) -> Result<Box<dyn Transfer>, Error> {
+    fn begin(&mut self, piece: &ArchiveFile, _: u64) -> Result<Box<dyn FileTransfer>, Error> {
         Ok(Box::new(Parts { connection: self.clone(), piece: *piece, bytes: Vec::new() }))
     }
 
-    fn remove(&mut self, piece: &Piece) -> Result<(), Error> {
+    fn remove(&mut self, piece: &ArchiveFile) -> Result<(), Error> {
         if self.bucket.faults().refuses_removals {
             self.bucket.inner.borrow_mut().report.add("removals refused", 1);
             return Err(failure("the object is locked"));
@@ -263,22 +265,22 @@ impl Storage for Connection {
 /// An upload in parts.
 struct Parts {
     connection: Connection,
-    piece: Piece,
+    piece: ArchiveFile,
     bytes: Vec<u8>,
 }
 
-impl Transfer for Parts {
-    fn send(&mut self, part: &[u8], is_last: bool) -> Result<Sent, Error> {
+impl FileTransfer for Parts {
+    fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, Error> {
         if self.connection.bucket.inner.borrow_mut().rng.u8(..8) == 0 {
-            return Ok(Sent::Waiting);
+            return Ok(TransferProgress::Waiting);
         }
         if !is_last {
             self.connection.request(|_| ())?;
             self.bytes.extend_from_slice(part);
-            return Ok(Sent::Part);
+            return Ok(TransferProgress::Part);
         }
         let whole = [self.bytes.as_slice(), part].concat();
-        self.connection.put(&self.piece, &whole).map(Sent::Whole)
+        self.connection.put(&self.piece, &whole).map(TransferProgress::Whole)
     }
 
     fn can_repeat(&self) -> bool {

@@ -13,9 +13,9 @@
 //! | part | is |
 //! |---|---|
 //! | [`MemoryBucket`] | the bucket, with its faults |
-//! | [`Agent`] | the uploader of one process |
-//! | [`Truth`] | the states that clusters have had, and which follows from which |
-//! | [`Checks`] | the checkers, which restore from the bucket and compare with the truth |
+//! | [`UploadAgent`] | the uploader of one process |
+//! | [`DigestGraph`] | the states that clusters have had, and which follows from which |
+//! | [`ArchiveChecks`] | the checkers, which restore from the bucket and compare with the truth |
 
 mod agent;
 mod canary;
@@ -28,17 +28,17 @@ mod tests;
 mod truth;
 mod world;
 
-pub use self::agent::Agent;
+pub use self::agent::UploadAgent;
 pub use self::canary::Canary;
-pub use self::checks::{Checker, Checks, Violation};
-pub use self::memory::{Faults, File, MemoryBucket};
-pub use self::report::Report;
-pub use self::truth::{State, Truth};
+pub use self::checks::{ArchiveChecks, Checker, Violation};
+pub use self::memory::{BucketFaults, BucketFile, MemoryBucket};
+pub use self::report::BucketReport;
+pub use self::truth::{DataDigest, DigestGraph};
 
 /// Runs one seed.
 ///
 /// # Errors
 /// The first violation.
-pub fn run(seed: u64, canary: Option<Canary>) -> Result<Report, Violation> {
-    world::World::new(seed, canary).run()
+pub fn run(seed: u64, canary: Option<Canary>) -> Result<BucketReport, Violation> {
+    world::BucketSimulation::new(seed, canary).run()
 }

@@ -6,9 +6,9 @@ use std::ops::AddAssign;
 
 /// How often each kind of event has happened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report(BTreeMap<&'static str, u64>);
+pub struct BucketReport(BTreeMap<&'static str, u64>);
 
-impl Report {
+impl BucketReport {
     pub(super) fn add(&mut self, event: &'static str, count: u64) {
         *self.0.entry(event).or_default() += count;
     }
@@ -18,13 +18,13 @@ impl Report {
     }
 }
 
-impl AddAssign<&Report> for Report {
-    fn add_assign(&mut self, other: &Report) {
+impl AddAssign<&BucketReport> for BucketReport {
+    fn add_assign(&mut self, other: &BucketReport) {
         other.0.iter().for_each(|(event, count)| self.add(event, *count));
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for BucketReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lines: Vec<_> =
             self.0.iter().map(|(event, count)| format!("{count:>9} {event}")).collect();

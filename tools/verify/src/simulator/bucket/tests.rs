@@ -2,13 +2,13 @@
 
 use clap::ValueEnum;
 
-use super::{Canary, Report, run};
+use super::{BucketReport, Canary, run};
 
 const SEEDS: u64 = 300;
 
 #[test]
 fn seeds_violate_nothing_and_reach_all_events() {
-    let mut sum = Report::default();
+    let mut sum = BucketReport::default();
     for seed in 0..SEEDS {
         sum += &run(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }

@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use urd_base::history::History;
+use urd_base::history::ClusterHistory;
 use urd_base::ids::{Index, LeaseId, Revision};
 use urd_store::View;
 
 /// Identifies the data after an entry. It does not depend on how far the engine's background work has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct State {
+pub struct DataDigest {
     pub index: Index,
     digest: u64,
 }
 
-impl State {
+impl DataDigest {
     pub fn of(view: &View) -> Self {
         let mut hasher = DefaultHasher::new();
         view.term().hash(&mut hasher);
@@ -25,29 +25,29 @@ impl State {
         view.auth().users().for_each(|user| user.name().hash(&mut hasher));
         view.auth().roles().for_each(|role| role.name().hash(&mut hasher));
         view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, _| id.hash(&mut hasher));
-        view.members().history().map(History::encode).hash(&mut hasher);
+        view.members().history().map(ClusterHistory::encode).hash(&mut hasher);
         Self { index: view.applied(), digest: hasher.finish() }
     }
 }
 
 /// Each state with those that came directly before it.
 #[derive(Default)]
-pub struct Truth(BTreeMap<State, BTreeSet<State>>);
+pub struct DigestGraph(BTreeMap<DataDigest, BTreeSet<DataDigest>>);
 
-impl Truth {
+impl DigestGraph {
     /// Records that a cluster has had `view`, after `before`. Record the state after every entry. Returns the new state.
-    pub fn record(&mut self, before: Option<State>, view: &View) -> State {
-        let state = State::of(view);
+    pub fn record(&mut self, before: Option<DataDigest>, view: &View) -> DataDigest {
+        let state = DataDigest::of(view);
         self.0.entry(state).or_default().extend(before);
         state
     }
 
-    pub fn has(&self, state: State) -> bool {
+    pub fn has(&self, state: DataDigest) -> bool {
         self.0.contains_key(&state)
     }
 
     /// Whether `later` is `earlier`, or has come from it.
-    pub fn leads_to(&self, earlier: State, later: State) -> bool {
+    pub fn leads_to(&self, earlier: DataDigest, later: DataDigest) -> bool {
         let mut seen = BTreeSet::from([later]);
         let mut open = vec![later];
         while let Some(state) = open.pop() {

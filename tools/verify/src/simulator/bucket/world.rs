@@ -5,19 +5,21 @@ use std::time::Duration;
 use fastrand::Rng;
 use futures_lite::future::block_on;
 use urd_base::ids::ClusterId;
-use urd_formats::archive::catalogue::Target;
+use urd_formats::archive::catalogue::RestoreTarget;
 use urd_formats::archive::restore::restore;
-use urd_formats::archive::uploader::{Role, Seen, Settings, Sizes};
-use urd_formats::archive::{Source, Time};
+use urd_formats::archive::uploader::{
+    UploaderInput, UploaderRole, UploaderSettings, UploaderSizes,
+};
+use urd_formats::archive::{ArchiveSource, UtcTime};
 use urd_store::Store;
 use urd_wal::disk::memory::MemoryDisk;
 
-use super::agent::Agent;
+use super::agent::UploadAgent;
 use super::canary::Canary;
-use super::checks::{Checker, Checks, Violation};
-use super::cluster::{Backup, Cluster, revive};
-use super::memory::{Faults, MemoryBucket};
-use super::report::Report;
+use super::checks::{ArchiveChecks, Checker, Violation};
+use super::cluster::{ArchivedCluster, Backup, revive};
+use super::memory::{BucketFaults, MemoryBucket};
+use super::report::BucketReport;
 
 /// Moments with faults. At each, every member makes one step.
 const MOMENTS: usize = 50;
@@ -28,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// Unix time in milliseconds at which a run begins.
 const EPOCH: u64 = 1_800_000_000_000;
 
-pub(super) struct World {
+pub(super) struct BucketSimulation {
     rng: Rng,
     canary: Option<Canary>,
     now: Duration,
@@ -36,18 +38,18 @@ pub(super) struct World {
     /// Whether the archive is a directory. Then one cluster of one member runs at a time.
     is_directory: bool,
     /// The flags of all members.
-    settings: Settings,
+    settings: UploaderSettings,
     keys: u32,
-    clusters: Vec<Cluster>,
+    clusters: Vec<ArchivedCluster>,
     backups: Vec<Backup>,
-    checks: Checks,
-    report: Report,
+    checks: ArchiveChecks,
+    report: BucketReport,
 }
 
-impl World {
+impl BucketSimulation {
     pub(super) fn new(seed: u64, canary: Option<Canary>) -> Self {
         let mut rng = Rng::with_seed(seed);
-        let sizes = Sizes {
+        let sizes = UploaderSizes {
             log_bytes: [100, 10_000][rng.usize(..2)],
             logs_max: [4, 12, 1000][rng.usize(..3)],
             base_log_bytes: 1 << 20,
@@ -55,7 +57,7 @@ impl World {
             backlog_bytes: [1500, 1 << 20][rng.usize(..2)],
             links: [2, 1000][rng.usize(..2)],
         };
-        let settings = Settings {
+        let settings = UploaderSettings {
             interval: Duration::from_millis([200, 2000, 10_000][rng.usize(..3)]),
             retention: Duration::from_secs([0, 3, 10, 30][rng.usize(..4)]),
             cluster: ClusterId(1),
@@ -75,14 +77,18 @@ impl World {
             keys: 0,
             clusters: Vec::new(),
             backups: Vec::new(),
-            checks: Checks::default(),
-            report: Report::default(),
+            checks: ArchiveChecks::default(),
+            report: BucketReport::default(),
         }
     }
 
-    pub(super) fn run(mut self) -> Result<Report, Violation> {
+    pub(super) fn run(mut self) -> Result<BucketReport, Violation> {
         let failure_percent = [0, 5, 25][self.rng.usize(..3)];
-        self.bucket.set_faults(Faults { failure_percent, has_races: true, ..Faults::default() });
+        self.bucket.set_faults(BucketFaults {
+            failure_percent,
+            has_races: true,
+            ..BucketFaults::default()
+        });
         self.add_cluster();
         for _ in 0..MOMENTS {
             let pause = Duration::from_millis(self.rng.u64(1..4000));
@@ -127,35 +133,37 @@ impl World {
     fn add_cluster(&mut self) {
         let members = if self.is_directory || self.rng.bool() { 1 } else { 3 };
         let backup = self.rng.choice(&self.backups).cloned();
-        let running = self.rng.choice(&self.clusters).map(Cluster::backup);
+        let running = self.rng.choice(&self.clusters).map(ArchivedCluster::backup);
         let truth = &mut self.checks.truth;
         let (event, cluster) = match (self.rng.u8(..8), backup, running) {
             (0 | 1, _, Some(running)) => {
-                ("clones of a running cluster", Cluster::of_backup(running))
+                ("clones of a running cluster", ArchivedCluster::of_backup(running))
             }
             // A start refuses a copy that was laid over a directory of another run, and a run has one log.
             (4, Some(mut backup), Some(running)) if running.continues(&backup) => {
                 for (old, new) in backup.directories.iter_mut().zip(running.directories) {
                     old.progress = new.progress;
                 }
-                ("old copies over newer directories", Cluster::of_backup(backup))
+                ("old copies over newer directories", ArchivedCluster::of_backup(backup))
             }
-            (2..=4, Some(backup), _) => ("old copies of directories", Cluster::of_backup(backup)),
+            (2..=4, Some(backup), _) => {
+                ("old copies of directories", ArchivedCluster::of_backup(backup))
+            }
             (5, Some(backup), _) => {
                 let store = revive(&backup.entries[backup.entries.len() - 1].view);
                 (
                     "restores of old snapshots",
-                    Cluster::restored(store, members, truth, &mut self.rng),
+                    ArchivedCluster::restored(store, members, truth, &mut self.rng),
                 )
             }
             (6, ..) => match restore_any(&self.bucket, &mut self.rng) {
                 Some(store) => (
                     "restores from the bucket",
-                    Cluster::restored(store, members, truth, &mut self.rng),
+                    ArchivedCluster::restored(store, members, truth, &mut self.rng),
                 ),
-                None => ("empty clusters", Cluster::empty(members, truth, &mut self.rng)),
+                None => ("empty clusters", ArchivedCluster::empty(members, truth, &mut self.rng)),
             },
-            _ => ("empty clusters", Cluster::empty(members, truth, &mut self.rng)),
+            _ => ("empty clusters", ArchivedCluster::empty(members, truth, &mut self.rng)),
         };
         self.report.add(event, 1);
         let is_full = self.is_directory || self.clusters.len() == CLUSTERS_MAX;
@@ -171,19 +179,19 @@ impl World {
         }
     }
 
-    fn time(&self, cluster: usize, member: usize) -> Time {
-        Time(EPOCH + self.now.as_millis() as u64 + self.clusters[cluster].members[member].skew)
+    fn time(&self, cluster: usize, member: usize) -> UtcTime {
+        UtcTime(EPOCH + self.now.as_millis() as u64 + self.clusters[cluster].members[member].skew)
     }
 
     fn start(&mut self, place: usize, number: usize) {
         let member = &mut self.clusters[place].members[number];
         let directory = member.directory;
-        let settings = Settings {
+        let settings = UploaderSettings {
             progress: directory.progress,
             seed: self.rng.u64(..),
             ..self.settings.clone()
         };
-        member.agent = Some(Agent::start(&self.bucket, settings, self.keys, self.canary));
+        member.agent = Some(UploadAgent::start(&self.bucket, settings, self.keys, self.canary));
         member.skew = self.rng.u64(..500);
         member.deposed_until = Duration::ZERO;
         let time = self.time(place, number);
@@ -312,7 +320,7 @@ impl World {
         let member = &mut cluster.members[number];
         let Some(agent) = &mut member.agent else { return false };
         let view = cluster.entries[member.directory.applied].view.clone();
-        let has_base = agent.step(&Seen { view, role, time, now: self.now, is_ending });
+        let has_base = agent.step(&UploaderInput { view, role, time, now: self.now, is_ending });
         member.directory.progress = agent.progress();
         has_base
     }
@@ -326,7 +334,7 @@ impl World {
 
     /// Ends the faults and the writes. Each leader's metrics must then reach its last entry.
     fn calm_down(&mut self) -> Result<(), Violation> {
-        self.bucket.set_faults(Faults::default());
+        self.bucket.set_faults(BucketFaults::default());
         self.pass_time(PATIENCE);
         for place in 0..self.clusters.len() {
             for number in 0..self.clusters[place].members.len() {
@@ -350,10 +358,10 @@ impl World {
         if has_settled { Ok(()) } else { Err(Violation { checker: Checker::Progress, what }) }
     }
 
-    fn is_archived(&self, cluster: &Cluster) -> bool {
+    fn is_archived(&self, cluster: &ArchivedCluster) -> bool {
         let last = cluster.entries[cluster.last()].view.applied();
-        let leader =
-            (0..cluster.members.len()).find(|it| cluster.role(*it, self.now) == Role::Leader);
+        let leader = (0..cluster.members.len())
+            .find(|it| cluster.role(*it, self.now) == UploaderRole::Leader);
         let claim = leader.and_then(|leader| cluster.members[leader].agent.as_ref()?.claim());
         claim.is_some_and(|claim| claim.end.index == last)
     }
@@ -363,7 +371,8 @@ impl World {
 fn restore_any(bucket: &MemoryBucket, rng: &mut Rng) -> Option<Store> {
     let files = bucket.files();
     let (piece, _) = rng.choice(&files)?.clone();
-    let source = Source::in_memory(files).with_timeline(Some(piece.series.to_string()));
-    let restored = block_on(restore(&source, Target::Time(piece.end.time), MemoryDisk::new(512)));
+    let source = ArchiveSource::in_memory(files).with_timeline(Some(piece.series.to_string()));
+    let restored =
+        block_on(restore(&source, RestoreTarget::Time(piece.end.time), MemoryDisk::new(512)));
     Some(restored.ok()?.store)
 }

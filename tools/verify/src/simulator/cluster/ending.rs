@@ -6,9 +6,9 @@ use urd_base::ids::{Index, Revision};
 use urd_proto::etcdserverpb::AlarmType;
 
 use super::super::settings::{MILLISECOND, SECOND, Time};
-use super::super::{Failure, Report, member::Loss, v2};
-use super::Cluster;
-use crate::checkers::history::Timeline;
+use super::super::{SimulationFailure, SimulationReport, member::Loss, v2};
+use super::SimulatedCluster;
+use crate::checkers::history::EventTimeline;
 use crate::checkers::{linearizability, watching};
 
 /// How long the cluster may take to recover.
@@ -20,9 +20,9 @@ const RECOVERY_WITHOUT_PRE_VOTE: Time = 20 * RECOVERY;
 /// messages for ever.
 const EVENTS: u64 = 1_000_000;
 
-impl Cluster {
+impl SimulatedCluster {
     /// Runs the cluster, lets it recover, and checks the results.
-    pub(in crate::simulator) fn run(&mut self) -> Result<Report, String> {
+    pub(in crate::simulator) fn run(&mut self) -> Result<SimulationReport, String> {
         self.run_until(self.settings.duration)?;
         self.leaders = self.truth.leaders();
         self.calm();
@@ -147,15 +147,15 @@ impl Cluster {
     }
 
     /// Describes a violation.
-    pub(in crate::simulator) fn failure(&mut self, violation: String) -> Failure {
-        Failure {
+    pub(in crate::simulator) fn failure(&mut self, violation: String) -> SimulationFailure {
+        SimulationFailure {
             violation: format!("at {} us: {violation}", self.now),
             history: std::mem::take(&mut self.clients.history),
             events: std::mem::take(&mut self.truth.events),
         }
     }
 
-    fn judge(&mut self) -> Result<Report, String> {
+    fn judge(&mut self) -> Result<SimulationReport, String> {
         self.watchers.end();
         let mut states: BTreeMap<Index, (u64, [u32; 2])> = BTreeMap::new();
         for (id, member) in &self.members {
@@ -177,18 +177,18 @@ impl Cluster {
         }
         self.judge.judge(&self.truth.events)?;
         let events = self.truth.events.iter().cloned();
-        let timeline = Timeline::new(events).map_err(|violation| violation.to_string())?;
+        let timeline = EventTimeline::new(events).map_err(|violation| violation.to_string())?;
         linearizability::check(&self.clients.history, &timeline)
             .map_err(|violation| violation.to_string())?;
         linearizability::refusals_by_quota(&self.clients.history)
             .map_err(|violation| violation.to_string())?;
-        let truth = watching::Truth::new(&timeline, self.clients.compacted);
+        let truth = watching::ExpectedEvents::new(&timeline, self.clients.compacted);
         watching::check(&self.watchers.records, &truth)
             .map_err(|violation| violation.to_string())?;
         let watched = self.watchers.records.iter().flat_map(|record| &record.responses);
         let events_watched = watched.map(|(_, response)| response.events.len() as u64).sum();
         let [lost, doubled, late] = self.network.counts;
-        Ok(Report {
+        Ok(SimulationReport {
             simulated: self.now,
             operations: self.clients.history.len() as u64,
             unanswered: self.clients.unanswered(),

@@ -3,12 +3,12 @@
 use raft::eraftpb::Message;
 use urd_store::View;
 
-use super::super::calls::{Call, CallId, Reply};
+use super::super::calls::{CallId, ClientCall, ClientReply};
 use super::super::settings::Time;
-use super::super::versions::Program;
-use super::super::world::{PeerCall, PeerReply, Sent};
+use super::super::versions::ProgramVersions;
+use super::super::world::{PeerCall, PeerReply, SentSnapshot};
 
-pub(super) enum Event {
+pub(super) enum ScheduledEvent {
     /// A heartbeat interval of a member has passed.
     Tick {
         member: u64,
@@ -17,12 +17,12 @@ pub(super) enum Event {
     /// A message arrives, perhaps with a snapshot. Its sender runs `program`.
     Message {
         message: Message,
-        program: Program,
+        program: ProgramVersions,
         state: Option<View>,
     },
     /// The sender of a snapshot gets its outcome.
     Verdict {
-        sent: Sent,
+        sent: SentSnapshot,
         to: u64,
         is_taken: bool,
     },
@@ -67,12 +67,12 @@ pub(super) enum Event {
     Call {
         member: u64,
         call: CallId,
-        what: Call,
+        what: ClientCall,
     },
     /// A response arrives at its client, or `None` if it was lost.
     Reply {
         call: CallId,
-        reply: Option<Reply>,
+        reply: Option<ClientReply>,
     },
     /// A fault is injected.
     Fault,

@@ -2,9 +2,9 @@
 
 use super::super::member::Loss;
 use super::super::settings::{MILLISECOND, Outage, Time};
-use super::{Cluster, Event};
+use super::{ScheduledEvent, SimulatedCluster};
 
-impl Cluster {
+impl SimulatedCluster {
     /// A member exchanges a ping with each peer that it reaches, and gets that peer's condition.
     pub(super) fn ping(&mut self, id: u64) {
         for peer in self.running().into_iter().filter(|peer| *peer != id) {
@@ -30,7 +30,7 @@ impl Cluster {
 
     fn reset(&mut self, gone: u64, at: u64) {
         if let Some(time) = self.network.arrivals(&mut self.rng, gone, at, self.now).first() {
-            self.at(*time, Event::Reset { gone, at });
+            self.at(*time, ScheduledEvent::Reset { gone, at });
         }
     }
 
@@ -78,7 +78,7 @@ impl Cluster {
                 20 * tick
             }
         };
-        self.after(bound, Event::OutageOver { leader, since: self.now });
+        self.after(bound, ScheduledEvent::OutageOver { leader, since: self.now });
         true
     }
 

@@ -3,17 +3,17 @@
 use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_store::View;
-use urd_wal::disk::memory::Fault as DiskFault;
+use urd_wal::disk::memory::InjectedFault as DiskFault;
 
 use super::super::faults::Fault;
-use super::super::member::{Loss, Member};
+use super::super::member::{Loss, SimulatedMember};
 use super::super::settings::{Canary, Time};
-use super::{Cluster, Event};
+use super::{ScheduledEvent, SimulatedCluster};
 
-impl Cluster {
+impl SimulatedCluster {
     pub(super) fn plan_fault(&mut self) {
         if let Some(at) = self.settings.faults.next(self.now, &mut self.rng) {
-            self.at(at, Event::Fault);
+            self.at(at, ScheduledEvent::Fault);
         }
     }
 
@@ -138,20 +138,21 @@ impl Cluster {
         if self.members.values().any(|member| member.stalled_until + 40 * tick > now) {
             return false;
         }
-        let leads = |member: &&mut Member| member.process.as_ref().is_some_and(|it| it.leads());
+        let leads =
+            |member: &&mut SimulatedMember| member.process.as_ref().is_some_and(|it| it.leads());
         let Some(leader) = self.members.values_mut().find(leads) else { return false };
         leader.stalled_until = now + self.rng.u64(30..=60) * tick;
         let member = leader.id;
         if self.settings.faults.only_stalls_leader() && self.settings.members > 2 {
             let timeout = self.settings.election_ticks as u64 * tick;
-            self.at(now + timeout + 2 * tick, Event::LeadAgain { member, since: now });
+            self.at(now + timeout + 2 * tick, ScheduledEvent::LeadAgain { member, since: now });
         }
         true
     }
 
     /// Another member must lead, `since` the disk of the leader has stalled: within an election timeout.
     pub(super) fn lead_again(&self, stalled: u64, since: Time) -> Result<(), String> {
-        let leads = |member: &Member| {
+        let leads = |member: &SimulatedMember| {
             member.id != stalled && member.process.as_ref().is_some_and(|it| it.leads())
         };
         if self.is_calm || self.members.values().any(leads) {
@@ -177,7 +178,7 @@ impl Cluster {
                 if more == 0 { DiskFault::Short } else { DiskFault::Fail },
             ),
         }
-        self.at(until, Event::Mend { member: id, life });
+        self.at(until, ScheduledEvent::Mend { member: id, life });
     }
 
     /// A full disk has space again, and a disk reports writes correctly from now on.
@@ -198,7 +199,7 @@ impl Cluster {
         member.has_lied = true;
         member.disk.set_lying(true);
         let life = member.life;
-        self.at(until, Event::Mend { member: id, life });
+        self.at(until, ScheduledEvent::Mend { member: id, life });
         true
     }
 
@@ -212,7 +213,7 @@ impl Cluster {
 
     /// Whether the cluster still has all data if this member loses some.
     pub(super) fn may_lose(&self, id: u64) -> bool {
-        let may_be_hurt = |it: &Member| {
+        let may_be_hurt = |it: &SimulatedMember| {
             let is_damaged = it.damage.needs_repair || it.has_lied || it.is_in_doubt;
             it.hurt.is_some() || is_damaged || it.is_gone
         };

@@ -4,21 +4,21 @@
 use urd_proto::etcdserverpb::AlarmType;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 
-use super::Cluster;
-use super::operator_progress::Step;
+use super::SimulatedCluster;
+use super::operator_progress::OperatorStep;
 
 /// After so many looks without space, the operator starts again.
 const LOOKS_MAX: u32 = 100;
 
-impl Cluster {
+impl SimulatedCluster {
     /// Looks for alarms, and takes the next step.
     pub(super) fn free_space(&mut self) {
         let Some(alarms) = self.alarms() else { return };
         if alarms.is_empty() {
-            if self.operator.step != Step::Idle {
+            if self.operator.step != OperatorStep::Idle {
                 self.operator.made += 1;
             }
-            self.operator.step = Step::Idle;
+            self.operator.step = OperatorStep::Idle;
             return;
         }
         if self.now < self.alarms_until && !self.is_calm {
@@ -28,28 +28,28 @@ impl Cluster {
             return self.disarm(&alarms);
         }
         match self.operator.step {
-            Step::Idle => {
-                self.operator.step = Step::Deleting;
+            OperatorStep::Idle => {
+                self.operator.step = OperatorStep::Deleting;
                 let (id, call) = self.clients.delete_all(self.now);
                 self.send_call(id, call);
             }
-            Step::Deleted => {
-                self.operator.step = Step::Compacting;
+            OperatorStep::Deleted => {
+                self.operator.step = OperatorStep::Compacting;
                 let (id, call) = self.clients.compact_all(self.now);
                 self.send_call(id, call);
             }
-            Step::Compacted => {
+            OperatorStep::Compacted => {
                 self.tidy();
-                self.operator.step = Step::Waiting(0);
+                self.operator.step = OperatorStep::Waiting(0);
             }
-            Step::Waiting(LOOKS_MAX) => self.operator.step = Step::Idle,
-            Step::Waiting(looks) => {
-                self.operator.step = Step::Waiting(looks + 1);
+            OperatorStep::Waiting(LOOKS_MAX) => self.operator.step = OperatorStep::Idle,
+            OperatorStep::Waiting(looks) => {
+                self.operator.step = OperatorStep::Waiting(looks + 1);
                 if self.has_space() && !self.settings.space.auto_disarm {
                     self.disarm(&alarms);
                 }
             }
-            Step::Deleting | Step::Compacting => {}
+            OperatorStep::Deleting | OperatorStep::Compacting => {}
         }
     }
 

@@ -4,7 +4,7 @@ use crate::simulator::calls::CallId;
 
 /// Progress of the operator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum OperatorStep {
     #[default]
     Idle,
     Deleting,
@@ -17,7 +17,7 @@ pub(super) enum Step {
 
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    pub(super) step: Step,
+    pub(super) step: OperatorStep,
     /// The last trial put, and whether it succeeded.
     put: Option<(CallId, bool)>,
     /// Alarms that members have raised themselves.
@@ -36,10 +36,10 @@ impl Operator {
             return;
         }
         self.step = match (self.step, is_done) {
-            (Step::Deleting, true) => Step::Deleted,
+            (OperatorStep::Deleting, true) => OperatorStep::Deleted,
             // It fails if a client has compacted the same revision.
-            (Step::Compacting, _) => Step::Compacted,
-            (_, _) => Step::Idle,
+            (OperatorStep::Compacting, _) => OperatorStep::Compacted,
+            (_, _) => OperatorStep::Idle,
         };
     }
 

@@ -13,15 +13,15 @@ use urd_store::View;
 use super::super::damage::{self, Flip};
 use super::super::faults::Fault;
 use super::super::member::Loss;
-use super::super::repair::{Mailbox, Repairing, Transfer};
+use super::super::repair::{Mailbox, RepairTransfer, Repairing};
 use super::super::settings::{Canary, MILLISECOND};
 use super::super::world::{PeerCall, PeerReply};
-use super::{Cluster, Event};
+use super::{ScheduledEvent, SimulatedCluster};
 
 /// Ticks without faults after which a cluster that was damaged on all members counts as stopped.
 const STOPPED_TICKS: u64 = 600;
 
-impl Cluster {
+impl SimulatedCluster {
     /// Damages one member, if the others are a majority.
     pub(super) fn damage(&mut self, id: u64) -> bool {
         if !self.may_lose(id) {
@@ -88,8 +88,10 @@ impl Cluster {
             next_number: Cell::new(self.rng.u64(..)),
             state: RefCell::default(),
         };
-        let options =
-            urd_wal::Options { segment_bytes: self.settings.segment_bytes, salt: self.rng.u64(..) };
+        let options = urd_wal::LogOptions {
+            segment_bytes: self.settings.segment_bytes,
+            salt: self.rng.u64(..),
+        };
         let first = Index((id <= self.settings.members).into());
         member.damage.repair = Some(Repairing::new(mailbox, options, first));
         let life = member.life;
@@ -117,14 +119,14 @@ impl Cluster {
                 } else {
                     self.rng.u64(1..=self.settings.disk_delay)
                 };
-                self.after(delay, Event::Repair { member: id, life });
+                self.after(delay, ScheduledEvent::Repair { member: id, life });
             }
             Poll::Ready(Ok(())) => {
                 member.damage.end();
                 // The snapshot may have any cluster version.
                 member.is_raised = true;
                 *self.counts.entry(Fault::Repaired).or_default() += 1;
-                self.after(1, Event::Start { member: id });
+                self.after(1, ScheduledEvent::Start { member: id });
             }
             // Damage to a format's number and to its checksums looks like a newer format. The operator removes the files.
             Poll::Ready(Err(reason)) if reason.contains(NEWER) && member.damage.flip.is_none() => {
@@ -137,7 +139,7 @@ impl Cluster {
         }
         for call in calls {
             if let Some(at) = self.network.arrivals(&mut self.rng, id, call.to, self.now).first() {
-                self.at(*at, Event::PeerCall { from: id, call });
+                self.at(*at, ScheduledEvent::PeerCall { from: id, call });
             }
         }
         self.report_transfers(id);
@@ -147,7 +149,7 @@ impl Cluster {
     pub(super) fn report_transfers(&mut self, to: u64) {
         let verdicts = self.members.get(&to).map(|member| member.damage.verdicts.take());
         for (sent, is_taken) in verdicts.into_iter().flatten() {
-            self.after(MILLISECOND, Event::Verdict { sent, to, is_taken });
+            self.after(MILLISECOND, ScheduledEvent::Verdict { sent, to, is_taken });
         }
     }
 
@@ -168,7 +170,7 @@ impl Cluster {
             let to = from;
             let number = call.number;
             let reply = Some(PeerReply { to, number, kind: call.kind, body });
-            self.at(*at, Event::PeerReply { to, number, reply });
+            self.at(*at, ScheduledEvent::PeerReply { to, number, reply });
         }
         Ok(())
     }
@@ -191,7 +193,7 @@ impl Cluster {
         let from = message.from;
         let to = message.to;
         let transfer =
-            self.members.get(&to).map(|it| Transfer::new(message, view, &it.damage.verdicts));
+            self.members.get(&to).map(|it| RepairTransfer::new(message, view, &it.damage.verdicts));
         mailbox.state.borrow_mut().transfer = match transfer {
             Some(transfer) if !self.network.is_cut(from, to, self.now) => Some(transfer),
             _ => None,

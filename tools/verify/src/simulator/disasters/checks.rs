@@ -70,7 +70,7 @@ impl fmt::Display for Violation {
 /// The hashes of a directory's keys, by revision.
 pub(super) type Hashes = BTreeMap<i64, u32>;
 
-pub(super) struct Checks {
+pub(super) struct DisasterChecks {
     bug: Option<Bug>,
     acknowledged: BTreeMap<Timeline, Vec<Bytes>>,
     /// Timelines in which an empty disk took an id while no member that knew the former disk could be reached.
@@ -80,7 +80,7 @@ pub(super) struct Checks {
     pub(super) may_begin_anew: bool,
 }
 
-impl Checks {
+impl DisasterChecks {
     pub(super) fn new(bug: Option<Bug>) -> Self {
         Self {
             bug,

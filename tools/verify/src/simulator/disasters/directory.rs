@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use raft::eraftpb::HardState;
 use urd_base::history::DiskId;
-use urd_base::identity::Identity;
+use urd_base::identity::MemberIdentity;
 use urd_base::ids::{Index, MemberId};
 use urd_member::admission::DiskRecord;
 use urd_member::raft::replay::ApplyObserver;
-use urd_member::raft::{Flow, Options, entry};
+use urd_member::raft::{DriverOptions, Flow, entry};
 use urd_store::members::Member;
 use urd_store::{Store, storage};
 use urd_wal::Log;
@@ -23,13 +23,13 @@ use crate::simulator::world::AppliedEntries;
 /// What `identity.json` has, and the members that a joiner has found.
 #[derive(Clone)]
 pub(super) struct Membership {
-    pub(super) identity: Identity,
+    pub(super) identity: MemberIdentity,
     pub(super) members: Vec<Member>,
     /// `members` are the first ones of the cluster, and the store begins with them.
     pub(super) is_founder: bool,
 }
 
-pub(super) struct Directory {
+pub(super) struct MachineDirectory {
     pub(super) disk: MemoryDisk,
     /// The file `disk`.
     pub(super) record: Option<DiskRecord>,
@@ -41,7 +41,7 @@ pub(super) struct Directory {
     pub(super) is_copy: bool,
 }
 
-impl Directory {
+impl MachineDirectory {
     pub(super) fn empty() -> Self {
         Self {
             disk: MemoryDisk::new(BLOCK),
@@ -109,7 +109,7 @@ impl Directory {
             record.found(&mut store);
         }
         let own = membership.identity.member;
-        let options = Options {
+        let options = DriverOptions {
             member: own,
             election_ticks: settings.election_ticks,
             pre_vote: settings.pre_vote,
@@ -134,6 +134,6 @@ impl Directory {
     }
 }
 
-fn log_options(salt: u64) -> urd_wal::Options {
-    urd_wal::Options { segment_bytes: SEGMENT_BYTES_MIN, salt }
+fn log_options(salt: u64) -> urd_wal::LogOptions {
+    urd_wal::LogOptions { segment_bytes: SEGMENT_BYTES_MIN, salt }
 }

@@ -1,20 +1,20 @@
 //! The disasters, and the smaller faults between them.
 
 use urd_base::ids::{Index, Term};
-use urd_member::admission::Role;
+use urd_member::admission::NewcomerRole;
 use urd_proto::etcdserverpb::{PutRequest, RangeRequest};
 use urd_server::start::bootstrap;
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::{Store, View};
 
 use super::checks::Bug;
-use super::directory::{Directory, Membership};
-use super::site::{Site, TICK};
+use super::directory::{MachineDirectory, Membership};
+use super::site::{DisasterSite, TICK};
 
 /// One in so many steps has a fault.
 const ODDS: u32 = 25;
 
-pub(super) fn inject(site: &mut Site) {
+pub(super) fn inject(site: &mut DisasterSite) {
     if site.rng.u32(..ODDS) > 0 {
         return;
     }
@@ -64,20 +64,24 @@ pub(super) fn inject(site: &mut Site) {
     }
 }
 
-fn kill_all(site: &mut Site) {
+fn kill_all(site: &mut DisasterSite) {
     for machine in 0..site.machines.len() {
         kill(site, machine);
     }
 }
 
-fn kill(site: &mut Site, machine: usize) {
+fn kill(site: &mut DisasterSite, machine: usize) {
     let longest = site.rng.choice([2, 20, 60]).unwrap_or(1);
     let steps = site.rng.u64(1..longest * TICK);
     site.kill(machine, steps);
 }
 
 /// Kills the process of a machine, and gives it `directory`. Returns the former one.
-pub(super) fn exchange(site: &mut Site, machine: usize, directory: Directory) -> Directory {
+pub(super) fn exchange(
+    site: &mut DisasterSite,
+    machine: usize,
+    directory: MachineDirectory,
+) -> MachineDirectory {
     kill(site, machine);
     let former = std::mem::replace(&mut site.machines[machine].directory, directory);
     let count = site.machines.len();
@@ -87,7 +91,7 @@ pub(super) fn exchange(site: &mut Site, machine: usize, directory: Directory) ->
     former
 }
 
-fn lose_disk(site: &mut Site, machine: usize) {
+fn lose_disk(site: &mut DisasterSite, machine: usize) {
     site.count("lost disks");
     // The cluster repairs itself only if this is its one loss: all the others are voters with their data.
     let count = site.machines.len();
@@ -102,12 +106,12 @@ fn lose_disk(site: &mut Site, machine: usize) {
     };
     let whole = (0..count).filter(|other| *other != machine).filter(is_whole).count();
     site.needs_operator |= whole + 1 < count || count < 3;
-    let lost = exchange(site, machine, Directory::empty());
+    let lost = exchange(site, machine, MachineDirectory::empty());
     site.detached.push((machine, lost));
 }
 
 /// A disk that seemed lost is there again, in place of whatever its machine has now.
-fn return_disk(site: &mut Site) {
+fn return_disk(site: &mut DisasterSite) {
     if site.detached.is_empty() {
         return;
     }
@@ -119,7 +123,7 @@ fn return_disk(site: &mut Site) {
 }
 
 /// All machines go down, and `machines` come back with old copies of their directories.
-fn roll_back(site: &mut Site, machines: &[usize]) {
+fn roll_back(site: &mut DisasterSite, machines: &[usize]) {
     let copies: Vec<_> =
         site.copies.extract_if(.., |(machine, _)| machines.contains(machine)).collect();
     for (machine, copy) in copies {
@@ -132,7 +136,7 @@ fn roll_back(site: &mut Site, machines: &[usize]) {
 }
 
 /// An operator starts an old copy of a directory with `--force-new-cluster`. The other machines may go on running.
-fn force_copy(site: &mut Site) {
+fn force_copy(site: &mut DisasterSite) {
     let Some((machine, copy)) = site.copies.pop() else { return };
     if copy.hashes.range(2..).next().is_none() {
         return;
@@ -146,7 +150,7 @@ fn force_copy(site: &mut Site) {
 }
 
 /// An operator takes a backup at the machine `source`, and restores it on `targets`.
-fn restore(site: &mut Site, source: usize, targets: Vec<usize>) {
+fn restore(site: &mut DisasterSite, source: usize, targets: Vec<usize>) {
     let Some(view) = site.machines[source].process().map(|process| process.view.clone()) else {
         return;
     };
@@ -156,11 +160,12 @@ fn restore(site: &mut Site, source: usize, targets: Vec<usize>) {
         let members = site.manifest.founders.iter().map(bootstrap::record).collect();
         let membership =
             Membership { identity: site.manifest.identity(machine), members, is_founder: true };
-        let disk = Directory::empty().disk;
-        let restored = Directory::restored(store_of(&view), disk, membership, site.rng.u64(..));
+        let disk = MachineDirectory::empty().disk;
+        let restored =
+            MachineDirectory::restored(store_of(&view), disk, membership, site.rng.u64(..));
         let former = exchange(site, machine, restored);
         site.detached.push((machine, former));
-        site.machines[machine].role = Role::Founder;
+        site.machines[machine].role = NewcomerRole::Founder;
         site.machines[machine].forces = false;
     }
 }

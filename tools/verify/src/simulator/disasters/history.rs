@@ -1,13 +1,13 @@
 //! The history of a run: the changes of the machines and the counted events, one a line.
 
 #[derive(Default)]
-pub(super) struct History {
+pub(super) struct DisasterLog {
     pub(super) lines: Vec<String>,
     /// The last description of each machine.
     machines: Vec<String>,
 }
 
-impl History {
+impl DisasterLog {
     /// Adds a line for each machine whose description has changed since the last call.
     pub(super) fn observe(&mut self, now: u64, machines: Vec<String>) {
         for (nth, present) in machines.iter().enumerate() {

@@ -3,26 +3,26 @@
 use raft::eraftpb::MessageType;
 use urd_base::ids::MemberId;
 use urd_member::PeerEvent;
-use urd_member::admission::{Card, Marks, Mismatch};
+use urd_member::admission::{Card, Mismatch, TermMarks};
 
 use super::checks::{Bug, Check, Violation};
 use super::network::{Packet, Transit};
-use super::site::{Machine, Site};
-use crate::simulator::world::{Effects, Sent};
+use super::site::{DisasterSite, Machine};
+use crate::simulator::world::{Effects, SentSnapshot};
 
 /// The card of a machine's member, as the planted bug leaves it.
 pub(super) fn card(machine: &Machine, bug: Option<Bug>) -> Option<Card> {
-    let marks = machine.process().map(|process| Marks::of(&process.published()));
+    let marks = machine.process().map(|process| TermMarks::of(&process.published()));
     let card = machine.directory.record.as_ref()?.card(machine.id()?, marks.unwrap_or_default());
     Some(match bug {
         Some(Bug::FollowAnyLeader | Bug::InstallAnySnapshot) => Card::default(),
         Some(Bug::ForgetDisks) => Card { log: card.log, ..Card::default() },
-        Some(Bug::IgnoreMarks) => Card { marks: Marks::default(), ..card },
+        Some(Bug::IgnoreMarks) => Card { marks: TermMarks::default(), ..card },
         Some(Bug::TrustSilence) | None => card,
     })
 }
 
-pub(super) fn send(site: &mut Site, from: usize, effects: Effects) {
+pub(super) fn send(site: &mut DisasterSite, from: usize, effects: Effects) {
     let Some(sender) = site.machines[from].id() else { return };
     let Some(card) = card(&site.machines[from], site.bug) else { return };
     let messages =
@@ -45,7 +45,7 @@ pub(super) fn send(site: &mut Site, from: usize, effects: Effects) {
     }
 }
 
-pub(super) fn deliver(site: &mut Site) -> Result<(), Violation> {
+pub(super) fn deliver(site: &mut DisasterSite) -> Result<(), Violation> {
     let now = site.now;
     let due: Vec<Transit> =
         site.links.transit.extract_if(.., |transit| transit.due <= now).collect();
@@ -54,7 +54,7 @@ pub(super) fn deliver(site: &mut Site) -> Result<(), Violation> {
             Some(to) => arrive(site, to, transit)?,
             None => {
                 if let Packet::Message(message, Some(_)) = &transit.packet {
-                    site.report_snapshot(Sent::by(message), transit.to, false);
+                    site.report_snapshot(SentSnapshot::by(message), transit.to, false);
                 }
             }
         }
@@ -63,7 +63,7 @@ pub(super) fn deliver(site: &mut Site) -> Result<(), Violation> {
 }
 
 /// The handshake. Returns the receiver's machine if it accepts the sender.
-fn connect(site: &mut Site, transit: &Transit) -> Option<usize> {
+fn connect(site: &mut DisasterSite, transit: &Transit) -> Option<usize> {
     let Transit { from, sender, .. } = *transit;
     let to = *site.links.machines.get(&transit.to)?;
     // A connection ends with the directory that has made it.
@@ -104,7 +104,7 @@ fn connect(site: &mut Site, transit: &Transit) -> Option<usize> {
     Some(to)
 }
 
-fn arrive(site: &mut Site, to: usize, transit: Transit) -> Result<(), Violation> {
+fn arrive(site: &mut DisasterSite, to: usize, transit: Transit) -> Result<(), Violation> {
     let Transit { from, sender, card, .. } = transit;
     if let Packet::Message(message, _) = &transit.packet
         && message.get_msg_type() == MessageType::MsgHeartbeat
@@ -122,7 +122,7 @@ fn arrive(site: &mut Site, to: usize, transit: Transit) -> Result<(), Violation>
         .record
         .as_ref()
         .zip(receiver.id())
-        .map(|(it, own)| it.card(own, Marks::default()).disks);
+        .map(|(it, own)| it.card(own, TermMarks::default()).disks);
     let Some(process) = receiver.process_mut() else { return Ok(()) };
     process.set_disks(disks.unwrap_or_default());
     match transit.packet {

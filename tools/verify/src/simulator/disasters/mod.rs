@@ -21,16 +21,16 @@ mod starts;
 mod steps;
 
 pub use self::checks::{Bug, Check, Violation};
-use self::history::History;
-pub use self::site::Counts;
-use self::site::Site;
+use self::history::DisasterLog;
+pub use self::site::DisasterCounts;
+use self::site::DisasterSite;
 
 /// Runs one seed.
 ///
 /// # Errors
 /// The first violation.
-pub fn run(seed: u64, bug: Option<Bug>) -> Result<Counts, Violation> {
-    let mut site = Site::new(seed, bug);
+pub fn run(seed: u64, bug: Option<Bug>) -> Result<DisasterCounts, Violation> {
+    let mut site = DisasterSite::new(seed, bug);
     play(&mut site)?;
     Ok(site.counts)
 }
@@ -38,15 +38,15 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Result<Counts, Violation> {
 /// Runs one seed until its end or its first violation, and returns what has happened, one event a line.
 #[must_use]
 pub fn history(seed: u64, bug: Option<Bug>) -> Vec<String> {
-    let mut site = Site::new(seed, bug);
-    site.history = Some(History::default());
+    let mut site = DisasterSite::new(seed, bug);
+    site.history = Some(DisasterLog::default());
     let violation = play(&mut site).err();
     let mut lines = site.history.unwrap_or_default().lines;
     lines.extend(violation.map(|violation| violation.to_string()));
     lines
 }
 
-fn play(site: &mut Site) -> Result<(), Violation> {
+fn play(site: &mut DisasterSite) -> Result<(), Violation> {
     for _ in 0..site.steps_with_faults() {
         faults::inject(site);
         steps::step(site)?;
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn no_disaster_loses_or_confuses_data() {
-        let mut counts = Counts::new();
+        let mut counts = DisasterCounts::new();
         for seed in 0..100 {
             let found =
                 run(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));

@@ -27,7 +27,7 @@ pub(super) struct Transit {
 }
 
 #[derive(Default)]
-pub(super) struct Links {
+pub(super) struct MachineLinks {
     pub(super) transit: Vec<Transit>,
     /// Pairs of machines that cannot reach each other, with the step at which they can again.
     cut: BTreeMap<(usize, usize), u64>,
@@ -37,7 +37,7 @@ pub(super) struct Links {
     pub(super) used: BTreeSet<(Timeline, MemberId)>,
 }
 
-impl Links {
+impl MachineLinks {
     pub(super) fn cut(&mut self, one: usize, other: usize, until: u64) {
         self.cut.insert((one.min(other), one.max(other)), until);
     }

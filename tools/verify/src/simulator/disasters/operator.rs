@@ -1,21 +1,21 @@
 //! An operator who follows `docs/histories.md`.
 
 use urd_base::identity::added_member_id;
-use urd_member::admission::Role;
+use urd_member::admission::NewcomerRole;
 use urd_proto::etcdserverpb::MemberRemoveRequest;
 use urd_store::command::{Command, MemberAdd};
 
 use super::checks::{Check, Violation};
-use super::directory::Directory;
+use super::directory::MachineDirectory;
 use super::faults::exchange;
-use super::site::{Site, State, TICK};
+use super::site::{DisasterSite, MachineState, TICK};
 use super::steps;
 
 /// Steps within which a cluster must recover, by itself or after each help of the operator.
 const PATIENCE: u64 = 400 * TICK;
 
 /// Now and then removes a member whose start was refused, or adds one that the cluster lacks.
-pub(super) fn act(site: &mut Site) {
+pub(super) fn act(site: &mut DisasterSite) {
     if site.manifest.rejoins && !site.needs_operator || site.rng.u64(..5 * TICK) > 0 {
         return;
     }
@@ -31,8 +31,8 @@ pub(super) fn act(site: &mut Site) {
             Command::MemberRemove(MemberRemoveRequest { id: member.id })
         }
         None if !site.machines[machine].directory.has_data() => {
-            if site.machines[machine].role != Role::Joiner {
-                site.machines[machine].role = Role::Joiner;
+            if site.machines[machine].role != NewcomerRole::Joiner {
+                site.machines[machine].role = NewcomerRole::Joiner;
                 site.kill(machine, TICK);
             }
             let is_learner = site.rng.bool();
@@ -54,7 +54,7 @@ pub(super) fn act(site: &mut Site) {
 }
 
 /// Ends the faults, and runs until all machines are ready.
-pub(super) fn recover(site: &mut Site) -> Result<(), Violation> {
+pub(super) fn recover(site: &mut DisasterSite) -> Result<(), Violation> {
     site.is_calm = true;
     site.links.heal();
     if is_ready_within(site, PATIENCE)? {
@@ -69,11 +69,12 @@ pub(super) fn recover(site: &mut Site) -> Result<(), Violation> {
     site.needs_operator = true;
     // The first way out: the members without a leader join again.
     if let Some(leader) = leaders(site).last() {
-        let log =
-            |site: &Site, machine: usize| site.machines[machine].directory.record.as_ref()?.log;
+        let log = |site: &DisasterSite, machine: usize| {
+            site.machines[machine].directory.record.as_ref()?.log
+        };
         for machine in 0..site.machines.len() {
             if log(site, machine) != log(site, leader) || !is_ready(site, machine) {
-                exchange(site, machine, Directory::empty());
+                exchange(site, machine, MachineDirectory::empty());
             }
         }
         if is_ready_within(site, PATIENCE)? {
@@ -87,12 +88,13 @@ pub(super) fn recover(site: &mut Site) -> Result<(), Violation> {
         (0..site.machines.len()).filter(|machine| newest(machine) > Some(Default::default()));
     let survivor = survivor.max_by_key(newest);
     for machine in 0..site.machines.len() {
-        site.machines[machine].role = if survivor.is_some() { Role::Joiner } else { Role::Founder };
+        site.machines[machine].role =
+            if survivor.is_some() { NewcomerRole::Joiner } else { NewcomerRole::Founder };
         if Some(machine) == survivor {
             site.kill(machine, TICK);
             site.machines[machine].forces = true;
         } else {
-            exchange(site, machine, Directory::empty());
+            exchange(site, machine, MachineDirectory::empty());
         }
     }
     if is_ready_within(site, 3 * PATIENCE)? {
@@ -102,19 +104,19 @@ pub(super) fn recover(site: &mut Site) -> Result<(), Violation> {
     site.checks.fail(Check::Recovery, format!("the operator cannot help: {}", describe(site)))
 }
 
-fn leaders(site: &Site) -> impl Iterator<Item = usize> {
+fn leaders(site: &DisasterSite) -> impl Iterator<Item = usize> {
     (0..site.machines.len())
         .filter(|machine| site.machines[*machine].process().is_some_and(|it| it.leads()))
 }
 
-fn is_ready(site: &Site, machine: usize) -> bool {
-    let State::Running(running) = &site.machines[machine].state else { return false };
+fn is_ready(site: &DisasterSite, machine: usize) -> bool {
+    let MachineState::Running(running) = &site.machines[machine].state else { return false };
     running.read_at.is_some_and(|at| site.now < at + 50 * TICK)
         && running.process.leader().is_some()
 }
 
 /// Whether all machines become ready voters of one cluster.
-fn is_ready_within(site: &mut Site, steps: u64) -> Result<bool, Violation> {
+fn is_ready_within(site: &mut DisasterSite, steps: u64) -> Result<bool, Violation> {
     let count = site.machines.len();
     for _ in 0..steps {
         steps::step(site)?;
@@ -133,6 +135,6 @@ fn is_ready_within(site: &mut Site, steps: u64) -> Result<bool, Violation> {
     Ok(false)
 }
 
-fn describe(site: &Site) -> String {
+fn describe(site: &DisasterSite) -> String {
     site.machines.iter().map(|machine| format!("\n  {}", machine.describe())).collect()
 }

@@ -7,65 +7,65 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use fastrand::Rng;
 use urd_base::history::Timeline;
-use urd_base::identity::{Identity, InitialMember, cluster_id, member_id};
+use urd_base::identity::{InitialMember, MemberIdentity, cluster_id, member_id};
 use urd_base::ids::MemberId;
 use urd_member::PeerEvent;
-use urd_member::admission::{Newcomer, Reply, Role, Step};
+use urd_member::admission::{AdmissionReply, Newcomer, NewcomerRole, NewcomerStep};
 use urd_wal::disk::memory::Survival;
 
-use super::checks::{Bug, Checks};
-use super::directory::Directory;
-use super::history::History;
-use super::network::Links;
+use super::checks::{Bug, DisasterChecks};
+use super::directory::MachineDirectory;
+use super::history::DisasterLog;
+use super::network::MachineLinks;
 use crate::simulator::calls::CallId;
-use crate::simulator::job::Job;
+use crate::simulator::job::SimulatedJob;
 use crate::simulator::process::Process;
 use crate::simulator::settings::{Faults, MILLISECOND, Settings, Space};
 use crate::simulator::sites::{Odds, Sites};
 use crate::simulator::world;
 
 /// How often each kind of event has happened.
-pub type Counts = BTreeMap<&'static str, u64>;
+pub type DisasterCounts = BTreeMap<&'static str, u64>;
 
 /// Steps in a heartbeat interval.
 pub(super) const TICK: u64 = 2;
 
-pub(super) enum State {
+pub(super) enum MachineState {
     /// The process starts at this step.
     Down(u64),
-    Starting(Box<Starting>),
-    Running(Box<Running>),
+    Starting(Box<StartingMachine>),
+    Running(Box<RunningMachine>),
 }
 
-pub(super) struct Starting {
+pub(super) struct StartingMachine {
     pub(super) newcomer: Newcomer,
-    pub(super) step: Step,
+    pub(super) step: NewcomerStep,
     /// The replies to the request of `step`. Each peer is asked at a separate step.
-    pub(super) replies: BTreeMap<usize, Reply>,
+    pub(super) replies: BTreeMap<usize, AdmissionReply>,
     /// The members that the running peers of this attempt have met.
     pub(super) met: BTreeSet<MemberId>,
 }
 
-pub(super) struct Running {
+pub(super) struct RunningMachine {
     pub(super) process: Process,
-    pub(super) jobs: Vec<Job>,
+    pub(super) jobs: Vec<SimulatedJob>,
     /// The clients' calls that have no response yet.
-    pub(super) calls: BTreeMap<CallId, Sent>,
+    pub(super) calls: BTreeMap<CallId, SentCall>,
     /// The last step at which a linearizable read has succeeded here.
     pub(super) read_at: Option<u64>,
 }
 
-pub(super) enum Sent {
+pub(super) enum SentCall {
     Put(Bytes),
     /// A read, which must see so many writes of a timeline.
     Read(Option<(Timeline, usize)>),
 }
 
 pub(super) struct Machine {
-    pub(super) directory: Directory,
-    pub(super) state: State,
+    pub(super) directory: MachineDirectory,
+    pub(super) state: MachineState,
     /// `--initial-cluster-state`.
-    pub(super) role: Role,
+    pub(super) role: NewcomerRole,
     /// The next start has `--force-new-cluster`.
     pub(super) forces: bool,
     /// The last start has ended because the cluster knows this member with another disk.
@@ -75,23 +75,23 @@ pub(super) struct Machine {
 impl Machine {
     pub(super) fn process(&self) -> Option<&Process> {
         match &self.state {
-            State::Running(running) => Some(&running.process),
+            MachineState::Running(running) => Some(&running.process),
             _ => None,
         }
     }
 
     pub(super) fn process_mut(&mut self) -> Option<&mut Process> {
         match &mut self.state {
-            State::Running(running) => Some(&mut running.process),
+            MachineState::Running(running) => Some(&mut running.process),
             _ => None,
         }
     }
 
     pub(super) fn describe(&self) -> String {
         match &self.state {
-            State::Down(_) => format!("down, refused as {:?}", self.refused_as),
-            State::Starting(starting) => format!("starting: {:?}", starting.step),
-            State::Running(running) => {
+            MachineState::Down(_) => format!("down, refused as {:?}", self.refused_as),
+            MachineState::Starting(starting) => format!("starting: {:?}", starting.step),
+            MachineState::Running(running) => {
                 let view = &running.process.view;
                 let node = running.process.driver().node();
                 format!(
@@ -113,7 +113,7 @@ impl Machine {
 }
 
 /// The flags that all machines share.
-pub(super) struct Manifest {
+pub(super) struct CommonFlags {
     /// In the order of the machines.
     pub(super) founders: Vec<InitialMember>,
     pub(super) rejoins: bool,
@@ -121,10 +121,10 @@ pub(super) struct Manifest {
     pub(super) sites: Rc<Sites>,
 }
 
-impl Manifest {
-    pub(super) fn identity(&self, machine: usize) -> Identity {
+impl CommonFlags {
+    pub(super) fn identity(&self, machine: usize) -> MemberIdentity {
         let ids: Vec<MemberId> = self.founders.iter().map(|founder| MemberId(founder.id)).collect();
-        Identity { member: ids[machine], cluster: cluster_id(&ids) }
+        MemberIdentity { member: ids[machine], cluster: cluster_id(&ids) }
     }
 
     pub(super) fn machine_at(&self, urls: &[String]) -> Option<usize> {
@@ -132,11 +132,11 @@ impl Manifest {
     }
 }
 
-pub(super) struct Site {
-    pub(super) manifest: Manifest,
+pub(super) struct DisasterSite {
+    pub(super) manifest: CommonFlags,
     pub(super) machines: Vec<Machine>,
-    pub(super) links: Links,
-    pub(super) checks: Checks,
+    pub(super) links: MachineLinks,
+    pub(super) checks: DisasterChecks,
     pub(super) rng: Rng,
     pub(super) bug: Option<Bug>,
     pub(super) now: u64,
@@ -148,14 +148,14 @@ pub(super) struct Site {
     /// A member has started on an old copy, so a leader may find that it lacks entries.
     pub(super) has_old_copies: bool,
     /// Directories that are not on their machines, each with its machine: lost disks as they were, and older copies.
-    pub(super) detached: Vec<(usize, Directory)>,
-    pub(super) copies: Vec<(usize, Directory)>,
-    pub(super) counts: Counts,
+    pub(super) detached: Vec<(usize, MachineDirectory)>,
+    pub(super) copies: Vec<(usize, MachineDirectory)>,
+    pub(super) counts: DisasterCounts,
     /// Kept only on request.
-    pub(super) history: Option<History>,
+    pub(super) history: Option<DisasterLog>,
 }
 
-impl Site {
+impl DisasterSite {
     pub(super) fn new(seed: u64, bug: Option<Bug>) -> Self {
         let mut rng = Rng::with_seed(seed ^ 0xd15a_57e5);
         let tick = 100 * MILLISECOND;
@@ -178,7 +178,7 @@ impl Site {
             None => rng.bool(),
             Some(bug) => bug == Bug::TrustSilence,
         };
-        let manifest = Manifest {
+        let manifest = CommonFlags {
             founders: (0..count).map(founder).collect(),
             rejoins,
             settings: Rc::new(settings),
@@ -186,17 +186,17 @@ impl Site {
         };
         let spread = rng.choice([1, 10, 100]).unwrap_or(1);
         let machine = |_| Machine {
-            directory: Directory::empty(),
-            state: State::Down(rng.u64(..spread)),
-            role: Role::Founder,
+            directory: MachineDirectory::empty(),
+            state: MachineState::Down(rng.u64(..spread)),
+            role: NewcomerRole::Founder,
             forces: false,
             refused_as: None,
         };
         Self {
             machines: (0..count).map(machine).collect(),
             manifest,
-            links: Links::default(),
-            checks: Checks::new(bug),
+            links: MachineLinks::default(),
+            checks: DisasterChecks::new(bug),
             rng,
             bug,
             now: 0,
@@ -206,7 +206,7 @@ impl Site {
             has_old_copies: false,
             detached: Vec::new(),
             copies: Vec::new(),
-            counts: Counts::new(),
+            counts: DisasterCounts::new(),
             history: None,
         }
     }
@@ -233,7 +233,9 @@ impl Site {
     /// Ends the process of a machine, with or without a loss of power. It starts again after `steps`.
     pub(super) fn kill(&mut self, machine: usize, steps: u64) {
         let Machine { directory, state, .. } = &mut self.machines[machine];
-        if let State::Running(running) = std::mem::replace(state, State::Down(self.now + steps)) {
+        if let MachineState::Running(running) =
+            std::mem::replace(state, MachineState::Down(self.now + steps))
+        {
             let snapshots = running.process.unreported();
             drop(running);
             directory.disk = match self.rng.choice(Survival::ALL) {
@@ -247,7 +249,12 @@ impl Site {
         }
     }
 
-    pub(super) fn report_snapshot(&mut self, sent: world::Sent, to: MemberId, is_installed: bool) {
+    pub(super) fn report_snapshot(
+        &mut self,
+        sent: world::SentSnapshot,
+        to: MemberId,
+        is_installed: bool,
+    ) {
         let Some(&from) = self.links.machines.get(&MemberId(sent.from)) else { return };
         if let Some(process) = self.machines[from].process_mut() {
             process.push_peer(PeerEvent::SnapshotSent { to, index: sent.index, is_installed });

@@ -6,9 +6,10 @@ use std::time::Duration;
 use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
 use urd_base::version::UNDERSTOOD;
-use urd_member::admission::rejoin::{Change, Leader, RejoinRequest};
+use urd_member::admission::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
 use urd_member::admission::{
-    Admitted, DiskRecord, Marks, Newcomer, Plan, Request, Response, Role, Running, Step,
+    AdmissionRequest, AdmissionResponse, Admitted, DiskRecord, Newcomer, NewcomerPlan,
+    NewcomerRole, NewcomerStep, RunningMember, TermMarks,
 };
 use urd_server::admission::wire;
 use urd_server::start::bootstrap;
@@ -17,23 +18,25 @@ use urd_store::command::Command;
 use super::checks::{Bug, Check, Violation};
 use super::directory::Membership;
 use super::links;
-use super::site::{self, Site, Starting, State, TICK};
+use super::site::{self, DisasterSite, MachineState, StartingMachine, TICK};
 use crate::simulator::member::drive;
 use crate::simulator::process::{Process, ProcessStart};
 
 /// One in so many steps of a start is its last.
 const KILL_ODDS: u32 = 60;
 
-pub(super) fn begin(site: &mut Site, machine: usize) -> Result<(), Violation> {
+pub(super) fn begin(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
     let random = site.rng.u64(..);
     let own = &site.machines[machine];
     let stored = own.directory.record.clone();
     let (record, role) = match stored {
-        Some(restored) if restored.seed.is_some() && !own.forces => (restored, Role::Founder),
+        Some(restored) if restored.seed.is_some() && !own.forces => {
+            (restored, NewcomerRole::Founder)
+        }
         _ if own.directory.has_data() => return open(site, machine),
         stored => (DiskRecord::of_first_start(stored, DiskId::from_random(random)), own.role),
     };
-    let plan = Plan {
+    let plan = NewcomerPlan {
         identity: site.manifest.identity(machine),
         founders: site.manifest.founders.clone(),
         role,
@@ -42,14 +45,15 @@ pub(super) fn begin(site: &mut Site, machine: usize) -> Result<(), Violation> {
     };
     let mut newcomer = Newcomer::new(plan, record, site.rng.u64(..));
     let step = newcomer.begin();
-    let starting = Starting { newcomer, step, replies: BTreeMap::new(), met: BTreeSet::new() };
-    site.machines[machine].state = State::Starting(Box::new(starting));
+    let starting =
+        StartingMachine { newcomer, step, replies: BTreeMap::new(), met: BTreeSet::new() };
+    site.machines[machine].state = MachineState::Starting(Box::new(starting));
     site.machines[machine].forces = false;
     Ok(())
 }
 
 /// Kills the process now and then.
-fn is_killed(site: &mut Site, machine: usize) -> bool {
+fn is_killed(site: &mut DisasterSite, machine: usize) -> bool {
     let is_killed = !site.is_calm && site.rng.u32(..KILL_ODDS) == 0;
     if is_killed {
         site.count("kills during a start");
@@ -59,23 +63,24 @@ fn is_killed(site: &mut Site, machine: usize) -> bool {
     is_killed
 }
 
-pub(super) fn advance(site: &mut Site, machine: usize) -> Result<(), Violation> {
+pub(super) fn advance(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
     if is_killed(site, machine) {
         return Ok(());
     }
-    let pause = State::Down(site.now + 5 * TICK);
-    let State::Starting(mut starting) = std::mem::replace(&mut site.machines[machine].state, pause)
+    let pause = MachineState::Down(site.now + 5 * TICK);
+    let MachineState::Starting(mut starting) =
+        std::mem::replace(&mut site.machines[machine].state, pause)
     else {
         return Ok(());
     };
     match starting.step.clone() {
-        Step::Ask { peers, request } => {
-            if request != Request::Status {
+        NewcomerStep::Ask { peers, request } => {
+            if request != AdmissionRequest::Status {
                 site.machines[machine].directory.record = Some(starting.newcomer.record().clone());
             }
             ask(site, machine, &mut starting, &peers, &request);
         }
-        Step::Rejoin { peers, request } => {
+        NewcomerStep::Rejoin { peers, request } => {
             site.machines[machine].directory.record = Some(starting.newcomer.record().clone());
             for urls in peers {
                 let peer = site.manifest.machine_at(&urls);
@@ -85,28 +90,31 @@ pub(super) fn advance(site: &mut Site, machine: usize) -> Result<(), Violation> 
             }
             starting.step = starting.newcomer.begin();
         }
-        Step::Wait(_) if site.rng.u32(..3) > 0 => {}
-        Step::Wait(_) => starting.step = starting.newcomer.begin(),
-        Step::Admitted(admitted) => return admit(site, machine, &starting, admitted),
-        Step::Known(member) => {
+        NewcomerStep::Wait(_) if site.rng.u32(..3) > 0 => {}
+        NewcomerStep::Wait(_) => starting.step = starting.newcomer.begin(),
+        NewcomerStep::Admitted(admitted) => return admit(site, machine, &starting, admitted),
+        NewcomerStep::Known(member) => {
             site.count("starts that were refused for their disk");
             site.machines[machine].refused_as = Some(member);
             return Ok(());
         }
-        Step::NothingToJoin | Step::Unknown(_) | Step::Restore | Step::SkipRestore => return Ok(()),
+        NewcomerStep::NothingToJoin
+        | NewcomerStep::Unknown(_)
+        | NewcomerStep::Restore
+        | NewcomerStep::SkipRestore => return Ok(()),
     }
-    site.machines[machine].state = State::Starting(starting);
+    site.machines[machine].state = MachineState::Starting(starting);
     Ok(())
 }
 
 fn ask(
-    site: &mut Site,
+    site: &mut DisasterSite,
     machine: usize,
-    starting: &mut Starting,
+    starting: &mut StartingMachine,
     peers: &[Vec<String>],
-    request: &Request,
+    request: &AdmissionRequest,
 ) {
-    if starting.replies.is_empty() && *request == Request::Status {
+    if starting.replies.is_empty() && *request == AdmissionRequest::Status {
         starting.met.clear();
     }
     for (nth, urls) in peers.iter().enumerate() {
@@ -123,7 +131,7 @@ fn ask(
             Some(response) if !is_lost => wire::decode_response(&wire::encode_response(&response)),
             _ => Err("no answer".to_owned()),
         };
-        if let (Some(peer), Ok(Response::Running(_))) = (peer, &reply) {
+        if let (Some(peer), Ok(AdmissionResponse::Running(_))) = (peer, &reply) {
             starting.met.extend(&site.machines[peer].directory.met);
         }
         starting.replies.insert(nth, reply);
@@ -131,7 +139,7 @@ fn ask(
     if starting.replies.len() == peers.len() {
         let replies = std::mem::take(&mut starting.replies).into_values().collect();
         let urls = &site.manifest.founders[machine].peer_urls;
-        let find_own = |running: &Running| {
+        let find_own = |running: &RunningMember| {
             let own = running.members.iter().find(|member| member.peer_ur_ls == *urls);
             own.map(|member| MemberId(member.id))
         };
@@ -139,15 +147,19 @@ fn ask(
     }
 }
 
-fn respond(site: &mut Site, peer: usize, request: &Request) -> Option<Response> {
+fn respond(
+    site: &mut DisasterSite,
+    peer: usize,
+    request: &AdmissionRequest,
+) -> Option<AdmissionResponse> {
     let machine = &mut site.machines[peer];
-    if let State::Starting(starting) = &mut machine.state {
+    if let MachineState::Starting(starting) = &mut machine.state {
         // The server closes its port when it is admitted.
-        if matches!(starting.step, Step::Admitted(_)) {
+        if matches!(starting.step, NewcomerStep::Admitted(_)) {
             return None;
         }
         let response = starting.newcomer.respond(request);
-        if let Response::Founder(_) = response {
+        if let AdmissionResponse::Founder(_) = response {
             machine.directory.record = Some(starting.newcomer.record().clone());
         }
         return Some(response);
@@ -155,22 +167,22 @@ fn respond(site: &mut Site, peer: usize, request: &Request) -> Option<Response> 
     let process = machine.process()?;
     let identity = machine.directory.membership.as_ref()?.identity;
     let record = machine.directory.record.as_ref()?;
-    let mut running = Running::new(identity, record, &process.published());
+    let mut running = RunningMember::new(identity, record, &process.published());
     if site.bug == Some(Bug::ForgetDisks) {
         running.card.disks.clear();
         running.members.iter_mut().for_each(|member| member.client_ur_ls.clear());
     }
-    Some(Response::Running(running))
+    Some(AdmissionResponse::Running(running))
 }
 
-fn ask_leader(site: &mut Site, from: usize, peer: usize, request: &RejoinRequest) {
+fn ask_leader(site: &mut DisasterSite, from: usize, peer: usize, request: &RejoinRequest) {
     let machine = &site.machines[peer];
     let (Some(process), Some(own)) = (machine.process(), machine.id()) else { return };
     let Some(card) = links::card(machine, site.bug) else { return };
     if site.links.is_cut(from, peer, site.now) {
         return;
     }
-    let leader = Leader {
+    let leader = RejoinLeader {
         own,
         leads: process.leads(),
         rejoins: site.manifest.rejoins,
@@ -184,17 +196,19 @@ fn ask_leader(site: &mut Site, from: usize, peer: usize, request: &RejoinRequest
     let change = leader.decide(&request);
     let Some(process) = site.machines[peer].process_mut() else { return };
     match change {
-        Ok(Change::Replace(add)) => process.change_members(&Command::MemberAdd(add)),
-        Ok(Change::Record(disk)) => process.propose(&Command::Identify(disk)),
-        Ok(Change::RemoveAndAdd(..)) => unreachable!("a founded cluster has the newest version"),
-        Ok(Change::Vacant | Change::Nothing) | Err(_) => {}
+        Ok(RejoinChange::Replace(add)) => process.change_members(&Command::MemberAdd(add)),
+        Ok(RejoinChange::Record(disk)) => process.propose(&Command::Identify(disk)),
+        Ok(RejoinChange::RemoveAndAdd(..)) => {
+            unreachable!("a founded cluster has the newest version")
+        }
+        Ok(RejoinChange::Vacant | RejoinChange::Nothing) | Err(_) => {}
     }
 }
 
 fn admit(
-    site: &mut Site,
+    site: &mut DisasterSite,
     machine: usize,
-    starting: &Starting,
+    starting: &StartingMachine,
     admitted: Admitted,
 ) -> Result<(), Violation> {
     let record = starting.newcomer.record().clone();
@@ -231,7 +245,7 @@ fn admit(
     open(site, machine)
 }
 
-fn open(site: &mut Site, machine: usize) -> Result<(), Violation> {
+fn open(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
     update_joiner(site, machine);
     let random = site.rng.u64(..);
     let forces = std::mem::take(&mut site.machines[machine].forces);
@@ -265,7 +279,7 @@ fn open(site: &mut Site, machine: usize) -> Result<(), Violation> {
     }
     site.links.machines.insert(own, machine);
     site.links.used.extend(record.log.map(|log| (log.timeline, own)));
-    let disks = record.card(own, Marks::default()).disks;
+    let disks = record.card(own, TermMarks::default()).disks;
     directory.record = Some(record);
     let start = ProcessStart {
         id: own.0,
@@ -278,9 +292,13 @@ fn open(site: &mut Site, machine: usize) -> Result<(), Violation> {
     match Process::new(start, driver, entries, &mut site.rng) {
         Ok(mut process) => {
             process.set_disks(disks);
-            let running =
-                site::Running { process, jobs: Vec::new(), calls: BTreeMap::new(), read_at: None };
-            site.machines[machine].state = State::Running(Box::new(running));
+            let running = site::RunningMachine {
+                process,
+                jobs: Vec::new(),
+                calls: BTreeMap::new(),
+                read_at: None,
+            };
+            site.machines[machine].state = MachineState::Running(Box::new(running));
             site.machines[machine].refused_as = None;
             Ok(())
         }
@@ -291,7 +309,7 @@ fn open(site: &mut Site, machine: usize) -> Result<(), Violation> {
 }
 
 /// A member that has joined asks for the list of members at each start, for the case that it has no snapshot yet.
-fn update_joiner(site: &mut Site, machine: usize) {
+fn update_joiner(site: &mut DisasterSite, machine: usize) {
     let own = site.machines[machine].id();
     let views = site.machines.iter().filter_map(|other| Some(&other.process()?.view));
     let listing = views.filter(|view| own.is_some_and(|own| view.members().get(own).is_some()));

@@ -8,21 +8,21 @@ use urd_proto::etcdserverpb::{PutRequest, RangeRequest};
 use urd_store::command::Command;
 
 use super::checks::{Check, Violation};
-use super::directory::Directory;
-use super::site::{Machine, Running, Sent, Site, State, TICK};
+use super::directory::MachineDirectory;
+use super::site::{DisasterSite, Machine, MachineState, RunningMachine, SentCall, TICK};
 use super::{links, starts};
-use crate::simulator::calls::{Call, CallId, Reply};
-use crate::simulator::process::End;
+use crate::simulator::calls::{CallId, ClientCall, ClientReply};
+use crate::simulator::process::ProcessEnd;
 
-pub(super) fn step(site: &mut Site) -> Result<(), Violation> {
+pub(super) fn step(site: &mut DisasterSite) -> Result<(), Violation> {
     site.now += 1;
     links::deliver(site)?;
     for machine in 0..site.machines.len() {
         match &site.machines[machine].state {
-            State::Down(until) if *until > site.now => {}
-            State::Down(_) => starts::begin(site, machine)?,
-            State::Starting(_) => starts::advance(site, machine)?,
-            State::Running(_) => run(site, machine)?,
+            MachineState::Down(until) if *until > site.now => {}
+            MachineState::Down(_) => starts::begin(site, machine)?,
+            MachineState::Starting(_) => starts::advance(site, machine)?,
+            MachineState::Running(_) => run(site, machine)?,
         }
     }
     if let Some(history) = &mut site.history {
@@ -32,14 +32,15 @@ pub(super) fn step(site: &mut Site) -> Result<(), Violation> {
 }
 
 /// Lets a running member take calls, work on its jobs, and run its passes.
-fn run(site: &mut Site, machine: usize) -> Result<(), Violation> {
+fn run(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
     call(site, machine);
     let clock = site.clock();
-    let Machine { directory, state: State::Running(running), .. } = &mut site.machines[machine]
+    let Machine { directory, state: MachineState::Running(running), .. } =
+        &mut site.machines[machine]
     else {
         return Ok(());
     };
-    let Running { process, jobs, .. } = &mut **running;
+    let RunningMachine { process, jobs, .. } = &mut **running;
     process.set_clock(clock);
     if site.now.is_multiple_of(TICK) {
         process.tick(false);
@@ -74,15 +75,15 @@ fn run(site: &mut Site, machine: usize) -> Result<(), Violation> {
     }
     match passed {
         Ok(_) => Ok(()),
-        Err(End::Removed) => {
+        Err(ProcessEnd::Removed) => {
             site.count("removed members that ended");
             site.kill(machine, TICK);
-            site.machines[machine].directory = Directory::empty();
+            site.machines[machine].directory = MachineDirectory::empty();
             site.needs_operator = true;
             Ok(())
         }
         // The server repairs itself, or ends with its data.
-        Err(End::Fatal(reason)) if site.has_old_copies && reason.contains("older copy") => {
+        Err(ProcessEnd::Fatal(reason)) if site.has_old_copies && reason.contains("older copy") => {
             site.kill(machine, 20 * TICK);
             Ok(())
         }
@@ -94,20 +95,23 @@ fn run(site: &mut Site, machine: usize) -> Result<(), Violation> {
 }
 
 /// Now and then a client puts a new key at a machine, or reads all keys.
-fn call(site: &mut Site, machine: usize) {
-    let State::Running(running) = &mut site.machines[machine].state else { return };
+fn call(site: &mut DisasterSite, machine: usize) {
+    let MachineState::Running(running) = &mut site.machines[machine].state else { return };
     let id = site.now * 10 + machine as u64;
     let (call, sent) = match site.rng.u32(..16) {
         0 | 1 if !site.is_calm => {
             let key = Bytes::from(format!("{:x}", site.rng.u64(..)));
             let put = PutRequest { key: key.clone(), ..PutRequest::default() };
-            (Call::Write(Command::Put(put)), Sent::Put(key))
+            (ClientCall::Write(Command::Put(put)), SentCall::Put(key))
         }
         2 => {
             let all = Bytes::from_static(&[0]);
             let range =
                 RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() };
-            (Call::Read(range), Sent::Read(site.checks.acknowledged(&running.process.view)))
+            (
+                ClientCall::Read(range),
+                SentCall::Read(site.checks.acknowledged(&running.process.view)),
+            )
         }
         _ => return,
     };
@@ -115,14 +119,19 @@ fn call(site: &mut Site, machine: usize) {
     running.process.call(id, "", call);
 }
 
-fn end_call(site: &mut Site, machine: usize, call: CallId, reply: Reply) -> Result<(), Violation> {
-    let State::Running(running) = &mut site.machines[machine].state else { return Ok(()) };
+fn end_call(
+    site: &mut DisasterSite,
+    machine: usize,
+    call: CallId,
+    reply: ClientReply,
+) -> Result<(), Violation> {
+    let MachineState::Running(running) = &mut site.machines[machine].state else { return Ok(()) };
     match (running.calls.remove(&call), reply) {
-        (Some(Sent::Put(key)), Reply::Written(_)) => {
+        (Some(SentCall::Put(key)), ClientReply::Written(_)) => {
             site.checks.acknowledge(&running.process.view, key)?;
             site.count("acknowledged writes");
         }
-        (Some(Sent::Read(expected)), Reply::Read(response)) => {
+        (Some(SentCall::Read(expected)), ClientReply::Read(response)) => {
             running.read_at = Some(site.now);
             let found: BTreeSet<Bytes> = response.kvs.into_iter().map(|pair| pair.key).collect();
             if let Some((timeline, count)) = expected {

@@ -19,10 +19,10 @@ use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 
 use super::fixture::{self, PASSWORD};
-use super::management::{self, Management, Text, USERS};
+use super::management::{self, Management, ResponseText, USERS};
 use super::watcher::{Seen, Watcher};
-use crate::differential::generator::{Generator, Operation};
-use crate::differential::{Answer, canonical, seeds_and_steps};
+use crate::differential::generator::{GeneratedRequest, Generator};
+use crate::differential::{ComparableResponse, canonical, seeds_and_steps};
 use crate::harness::{Client, Program, Server, subject_is_etcd};
 
 /// Seeds without `URD_SEED`.
@@ -62,7 +62,7 @@ impl Side {
         self.sessions.get(user).unwrap_or(&self.guest).clone()
     }
 
-    async fn log_in(&mut self, user: &'static str) -> Text {
+    async fn log_in(&mut self, user: &'static str) -> ResponseText {
         let session = self.guest.log_in(user, PASSWORD).await;
         let session = session.map_err(|status| (status.code(), status.message().to_owned()))?;
         self.sessions.insert(user, session);
@@ -169,7 +169,7 @@ impl Run {
         // Without the put and the hash, etcd changes revisions: see the other differential test.
         let put = pb::PutRequest { key: "before the kill".into(), ..Default::default() };
         self.log_in("root").await;
-        self.ask_both("root", &Operation::Put(put)).await.expect("root may put");
+        self.ask_both("root", &GeneratedRequest::Put(put)).await.expect("root may put");
         self.etcd.client("root").hash(pb::HashRequest {}).await.expect("a hash of etcd");
         tokio::join!(self.etcd.kill_and_restart(), self.subject.kill_and_restart());
         for user in USERS {
@@ -197,14 +197,14 @@ impl Run {
         let user = self.user();
         let is_left_out = match &operation {
             // After this request etcd 3.7.1 returns the hash of revision 0 for the newest revision.
-            Operation::Compact(request) if request.revision == 0 => true,
+            GeneratedRequest::Compact(request) if request.revision == 0 => true,
             operation if user != "root" && has_empty_range(operation) => true,
             _ => self.etcd_is_old && user != "root" && !is_checked_alike(&operation),
         };
         if is_left_out {
             return;
         }
-        if matches!(operation, Operation::Compact(_)) {
+        if matches!(operation, GeneratedRequest::Compact(_)) {
             // A watch with `prev_kv` may find its previous values compacted.
             self.compare_watches().await;
         }
@@ -216,7 +216,11 @@ impl Run {
         self.generator.learn(&operation, &answer);
     }
 
-    async fn ask_both(&mut self, user: &'static str, operation: &Operation) -> Answer {
+    async fn ask_both(
+        &mut self,
+        user: &'static str,
+        operation: &GeneratedRequest,
+    ) -> ComparableResponse {
         let mut etcd = self.etcd.client(user);
         let mut subject = self.subject.client(user);
         let begin = Instant::now();
@@ -228,7 +232,7 @@ impl Run {
             let expected = canonical::answer(operation, expected);
             let found = canonical::answer(operation, found);
             // Hashes differ while etcd still removes compacted revisions.
-            let is_at_work = matches!(operation, Operation::HashKv(_));
+            let is_at_work = matches!(operation, GeneratedRequest::HashKv(_));
             if expected == found || !is_at_work || begin.elapsed() > PATIENCE {
                 self.equal(user, operation, &expected, &found);
                 return expected;
@@ -260,7 +264,7 @@ impl Run {
         self.end_watches().await;
     }
 
-    async fn manage_both(&mut self, user: &'static str, request: Management) -> Text {
+    async fn manage_both(&mut self, user: &'static str, request: Management) -> ResponseText {
         let mut etcd = self.etcd.client(user);
         let mut subject = self.subject.client(user);
         let (expected, found) =
@@ -354,11 +358,11 @@ fn is_empty(key: &[u8], range_end: &[u8]) -> bool {
     !range_end.is_empty() && range_end != b"\0" && key >= range_end
 }
 
-fn has_empty_range(operation: &Operation) -> bool {
+fn has_empty_range(operation: &GeneratedRequest) -> bool {
     match operation {
-        Operation::Range(range) => is_empty(&range.key, &range.range_end),
-        Operation::DeleteRange(range) => is_empty(&range.key, &range.range_end),
-        Operation::Txn(txn) => has_empty_range_within(txn),
+        GeneratedRequest::Range(range) => is_empty(&range.key, &range.range_end),
+        GeneratedRequest::DeleteRange(range) => is_empty(&range.key, &range.range_end),
+        GeneratedRequest::Txn(txn) => has_empty_range_within(txn),
         _ => false,
     }
 }
@@ -376,15 +380,17 @@ fn has_empty_range_within(txn: &pb::TxnRequest) -> bool {
 
 /// Whether etcd 3.4 checks the permissions for a request as 3.7.1 does. It ignores the keys of leases, `prev_kv`, and
 /// nested transactions, and has other texts for maintenance.
-fn is_checked_alike(operation: &Operation) -> bool {
+fn is_checked_alike(operation: &GeneratedRequest) -> bool {
     match operation {
-        Operation::Range(_) | Operation::DeleteRange(_) => true,
-        Operation::Put(put) => is_plain(put),
-        Operation::Txn(txn) => txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
-            Some(Request::RequestPut(put)) => is_plain(put),
-            Some(Request::RequestTxn(_)) => false,
-            _ => true,
-        }),
+        GeneratedRequest::Range(_) | GeneratedRequest::DeleteRange(_) => true,
+        GeneratedRequest::Put(put) => is_plain(put),
+        GeneratedRequest::Txn(txn) => {
+            txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
+                Some(Request::RequestPut(put)) => is_plain(put),
+                Some(Request::RequestTxn(_)) => false,
+                _ => true,
+            })
+        }
         _ => false,
     }
 }

@@ -10,7 +10,7 @@ use super::fixture::PASSWORD;
 use crate::harness::Client;
 
 /// A response as text, without the ids and the term.
-pub(super) type Text = Result<String, (Code, String)>;
+pub(super) type ResponseText = Result<String, (Code, String)>;
 
 macro_rules! calls {
     ($($name:ident $path:literal $request:ident $response:ident)+) => {
@@ -20,7 +20,7 @@ macro_rules! calls {
         }
 
         impl Management {
-            pub(super) async fn send(self, client: &mut Client) -> Text {
+            pub(super) async fn send(self, client: &mut Client) -> ResponseText {
                 let answer: Result<String, Status> = match self {
                     $(Self::$name(request) => {
                         let answer = client.call::<_, pb::$response>($path, request).await;

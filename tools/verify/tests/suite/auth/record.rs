@@ -9,9 +9,9 @@ const DIFFERENCES_SHOWN: usize = 40;
 
 /// Headings with their responses, in the order of the requests.
 #[derive(Debug, Default)]
-pub(super) struct Record(Vec<(String, Vec<String>)>);
+pub(super) struct ResponseRecord(Vec<(String, Vec<String>)>);
 
-impl Record {
+impl ResponseRecord {
     pub(super) fn push(&mut self, heading: String, answers: Vec<String>) {
         self.0.push((heading, answers));
     }

@@ -12,7 +12,7 @@ use crate::harness::grpc::{Raw, get_request, put_request};
 
 /// A request that all users send.
 #[derive(Clone, Debug)]
-pub(super) struct Row {
+pub(super) struct RequestRow {
     pub path: &'static str,
     pub streaming: Streaming,
     /// The heading in the record.
@@ -21,19 +21,24 @@ pub(super) struct Row {
 }
 
 /// A request and its description.
-pub(super) type Asked = (&'static str, Raw);
+pub(super) type DescribedRequest = (&'static str, Raw);
 
-pub(super) fn all() -> Vec<Row> {
+pub(super) fn all() -> Vec<RequestRow> {
     let rows = Method::ALL.iter().flat_map(|method| {
         let path = method.path();
         let streaming = method.streaming();
-        of(*method).into_iter().map(move |(what, request)| Row { path, streaming, what, request })
+        of(*method).into_iter().map(move |(what, request)| RequestRow {
+            path,
+            streaming,
+            what,
+            request,
+        })
     });
     rows.collect()
 }
 
 /// The requests of a method. A new method needs an arm here and a new recording.
-fn of(method: Method) -> Vec<Asked> {
+fn of(method: Method) -> Vec<DescribedRequest> {
     match method {
         Method::Range | Method::RangeStream => ranges(),
         Method::Put => puts(),
@@ -117,7 +122,7 @@ const RANGES: [(&str, &str, &str); 10] = [
     ("no key", "", ""),
 ];
 
-fn in_ranges(request: impl Fn(Bytes, Bytes) -> Raw) -> Vec<Asked> {
+fn in_ranges(request: impl Fn(Bytes, Bytes) -> Raw) -> Vec<DescribedRequest> {
     let of =
         |(what, key, end): (_, &'static str, &'static str)| (what, request(key.into(), end.into()));
     RANGES.map(of).into()
@@ -127,7 +132,7 @@ fn range(key: Bytes, range_end: Bytes) -> pb::RangeRequest {
     pb::RangeRequest { key, range_end, ..Default::default() }
 }
 
-fn ranges() -> Vec<Asked> {
+fn ranges() -> Vec<DescribedRequest> {
     let mut asked = in_ranges(|key, range_end| Raw::new(&range(key, range_end)));
     let own = get_request("a/1");
     let other = get_request("z");
@@ -181,11 +186,11 @@ fn put_options() -> Vec<(&'static str, pb::PutRequest)> {
     ]
 }
 
-fn puts() -> Vec<Asked> {
+fn puts() -> Vec<DescribedRequest> {
     put_options().into_iter().map(|(what, put)| (what, Raw::new(&put))).collect()
 }
 
-fn deletes() -> Vec<Asked> {
+fn deletes() -> Vec<DescribedRequest> {
     let delete = |prev_kv| {
         move |key, range_end| Raw::new(&pb::DeleteRangeRequest { key, range_end, prev_kv })
     };
@@ -212,7 +217,7 @@ fn compare(key: &'static str, range_end: &'static str) -> pb::TxnRequest {
     pb::TxnRequest { compare: vec![compare], ..Default::default() }
 }
 
-fn transactions() -> Vec<Asked> {
+fn transactions() -> Vec<DescribedRequest> {
     let get = |key| Request::RequestRange(get_request(key));
     let put = |put| Request::RequestPut(put);
     let delete = |key: &'static str, prev_kv| {
@@ -256,7 +261,7 @@ fn transactions() -> Vec<Asked> {
     transactions.into_iter().map(|(what, txn)| (what, Raw::new(&txn))).collect()
 }
 
-fn watches() -> Vec<Asked> {
+fn watches() -> Vec<DescribedRequest> {
     let watch = |create: pb::WatchCreateRequest| {
         Raw::new(&pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
     };
@@ -268,7 +273,7 @@ fn watches() -> Vec<Asked> {
     asked
 }
 
-fn of_leases(request: impl Fn(i64) -> Raw) -> Vec<Asked> {
+fn of_leases(request: impl Fn(i64) -> Raw) -> Vec<DescribedRequest> {
     vec![
         ("a lease of a key of the role", request(7)),
         ("a lease of another key", request(8)),
@@ -277,7 +282,7 @@ fn of_leases(request: impl Fn(i64) -> Raw) -> Vec<Asked> {
     ]
 }
 
-fn times_to_live() -> Vec<Asked> {
+fn times_to_live() -> Vec<DescribedRequest> {
     let mut asked = of_leases(|id| Raw::new(&pb::LeaseTimeToLiveRequest { id, keys: true }));
     let without_keys = pb::LeaseTimeToLiveRequest { id: 8, keys: false };
     asked.push(("a lease of another key, without its keys", Raw::new(&without_keys)));

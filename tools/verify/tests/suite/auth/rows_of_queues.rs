@@ -7,10 +7,10 @@ use urd_proto::v3electionpb::{
 use urd_proto::v3lockpb::{LockRequest, UnlockRequest};
 use urd_rpc::Method;
 
-use super::rows::Asked;
+use super::rows::DescribedRequest;
 use crate::harness::grpc::Raw;
 
-pub(super) fn of(method: Method) -> Vec<Asked> {
+pub(super) fn of(method: Method) -> Vec<DescribedRequest> {
     match method {
         Method::Lock => locks(),
         Method::Unlock => vec![
@@ -29,7 +29,7 @@ pub(super) fn of(method: Method) -> Vec<Asked> {
     }
 }
 
-fn locks() -> Vec<Asked> {
+fn locks() -> Vec<DescribedRequest> {
     let lock = |name: &'static str, lease| Raw::new(&LockRequest { name: name.into(), lease });
     vec![
         ("a key of the role", lock("a/l", 7)),
@@ -41,7 +41,7 @@ fn locks() -> Vec<Asked> {
 }
 
 /// Requests about an election. The leader's key has a wrong create revision.
-fn elections(request: impl Fn(Bytes, LeaderKey) -> Raw) -> Vec<Asked> {
+fn elections(request: impl Fn(Bytes, LeaderKey) -> Raw) -> Vec<DescribedRequest> {
     let of = |(what, name, key): (_, &'static str, &'static str)| {
         let name = Bytes::from(name);
         let key = key.into();

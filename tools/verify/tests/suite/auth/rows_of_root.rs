@@ -7,40 +7,40 @@ use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::fixture::{PASSWORD, new_grant, new_user};
-use super::rows::Asked;
+use super::rows::DescribedRequest;
 use crate::harness::grpc::Raw;
 
 /// No member has this id.
 const STRANGER: u64 = 1;
 
-pub(super) fn compact() -> Vec<Asked> {
+pub(super) fn compact() -> Vec<DescribedRequest> {
     let at = |revision| Raw::new(&pb::CompactionRequest { revision, physical: false });
     vec![("a future revision", at(i64::MAX))]
 }
 
-pub(super) fn member_add() -> Vec<Asked> {
+pub(super) fn member_add() -> Vec<DescribedRequest> {
     vec![("the address of a member", Raw::default())]
 }
 
-pub(super) fn member_remove() -> Vec<Asked> {
+pub(super) fn member_remove() -> Vec<DescribedRequest> {
     vec![("an unknown member", Raw::new(&pb::MemberRemoveRequest { id: STRANGER }))]
 }
 
-pub(super) fn member_update() -> Vec<Asked> {
+pub(super) fn member_update() -> Vec<DescribedRequest> {
     let peer_ur_ls = vec!["http://127.0.0.1:1".to_owned()];
     vec![("an unknown member", Raw::new(&pb::MemberUpdateRequest { id: STRANGER, peer_ur_ls }))]
 }
 
-pub(super) fn member_promote() -> Vec<Asked> {
+pub(super) fn member_promote() -> Vec<DescribedRequest> {
     vec![("an unknown member", Raw::new(&pb::MemberPromoteRequest { id: STRANGER }))]
 }
 
-pub(super) fn member_list() -> Vec<Asked> {
+pub(super) fn member_list() -> Vec<DescribedRequest> {
     let list = |linearizable| Raw::new(&pb::MemberListRequest { linearizable });
     vec![("local", list(false)), ("linearizable", list(true))]
 }
 
-pub(super) fn alarm() -> Vec<Asked> {
+pub(super) fn alarm() -> Vec<DescribedRequest> {
     let request = |action: AlarmAction| {
         let action = action.into();
         let alarm = pb::AlarmType::Corrupt.into();
@@ -49,48 +49,48 @@ pub(super) fn alarm() -> Vec<Asked> {
     vec![("get", request(AlarmAction::Get)), ("deactivate", request(AlarmAction::Deactivate))]
 }
 
-pub(super) fn defragment() -> Vec<Asked> {
+pub(super) fn defragment() -> Vec<DescribedRequest> {
     vec![("", Raw::default())]
 }
 
-pub(super) fn status() -> Vec<Asked> {
+pub(super) fn status() -> Vec<DescribedRequest> {
     vec![("", Raw::default())]
 }
 
-pub(super) fn hash() -> Vec<Asked> {
+pub(super) fn hash() -> Vec<DescribedRequest> {
     vec![("", Raw::default())]
 }
 
-pub(super) fn hash_kv() -> Vec<Asked> {
+pub(super) fn hash_kv() -> Vec<DescribedRequest> {
     vec![("", Raw::default())]
 }
 
-pub(super) fn snapshot() -> Vec<Asked> {
+pub(super) fn snapshot() -> Vec<DescribedRequest> {
     vec![("", Raw::default())]
 }
 
-pub(super) fn downgrade() -> Vec<Asked> {
+pub(super) fn downgrade() -> Vec<DescribedRequest> {
     let request = pb::DowngradeRequest { version: "3.6.0".to_owned(), action: 0 };
     vec![("validate", Raw::new(&request))]
 }
 
-pub(super) fn move_leader() -> Vec<Asked> {
+pub(super) fn move_leader() -> Vec<DescribedRequest> {
     vec![("to an unknown member", Raw::new(&pb::MoveLeaderRequest { target_id: STRANGER }))]
 }
 
-pub(super) fn auth_enable() -> Vec<Asked> {
+pub(super) fn auth_enable() -> Vec<DescribedRequest> {
     vec![("once more", Raw::default())]
 }
 
-pub(super) fn auth_disable() -> Vec<Asked> {
+pub(super) fn auth_disable() -> Vec<DescribedRequest> {
     vec![("", Raw::default())]
 }
 
-pub(super) fn auth_status() -> Vec<Asked> {
+pub(super) fn auth_status() -> Vec<DescribedRequest> {
     vec![("", Raw::default())]
 }
 
-pub(super) fn authenticate() -> Vec<Asked> {
+pub(super) fn authenticate() -> Vec<DescribedRequest> {
     let with = |name: &str, password: &str| {
         Raw::new(&pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() })
     };
@@ -103,11 +103,11 @@ pub(super) fn authenticate() -> Vec<Asked> {
     ]
 }
 
-fn names(request: impl Fn(String) -> Raw, names: &[(&'static str, &str)]) -> Vec<Asked> {
+fn names(request: impl Fn(String) -> Raw, names: &[(&'static str, &str)]) -> Vec<DescribedRequest> {
     names.iter().map(|(what, name)| (*what, request((*name).to_owned()))).collect()
 }
 
-pub(super) fn user_add() -> Vec<Asked> {
+pub(super) fn user_add() -> Vec<DescribedRequest> {
     let nameless = Raw::new(&new_user(""));
     vec![
         ("a new user", Raw::new(&new_user("new"))),
@@ -116,21 +116,21 @@ pub(super) fn user_add() -> Vec<Asked> {
     ]
 }
 
-pub(super) fn user_get() -> Vec<Asked> {
+pub(super) fn user_get() -> Vec<DescribedRequest> {
     let of = [("the user reader", "reader"), ("the user root", "root"), ("an unknown user", "no")];
     names(|name| Raw::new(&pb::AuthUserGetRequest { name }), &of)
 }
 
-pub(super) fn user_list() -> Vec<Asked> {
+pub(super) fn user_list() -> Vec<DescribedRequest> {
     vec![("", Raw::default())]
 }
 
-pub(super) fn user_delete() -> Vec<Asked> {
+pub(super) fn user_delete() -> Vec<DescribedRequest> {
     let of = [("a user", "gone"), ("an unknown user", "nobody"), ("the user root", "root")];
     names(|name| Raw::new(&pb::AuthUserDeleteRequest { name }), &of)
 }
 
-pub(super) fn user_change_password() -> Vec<Asked> {
+pub(super) fn user_change_password() -> Vec<DescribedRequest> {
     let of = [
         ("another user's", "spare"),
         ("the password of reader", "reader"),
@@ -147,7 +147,7 @@ pub(super) fn user_change_password() -> Vec<Asked> {
     )
 }
 
-pub(super) fn user_grant_role() -> Vec<Asked> {
+pub(super) fn user_grant_role() -> Vec<DescribedRequest> {
     let grant = |user: &str, role: &str| {
         Raw::new(&pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() })
     };
@@ -158,7 +158,7 @@ pub(super) fn user_grant_role() -> Vec<Asked> {
     ]
 }
 
-pub(super) fn user_revoke_role() -> Vec<Asked> {
+pub(super) fn user_revoke_role() -> Vec<DescribedRequest> {
     let revoke = |name: &str, role: &str| {
         Raw::new(&pb::AuthUserRevokeRoleRequest { name: name.to_owned(), role: role.to_owned() })
     };
@@ -169,26 +169,26 @@ pub(super) fn user_revoke_role() -> Vec<Asked> {
     ]
 }
 
-pub(super) fn role_add() -> Vec<Asked> {
+pub(super) fn role_add() -> Vec<DescribedRequest> {
     let of = [("a new role", "new"), ("a role that exists", "read"), ("without a name", "")];
     names(|name| Raw::new(&pb::AuthRoleAddRequest { name }), &of)
 }
 
-pub(super) fn role_get() -> Vec<Asked> {
+pub(super) fn role_get() -> Vec<DescribedRequest> {
     let of = [("the role of reader", "read"), ("the role root", "root"), ("an unknown role", "no")];
     names(|role| Raw::new(&pb::AuthRoleGetRequest { role }), &of)
 }
 
-pub(super) fn role_list() -> Vec<Asked> {
+pub(super) fn role_list() -> Vec<DescribedRequest> {
     vec![("", Raw::default())]
 }
 
-pub(super) fn role_delete() -> Vec<Asked> {
+pub(super) fn role_delete() -> Vec<DescribedRequest> {
     let of = [("a role", "gone"), ("an unknown role", "nothing"), ("the role root", "root")];
     names(|role| Raw::new(&pb::AuthRoleDeleteRequest { role }), &of)
 }
 
-pub(super) fn role_grant_permission() -> Vec<Asked> {
+pub(super) fn role_grant_permission() -> Vec<DescribedRequest> {
     vec![
         ("for a key", Raw::new(&new_grant("spare", Type::Read, "s", ""))),
         ("of an unknown role", Raw::new(&new_grant("nothing", Type::Read, "s", ""))),
@@ -196,7 +196,7 @@ pub(super) fn role_grant_permission() -> Vec<Asked> {
     ]
 }
 
-pub(super) fn role_revoke_permission() -> Vec<Asked> {
+pub(super) fn role_revoke_permission() -> Vec<DescribedRequest> {
     let revoke = |role: &str, key: &'static str| {
         let role = role.to_owned();
         let range_end = "".into();

@@ -9,8 +9,8 @@ use urd_rpc::Method;
 use urd_rpc::method::Streaming;
 
 use super::fixture::{self, PASSWORD};
-use super::record::Record;
-use super::rows::{self, Row};
+use super::record::ResponseRecord;
+use super::rows::{self, RequestRow};
 use crate::harness::Client;
 use crate::harness::grpc::Raw;
 
@@ -27,9 +27,9 @@ const CALLERS: [&str; 6] = ["guest", "wrong", "plain", "reader", "writer", "root
 #[tokio::test]
 async fn each_method_allows_and_refuses_the_users_that_etcd_does() {
     let Some((server, mut root)) = fixture::start().await else { return };
-    let mut record = Record::default();
+    let mut record = ResponseRecord::default();
     // After `AuthDisable` nothing is refused.
-    let (last, others): (Vec<Row>, Vec<Row>) =
+    let (last, others): (Vec<RequestRow>, Vec<RequestRow>) =
         rows::all().into_iter().partition(|row| row.path == Method::AuthDisable.path());
     for row in others.into_iter().chain(last) {
         let mut answers: Vec<(String, Vec<&str>)> = Vec::new();
@@ -53,7 +53,7 @@ async fn each_method_allows_and_refuses_the_users_that_etcd_does() {
 }
 
 /// Such as `KV/Put: another key`.
-fn heading(row: &Row) -> String {
+fn heading(row: &RequestRow) -> String {
     let (_, method) = row.path.rsplit_once('.').expect("a path begins with a package");
     if row.what.is_empty() { method.to_owned() } else { format!("{method}: {}", row.what) }
 }
@@ -68,7 +68,7 @@ async fn connect(root: &Client, caller: &str) -> Client {
     }
 }
 
-async fn ask(client: &mut Client, row: &Row, peer: &str) -> String {
+async fn ask(client: &mut Client, row: &RequestRow, peer: &str) -> String {
     let request = row.request.clone();
     let answer: Result<String, Status> = match row.streaming {
         _ if row.path == Method::MemberAdd.path() => {
@@ -100,14 +100,14 @@ fn refusal(status: &Status) -> String {
 /// The first response on a stream whose caller sends one request and does not end the stream.
 async fn converse<A: prost::Message + Default + 'static>(
     client: &mut Client,
-    row: &Row,
+    row: &RequestRow,
 ) -> Result<A, Status> {
     let requests = tokio_stream::once(row.request.clone()).chain(tokio_stream::pending());
     let mut answers = client.converse(row.path, requests).await?;
     answers.message().await.map(|answer| answer.expect("an answer before the end"))
 }
 
-async fn watch(client: &mut Client, row: &Row) -> Result<String, Status> {
+async fn watch(client: &mut Client, row: &RequestRow) -> Result<String, Status> {
     let answer: pb::WatchResponse = converse(client, row).await?;
     Ok(match (answer.created, answer.canceled) {
         (true, false) => ok(Raw::default()),

@@ -10,8 +10,8 @@ use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::response_op::Response;
 use urd_proto::mvccpb::KeyValue;
 
-use super::generator::Operation;
-use super::{Answer, Message};
+use super::generator::GeneratedRequest;
+use super::{ComparableResponse, Message};
 
 /// etcd's errors for a transaction whose operations do not fit the store. 3.4 checks all puts before all ranges, 3.7
 /// checks the operations in order. So with more than one error they return different ones.
@@ -22,16 +22,21 @@ const FAULTS: &[&str] = &[
     "etcdserver: mvcc: required revision is a future revision",
 ];
 
-pub(crate) fn answer(operation: &Operation, answer: Answer) -> Answer {
+pub(crate) fn answer(
+    operation: &GeneratedRequest,
+    answer: ComparableResponse,
+) -> ComparableResponse {
     let mut message = answer.map_err(|(code, text)| match operation {
-        Operation::Txn(request) if FAULTS.contains(&&text[..]) && faults_possible(request) > 1 => {
+        GeneratedRequest::Txn(request)
+            if FAULTS.contains(&&text[..]) && faults_possible(request) > 1 =>
+        {
             (tonic::Code::Unknown, "one of the transaction's several faults".to_owned())
         }
         _ => (code, text),
     })?;
     match (&mut message, operation) {
-        (Message::Range(response), Operation::Range(request)) => range(request, response),
-        (Message::Txn(response), Operation::Txn(request)) => txn(request, response),
+        (Message::Range(response), GeneratedRequest::Range(request)) => range(request, response),
+        (Message::Txn(response), GeneratedRequest::Txn(request)) => txn(request, response),
         (Message::Put(response), _) => header(&mut response.header),
         (Message::DeleteRange(response), _) => header(&mut response.header),
         (Message::Compact(response), _) => header(&mut response.header),

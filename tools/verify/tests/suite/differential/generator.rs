@@ -13,7 +13,7 @@ use super::Message;
 
 /// One request.
 #[derive(Clone, Debug)]
-pub(crate) enum Operation {
+pub(crate) enum GeneratedRequest {
     Range(pb::RangeRequest),
     Put(pb::PutRequest),
     DeleteRange(pb::DeleteRangeRequest),
@@ -88,7 +88,11 @@ impl Generator {
     }
 
     /// Reads revisions from a response.
-    pub(crate) fn learn(&mut self, operation: &Operation, answer: &super::Answer) {
+    pub(crate) fn learn(
+        &mut self,
+        operation: &GeneratedRequest,
+        answer: &super::ComparableResponse,
+    ) {
         let Ok(message) = answer else { return };
         let header = match message {
             Message::Range(message) => &message.header,
@@ -107,23 +111,23 @@ impl Generator {
         let header = header.as_ref().expect("every answer has a header");
         assert!(header.revision >= self.revision, "the revision went back: {message:?}");
         self.revision = header.revision;
-        if let Operation::Compact(request) = operation {
+        if let GeneratedRequest::Compact(request) = operation {
             self.compacted = self.compacted.max(request.revision);
         }
     }
 
-    pub(crate) fn operation(&mut self) -> Operation {
+    pub(crate) fn operation(&mut self) -> GeneratedRequest {
         match self.rng.u32(0..100) {
-            0..=31 => Operation::Range(self.range()),
+            0..=31 => GeneratedRequest::Range(self.range()),
             32..=37 => self.lease_operation(),
-            38..=62 => Operation::Put(self.put(Flavour::Ignoring)),
-            63..=71 => Operation::DeleteRange(self.delete_range(Flavour::Sweeping)),
+            38..=62 => GeneratedRequest::Put(self.put(Flavour::Ignoring)),
+            63..=71 => GeneratedRequest::DeleteRange(self.delete_range(Flavour::Sweeping)),
             72..=95 => {
                 let flavour = if self.one_in(8) { Flavour::Sweeping } else { Flavour::Ignoring };
-                Operation::Txn(self.txn(1, flavour))
+                GeneratedRequest::Txn(self.txn(1, flavour))
             }
-            96..=97 => Operation::Compact(self.compact()),
-            _ => Operation::HashKv(self.hash_kv()),
+            96..=97 => GeneratedRequest::Compact(self.compact()),
+            _ => GeneratedRequest::HashKv(self.hash_kv()),
         }
     }
 
@@ -278,19 +282,20 @@ impl Generator {
         if self.one_in(10) { self.rng.i64(5..50) } else { LEASES[self.rng.usize(..LEASES.len())] }
     }
 
-    fn lease_operation(&mut self) -> Operation {
+    fn lease_operation(&mut self) -> GeneratedRequest {
         let id = self.some_lease();
         match self.rng.u32(0..20) {
             0..=7 => {
                 let ttl = if self.one_in(20) { i64::MAX } else { TTL + self.rng.i64(0..1000) };
-                Operation::LeaseGrant(pb::LeaseGrantRequest { id, ttl })
+                GeneratedRequest::LeaseGrant(pb::LeaseGrantRequest { id, ttl })
             }
-            8..=11 => Operation::LeaseRevoke(pb::LeaseRevokeRequest { id }),
-            12..=15 => {
-                Operation::LeaseTimeToLive(pb::LeaseTimeToLiveRequest { id, keys: self.rng.bool() })
-            }
-            16 | 17 => Operation::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id }),
-            _ => Operation::LeaseLeases(pb::LeaseLeasesRequest {}),
+            8..=11 => GeneratedRequest::LeaseRevoke(pb::LeaseRevokeRequest { id }),
+            12..=15 => GeneratedRequest::LeaseTimeToLive(pb::LeaseTimeToLiveRequest {
+                id,
+                keys: self.rng.bool(),
+            }),
+            16 | 17 => GeneratedRequest::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id }),
+            _ => GeneratedRequest::LeaseLeases(pb::LeaseLeasesRequest {}),
         }
     }
 

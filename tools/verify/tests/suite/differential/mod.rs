@@ -33,7 +33,7 @@ use tonic::Status;
 use urd_proto::etcdserverpb as pb;
 
 use crate::harness::{Client, Program, Server};
-use generator::{Generator, Operation};
+use generator::{GeneratedRequest, Generator};
 
 /// Seeds without `URD_SEED`.
 const SEEDS: &[u64] = &[1, 2];
@@ -45,7 +45,7 @@ const STEPS_PER_HASH: usize = 250;
 const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A response without the ids and the term.
-pub(crate) type Answer = Result<Message, (tonic::Code, String)>;
+pub(crate) type ComparableResponse = Result<Message, (tonic::Code, String)>;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Message {
@@ -105,34 +105,34 @@ impl Side {
         self.client = Client::connect(&self.server.endpoint()).await;
     }
 
-    async fn ask(&mut self, operation: Operation) -> Answer {
+    async fn ask(&mut self, operation: GeneratedRequest) -> ComparableResponse {
         ask(&mut self.client, operation).await
     }
 }
 
-pub(crate) async fn ask(client: &mut Client, operation: Operation) -> Answer {
+pub(crate) async fn ask(client: &mut Client, operation: GeneratedRequest) -> ComparableResponse {
     let answer = match operation {
-        Operation::Range(request) => client.range(request).await.map(Message::Range),
-        Operation::Put(request) => client.put(request).await.map(Message::Put),
-        Operation::DeleteRange(request) => {
+        GeneratedRequest::Range(request) => client.range(request).await.map(Message::Range),
+        GeneratedRequest::Put(request) => client.put(request).await.map(Message::Put),
+        GeneratedRequest::DeleteRange(request) => {
             client.delete_range(request).await.map(Message::DeleteRange)
         }
-        Operation::Txn(request) => client.txn(request).await.map(Message::Txn),
-        Operation::Compact(request) => client.compact(request).await.map(Message::Compact),
-        Operation::HashKv(request) => client.hash_kv(request).await.map(Message::HashKv),
-        Operation::LeaseGrant(request) => {
+        GeneratedRequest::Txn(request) => client.txn(request).await.map(Message::Txn),
+        GeneratedRequest::Compact(request) => client.compact(request).await.map(Message::Compact),
+        GeneratedRequest::HashKv(request) => client.hash_kv(request).await.map(Message::HashKv),
+        GeneratedRequest::LeaseGrant(request) => {
             client.lease_grant(request).await.map(Message::LeaseGrant)
         }
-        Operation::LeaseRevoke(request) => {
+        GeneratedRequest::LeaseRevoke(request) => {
             client.lease_revoke(request).await.map(Message::LeaseRevoke)
         }
-        Operation::LeaseTimeToLive(request) => {
+        GeneratedRequest::LeaseTimeToLive(request) => {
             client.lease_time_to_live(request).await.map(Message::LeaseTimeToLive)
         }
-        Operation::LeaseLeases(request) => {
+        GeneratedRequest::LeaseLeases(request) => {
             client.lease_leases(request).await.map(Message::LeaseLeases)
         }
-        Operation::LeaseKeepAlive(request) => {
+        GeneratedRequest::LeaseKeepAlive(request) => {
             keep_alive(client, request).await.map(Message::LeaseKeepAlive)
         }
     };
@@ -178,13 +178,13 @@ impl Run {
 
     async fn kill_both(&mut self, step: usize) {
         let put = pb::PutRequest { key: "before the kill".into(), ..Default::default() };
-        let before = self.compare_one(step, &Operation::Put(put)).await;
+        let before = self.compare_one(step, &GeneratedRequest::Put(put)).await;
         // This makes etcd commit its backend, so that it replays no entry.
         self.etcd.client.hash(pb::HashRequest {}).await.expect("a hash of etcd");
         tokio::join!(self.etcd.kill_and_restart(), self.subject.kill_and_restart());
         let get = pb::RangeRequest { key: "before the kill".into(), ..Default::default() };
-        let after = self.compare_one(step, &Operation::Range(get)).await;
-        let revision = |answer: &Answer| match answer {
+        let after = self.compare_one(step, &GeneratedRequest::Range(get)).await;
+        let revision = |answer: &ComparableResponse| match answer {
             Ok(Message::Put(answer)) => answer.header.map(|header| header.revision),
             Ok(Message::Range(answer)) => answer.header.map(|header| header.revision),
             other => panic!("seed {}, request {step}: {other:?} around the kill", self.seed),
@@ -196,15 +196,22 @@ impl Run {
         );
     }
 
-    async fn ask_both(&mut self, operation: &Operation) -> (Answer, Answer) {
+    async fn ask_both(
+        &mut self,
+        operation: &GeneratedRequest,
+    ) -> (ComparableResponse, ComparableResponse) {
         let (etcd, subject) =
             tokio::join!(self.etcd.ask(operation.clone()), self.subject.ask(operation.clone()));
         (canonical::answer(operation, etcd), canonical::answer(operation, subject))
     }
 
-    async fn compare_one(&mut self, step: usize, operation: &Operation) -> Answer {
+    async fn compare_one(
+        &mut self,
+        step: usize,
+        operation: &GeneratedRequest,
+    ) -> ComparableResponse {
         let (etcd, subject) = self.ask_both(operation).await;
-        let etcd_is_at_work = matches!(operation, Operation::HashKv(_));
+        let etcd_is_at_work = matches!(operation, GeneratedRequest::HashKv(_));
         if etcd != subject && !(etcd_is_at_work && self.agree_in_time(operation).await) {
             self.fail(step, operation, &etcd, &subject);
         }
@@ -212,7 +219,7 @@ impl Run {
     }
 
     /// Repeats a hash while etcd still removes compacted keys, until both are equal.
-    async fn agree_in_time(&mut self, operation: &Operation) -> bool {
+    async fn agree_in_time(&mut self, operation: &GeneratedRequest) -> bool {
         let begin = Instant::now();
         while begin.elapsed() < HASH_TIMEOUT {
             let (etcd, subject) = self.ask_both(operation).await;
@@ -228,15 +235,15 @@ impl Run {
     async fn compare_hash(&mut self, step: usize) {
         let all =
             pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
-        self.compare_one(step, &Operation::Range(all)).await.expect("a range over all keys");
-        let hash = Operation::HashKv(pb::HashKvRequest { revision: 0 });
+        self.compare_one(step, &GeneratedRequest::Range(all)).await.expect("a range over all keys");
+        let hash = GeneratedRequest::HashKv(pb::HashKvRequest { revision: 0 });
         self.compare_one(step, &hash).await.expect("the hash at the newest revision");
     }
 
     fn fail(
         &mut self,
         step: usize,
-        operation: &Operation,
+        operation: &GeneratedRequest,
         etcd: &dyn Debug,
         subject: &dyn Debug,
     ) -> ! {

@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::harness::{Launch, Program, etcdctl_path, wait_until};
-use script::Step;
+use script::ScriptLine;
 
 /// Differences in a report. A wrong revision makes all later lines differ.
 const DIFFERENCES_SHOWN: usize = 12;
@@ -61,7 +61,7 @@ pub(crate) fn compare_at(
 }
 
 /// `places` has the endpoints of etcd and the subject: for clients, and for peers.
-fn compare_steps(name: &str, steps: &[Step], places: &[(String, String); 2]) -> usize {
+fn compare_steps(name: &str, steps: &[ScriptLine], places: &[(String, String); 2]) -> usize {
     let [etcd, subject] = places;
     let mut etcd_leases = Vec::new();
     let mut subject_leases = Vec::new();
@@ -102,7 +102,7 @@ struct Outcome {
 }
 
 /// Runs a command. `leases` are the ids that the server has granted so far.
-fn run(step: &Step, place: &(String, String), leases: &mut Vec<u64>) -> Outcome {
+fn run(step: &ScriptLine, place: &(String, String), leases: &mut Vec<u64>) -> Outcome {
     let (endpoint, peer_endpoint) = place;
     let step = &step.with_leases(leases);
     let mut command = Command::new(etcdctl_path());
@@ -122,7 +122,7 @@ fn run(step: &Step, place: &(String, String), leases: &mut Vec<u64>) -> Outcome 
     writer.join().expect("the thread that writes standard input");
     let output = waiter.join().expect("the thread that waits").expect("wait for a child");
     leases.extend(normalise::granted(&output.stdout));
-    let context = normalise::Context::new(step, endpoint, peer_endpoint, leases);
+    let context = normalise::OutputContext::new(step, endpoint, peer_endpoint, leases);
     Outcome {
         exit_code: output.status.code(),
         stdout: context.stdout(&output.stdout),
@@ -130,7 +130,7 @@ fn run(step: &Step, place: &(String, String), leases: &mut Vec<u64>) -> Outcome 
     }
 }
 
-fn difference(script: &str, step: &Step, expected: &Outcome, found: &Outcome) -> String {
+fn difference(script: &str, step: &ScriptLine, expected: &Outcome, found: &Outcome) -> String {
     let mut text = format!("{script}:{}, {}:\n  etcdctl {}\n", step.line, step.section, step.text);
     if expected.exit_code != found.exit_code {
         text +=

@@ -17,7 +17,7 @@ use prost::Message;
 use serde_json::Value;
 use urd_proto::etcdserverpb as pb;
 
-use super::script::Step;
+use super::script::ScriptLine;
 
 /// Keys of JSON objects and of `-w fields` lines (in lower case, without `_`) whose values may differ.
 const KEYS: &[&str] = &[
@@ -48,8 +48,8 @@ enum Format {
 }
 
 /// The output format of a command, and the ports of a server.
-pub(crate) struct Context<'a> {
-    step: &'a Step,
+pub(crate) struct OutputContext<'a> {
+    step: &'a ScriptLine,
     format: Format,
     endpoint: &'a str,
     peer_endpoint: &'a str,
@@ -66,9 +66,9 @@ pub(crate) fn granted(stdout: &[u8]) -> Option<u64> {
     u64::from_str_radix(id, 16).ok()
 }
 
-impl<'a> Context<'a> {
+impl<'a> OutputContext<'a> {
     pub(crate) fn new(
-        step: &'a Step,
+        step: &'a ScriptLine,
         endpoint: &'a str,
         peer_endpoint: &'a str,
         leases: &'a [u64],
@@ -82,7 +82,7 @@ impl<'a> Context<'a> {
         .into_iter()
         .find(|(name, _)| step.has("-w") && step.has(name));
         let format = format.map_or(Format::Simple, |(_, format)| format);
-        Context { step, format, endpoint, peer_endpoint, leases }
+        OutputContext { step, format, endpoint, peer_endpoint, leases }
     }
 
     pub(crate) fn stdout(&self, bytes: &[u8]) -> String {

@@ -7,7 +7,7 @@ use std::str::{Chars, Lines};
 
 /// A command line.
 #[derive(Debug)]
-pub(crate) struct Step {
+pub(crate) struct ScriptLine {
     /// Its line in the script.
     pub line: usize,
     /// The heading above it.
@@ -19,13 +19,13 @@ pub(crate) struct Step {
     pub input: Vec<u8>,
 }
 
-impl Step {
+impl ScriptLine {
     pub(crate) fn arguments(&self) -> impl Iterator<Item = OsString> {
         self.words.iter().map(|word| OsStr::from_bytes(word).to_owned())
     }
 
     /// Replaces the names of leases by their ids, in the words and on standard input.
-    pub(crate) fn with_leases(&self, leases: &[u64]) -> Step {
+    pub(crate) fn with_leases(&self, leases: &[u64]) -> ScriptLine {
         let named = |bytes: &[u8]| {
             let mut bytes = bytes.to_vec();
             // `LEASE12` begins with `LEASE1`.
@@ -40,7 +40,7 @@ impl Step {
             }
             bytes
         };
-        Step {
+        ScriptLine {
             line: self.line,
             section: self.section.clone(),
             text: self.text.clone(),
@@ -57,7 +57,7 @@ impl Step {
 type Numbered<'a> = Peekable<std::iter::Enumerate<Lines<'a>>>;
 
 /// All commands of a script.
-pub(crate) fn parse(script: &str) -> Vec<Step> {
+pub(crate) fn parse(script: &str) -> Vec<ScriptLine> {
     let mut steps = Vec::new();
     let mut section = String::new();
     let mut lines = script.lines().enumerate().peekable();
@@ -71,7 +71,7 @@ pub(crate) fn parse(script: &str) -> Vec<Step> {
     steps
 }
 
-fn step(line: usize, section: &str, text: &str, lines: &mut Numbered<'_>) -> Step {
+fn step(line: usize, section: &str, text: &str, lines: &mut Numbered<'_>) -> ScriptLine {
     let mut words = split(line, text);
     let mut input = Vec::new();
     let mut text = text.to_owned();
@@ -96,7 +96,7 @@ fn step(line: usize, section: &str, text: &str, lines: &mut Numbered<'_>) -> Ste
         };
     }
     let words = words.into_iter().map(|word| word.bytes).collect();
-    Step { line, section: section.to_owned(), text, words, input }
+    ScriptLine { line, section: section.to_owned(), text, words, input }
 }
 
 fn here_document(line: usize, end: &[u8], lines: &mut Numbered<'_>) -> String {

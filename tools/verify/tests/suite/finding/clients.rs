@@ -7,7 +7,7 @@ use urd_client::tls::authority::{Authority, CertificateRequest};
 use urd_tools::process::Child;
 
 use super::{Member, address, wait_for_health, wait_until_healthy};
-use crate::harness::names::{Record, with_names};
+use crate::harness::names::{NameRecord, with_names};
 use crate::harness::{built, scratch_directory};
 
 fn command(arguments: &[&str]) -> Command {
@@ -59,8 +59,8 @@ fn urdctl_finds_endpoints_in_dns() {
 
         let text = "_etcd-client._tcp.example.com: there are no such SRV records";
         fails(&["--discovery-srv=example.com", "get", "a"], text);
-        names.add("a.example.com", Record::Address([127, 0, 0, 11]));
-        let service = || Record::Service { host: "a.example.com".to_owned(), port: 2379 };
+        names.add("a.example.com", NameRecord::Address([127, 0, 0, 11]));
+        let service = || NameRecord::Service { host: "a.example.com".to_owned(), port: 2379 };
         names.add("_etcd-client-blue._tcp.example.com", service());
         let plain = ["--discovery-srv=example.com", "--discovery-srv-name=blue"];
         succeeds(&[&plain[..], &["put", "a", "1"]].concat());

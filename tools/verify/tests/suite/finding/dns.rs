@@ -3,7 +3,7 @@
 use urd_client::tls::authority::{Authority, CertificateRequest};
 
 use super::{Member, address, members, refused, wait_until_healthy};
-use crate::harness::names::{Names, Record, with_names};
+use crate::harness::names::{NameRecord, Names, with_names};
 use crate::harness::{SETTLE_TIMEOUT, only_urd, scratch_directory, wait_until};
 
 const DOMAIN: &str = "example.com";
@@ -15,10 +15,10 @@ fn host(nth: usize) -> String {
 /// Adds records for three members to `service`.
 fn add_records(names: &Names, service: &str) {
     for nth in 1..=3 {
-        names.add(&host(nth), Record::Address([127, 0, 0, 10 + nth as u8]));
+        names.add(&host(nth), NameRecord::Address([127, 0, 0, 10 + nth as u8]));
         names.add(
             &format!("{service}._tcp.{DOMAIN}"),
-            Record::Service { host: host(nth), port: 2380 },
+            NameRecord::Service { host: host(nth), port: 2380 },
         );
     }
 }
@@ -117,9 +117,9 @@ fn wrong_records_are_explained() {
         ] {
             assert!(log.contains(text), "{text}:\n{log}");
         }
-        names.add(&host(1), Record::Address([127, 0, 0, 11]));
-        names.add(&host(2), Record::Address([127, 0, 0, 12]));
-        let record = Record::Service { host: host(2), port: 2380 };
+        names.add(&host(1), NameRecord::Address([127, 0, 0, 11]));
+        names.add(&host(2), NameRecord::Address([127, 0, 0, 12]));
+        let record = NameRecord::Service { host: host(2), port: 2380 };
         names.add("_etcd-server._tcp.example.com", record);
         let log = refused(&["--discovery-srv=example.com"]);
         assert!(log.contains("cannot find local etcd member"), "{log}");

@@ -9,8 +9,8 @@ use urd_proto::etcdserverpb as pb;
 
 use super::{mask, post};
 use crate::differential::canonical;
-use crate::differential::generator::{Generator, Operation};
-use crate::differential::{Answer, Message, ask};
+use crate::differential::generator::{GeneratedRequest, Generator};
+use crate::differential::{ComparableResponse, Message, ask};
 use crate::harness::{Client, Program, Server};
 
 const SEED: u64 = 23;
@@ -26,7 +26,7 @@ async fn random_requests_get_etcds_json() {
     for step in 0..STEPS {
         let operation = generator.operation();
         // Its result differs between versions while etcd compacts.
-        if matches!(operation, Operation::HashKv(_)) {
+        if matches!(operation, GeneratedRequest::HashKv(_)) {
             continue;
         }
         let Some((expected, expected_text)) = send(&etcd.endpoint(), &operation) else { continue };
@@ -38,7 +38,7 @@ async fn random_requests_get_etcds_json() {
             canonical::answer(&operation, expected),
             "step {step} of seed {SEED}: {operation:?}\netcd: {expected_text}\nsubject: {text}"
         );
-        if let Operation::Range(_) = &operation
+        if let GeneratedRequest::Range(_) = &operation
             && let Ok(Message::Range(range)) = ask(&mut client, operation).await
         {
             assert_eq!(text, serde_json::to_string(&range).expect("write a message"));
@@ -49,29 +49,33 @@ async fn random_requests_get_etcds_json() {
 }
 
 /// Sends a request as JSON. Returns the response and its text. `None` if a number in the request has no name in JSON.
-fn send(endpoint: &str, operation: &Operation) -> Option<(Answer, String)> {
+fn send(endpoint: &str, operation: &GeneratedRequest) -> Option<(ComparableResponse, String)> {
     match operation {
-        Operation::Range(request) => one(endpoint, "kv/range", request, Message::Range),
-        Operation::Put(request) => one(endpoint, "kv/put", request, Message::Put),
-        Operation::DeleteRange(request) => {
+        GeneratedRequest::Range(request) => one(endpoint, "kv/range", request, Message::Range),
+        GeneratedRequest::Put(request) => one(endpoint, "kv/put", request, Message::Put),
+        GeneratedRequest::DeleteRange(request) => {
             one(endpoint, "kv/deleterange", request, Message::DeleteRange)
         }
-        Operation::Txn(request) => one(endpoint, "kv/txn", request, Message::Txn),
-        Operation::Compact(request) => one(endpoint, "kv/compaction", request, Message::Compact),
-        Operation::HashKv(request) => one(endpoint, "maintenance/hashkv", request, Message::HashKv),
-        Operation::LeaseGrant(request) => {
+        GeneratedRequest::Txn(request) => one(endpoint, "kv/txn", request, Message::Txn),
+        GeneratedRequest::Compact(request) => {
+            one(endpoint, "kv/compaction", request, Message::Compact)
+        }
+        GeneratedRequest::HashKv(request) => {
+            one(endpoint, "maintenance/hashkv", request, Message::HashKv)
+        }
+        GeneratedRequest::LeaseGrant(request) => {
             one(endpoint, "lease/grant", request, Message::LeaseGrant)
         }
-        Operation::LeaseRevoke(request) => {
+        GeneratedRequest::LeaseRevoke(request) => {
             one(endpoint, "lease/revoke", request, Message::LeaseRevoke)
         }
-        Operation::LeaseTimeToLive(request) => {
+        GeneratedRequest::LeaseTimeToLive(request) => {
             one(endpoint, "lease/timetolive", request, Message::LeaseTimeToLive)
         }
-        Operation::LeaseLeases(request) => {
+        GeneratedRequest::LeaseLeases(request) => {
             one(endpoint, "lease/leases", request, Message::LeaseLeases)
         }
-        Operation::LeaseKeepAlive(request) => {
+        GeneratedRequest::LeaseKeepAlive(request) => {
             let unwrap =
                 |line: Line<pb::LeaseKeepAliveResponse>| Message::LeaseKeepAlive(line.result);
             one(endpoint, "lease/keepalive", request, unwrap)
@@ -90,7 +94,7 @@ fn one<T: DeserializeOwned>(
     path: &str,
     request: &impl Serialize,
     wrap: impl FnOnce(T) -> Message,
-) -> Option<(Answer, String)> {
+) -> Option<(ComparableResponse, String)> {
     let json = serde_json::to_string(request).ok()?;
     let answer = post(endpoint, &format!("/v3/{path}"), &json);
     let text = answer.body;

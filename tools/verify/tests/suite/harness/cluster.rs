@@ -12,7 +12,7 @@ use prost::Message;
 use tempfile::TempDir;
 use urd_base::version::UNDERSTOOD;
 use urd_proto::etcdserverpb as pb;
-use urd_tools::member::Member;
+use urd_tools::member::MemberProcess;
 use urd_tools::members::is_leader;
 use urd_tools::server::health;
 
@@ -45,7 +45,7 @@ pub(crate) struct Cluster {
     /// Members with another program than `program`.
     others: BTreeMap<String, Program>,
     arguments: Vec<String>,
-    members: Vec<Member>,
+    members: Vec<MemberProcess>,
     network: Option<Network>,
     /// The number of members created so far, for the next one's name.
     made: usize,
@@ -67,7 +67,7 @@ impl Cluster {
     pub(crate) fn start_prepared(
         program: Program,
         members: usize,
-        prepare: impl Fn(&Member),
+        prepare: impl Fn(&MemberProcess),
     ) -> Cluster {
         Self::start_in(scratch_directory(), program, members, None, &[], &prepare)
     }
@@ -83,7 +83,7 @@ impl Cluster {
         members: usize,
         network: Option<Network>,
         arguments: &[&str],
-        prepare: &dyn Fn(&Member),
+        prepare: &dyn Fn(&MemberProcess),
     ) -> Cluster {
         let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
         let mut cluster = Cluster {
@@ -98,7 +98,7 @@ impl Cluster {
         for _ in 0..members {
             cluster.make();
         }
-        Member::join(&mut cluster.members);
+        MemberProcess::join(&mut cluster.members);
         for member in &cluster.members {
             prepare(member);
         }
@@ -116,8 +116,8 @@ impl Cluster {
     }
 
     /// Creates one more member, and does not start it.
-    fn make(&mut self) -> &mut Member {
-        let mut member = Member::new(self.directory.path(), self.made);
+    fn make(&mut self) -> &mut MemberProcess {
+        let mut member = MemberProcess::new(self.directory.path(), self.made);
         if let Some(network) = &self.network {
             network.place(self.made, &mut member);
         }

@@ -20,13 +20,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use urd_tools::lab::disk::Disk;
+use urd_tools::lab::disk::LoopDisk;
 
 pub(crate) use cluster::{Cluster, FEW_ENTRIES, MANY_PUTS, SETTLE_TIMEOUT, STEADY_LEADER};
 pub(crate) use grpc::{Client, get_request, put_request};
 pub(crate) use ignore::{has_loop_devices, has_namespaces, ignore};
 pub(crate) use network::{Network, in_network};
-pub(crate) use server::{Form, Launch, Server, directory_on_disk, scratch_directory};
+pub(crate) use server::{Launch, Server, SettingsForm, directory_on_disk, scratch_directory};
 pub(crate) use urd_tools::ports;
 
 /// Time from the start of a server to its first response, perhaps with a snapshot before, on a cold, busy CI machine.
@@ -120,11 +120,11 @@ pub(crate) fn incompressible(bytes: usize) -> Vec<u8> {
 }
 
 /// Mounts a disk of `bytes` in `directory`. `None`, and the test is reported as ignored, if this user or kernel may not.
-pub(crate) fn small_disk(directory: &Path, bytes: u64) -> Option<Disk> {
+pub(crate) fn small_disk(directory: &Path, bytes: u64) -> Option<LoopDisk> {
     if !has_loop_devices() {
         return None;
     }
-    Some(Disk::mount(directory, "disk", bytes).expect("mount a small disk"))
+    Some(LoopDisk::mount(directory, "disk", bytes).expect("mount a small disk"))
 }
 
 /// etcdctl's file: `URD_TEST_ETCDCTL`, or the installed one.

@@ -30,7 +30,7 @@ const SCRIPT: &str = "ip link set lo up && mount --make-rprivate / || exit 2
 while [ \"$1\" != -- ]; do mount --bind \"$0/$1\" \"$2\" || exit 2; shift 2; done; shift; exec \"$@\"";
 
 #[derive(Clone, Debug)]
-pub(crate) enum Record {
+pub(crate) enum NameRecord {
     Address([u8; 4]),
     Service { host: String, port: u16 },
 }
@@ -39,12 +39,12 @@ pub(crate) enum Record {
 #[derive(Clone, Debug)]
 pub(crate) struct Names {
     directory: PathBuf,
-    records: Arc<Mutex<BTreeMap<String, Vec<Record>>>>,
+    records: Arc<Mutex<BTreeMap<String, Vec<NameRecord>>>>,
 }
 
 impl Names {
     /// Adds a record.
-    pub(crate) fn add(&self, name: &str, record: Record) {
+    pub(crate) fn add(&self, name: &str, record: NameRecord) {
         let mut records = self.records.lock().expect("no thread panics");
         records.entry(name.to_owned()).or_default().push(record);
     }
@@ -79,7 +79,7 @@ impl Names {
     }
 }
 
-fn answer(question: &[u8], records: &BTreeMap<String, Vec<Record>>) -> Option<Vec<u8>> {
+fn answer(question: &[u8], records: &BTreeMap<String, Vec<NameRecord>>) -> Option<Vec<u8>> {
     let message = Message::from_octets(question).ok()?;
     let question = message.sole_question().ok()?;
     let name = question.qname().to_string();
@@ -90,10 +90,10 @@ fn answer(question: &[u8], records: &BTreeMap<String, Vec<Record>>) -> Option<Ve
     let mut answer = MessageBuilder::new_vec().start_answer(&message, code).ok()?;
     for record in found {
         match record {
-            Record::Address(address) if question.qtype() == Rtype::A => {
+            NameRecord::Address(address) if question.qtype() == Rtype::A => {
                 answer.push((question.qname(), 1, A::new(Ipv4Addr::from(*address)))).ok()?;
             }
-            Record::Service { host, port } if question.qtype() == Rtype::SRV => {
+            NameRecord::Service { host, port } if question.qtype() == Rtype::SRV => {
                 let host: Name<Vec<u8>> = host.parse().ok()?;
                 answer.push((question.qname(), 1, Srv::new(0, 0, *port, host))).ok()?;
             }

@@ -7,7 +7,7 @@
 use std::process::Command;
 
 use urd_tools::lab::network::{self, Namespaces};
-use urd_tools::member::Member;
+use urd_tools::member::MemberProcess;
 
 use super::{has_namespaces, run_again};
 
@@ -25,7 +25,7 @@ impl Network {
     }
 
     /// Puts member `nth`, which does not run yet, into its namespace.
-    pub(crate) fn place(&self, nth: usize, member: &mut Member) {
+    pub(crate) fn place(&self, nth: usize, member: &mut MemberProcess) {
         self.0.place(nth, member);
     }
 

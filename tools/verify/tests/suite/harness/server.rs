@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal};
 use tempfile::TempDir;
-use urd_tools::member::Member;
+use urd_tools::member::MemberProcess;
 use urd_tools::process::Child;
 use urd_tools::server;
 
@@ -22,7 +22,7 @@ static NEVER_READY: AtomicBool = AtomicBool::new(false);
 
 /// How the server gets the harness's settings (name, directory, URLs).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum SettingsForm {
     /// `--name=value`
     Flags,
     /// `-name value`, as Go's flag package reads it
@@ -38,7 +38,7 @@ pub(crate) enum Form {
 pub(crate) struct Launch {
     program: Program,
     name: String,
-    form: Form,
+    form: SettingsForm,
     arguments: Vec<String>,
     environment: Vec<(String, String)>,
     data_directory: Option<PathBuf>,
@@ -54,7 +54,7 @@ impl Launch {
         Launch {
             program,
             name: "member".to_owned(),
-            form: Form::Flags,
+            form: SettingsForm::Flags,
             arguments: Vec::new(),
             environment: Vec::new(),
             data_directory: None,
@@ -72,7 +72,7 @@ impl Launch {
         self
     }
 
-    pub(crate) fn form(mut self, form: Form) -> Self {
+    pub(crate) fn form(mut self, form: SettingsForm) -> Self {
         self.form = form;
         self
     }
@@ -122,9 +122,9 @@ impl Launch {
 
     /// Adds arguments for a cluster of one member on free ports.
     pub(crate) fn member(mut self, name: &str, data: &Path) -> Self {
-        let mut member = Member::on_ports(data, name, ports::free(), ports::free());
+        let mut member = MemberProcess::on_ports(data, name, ports::free(), ports::free());
         member.data = data.to_owned();
-        Member::join(slice::from_mut(&mut member));
+        MemberProcess::join(slice::from_mut(&mut member));
         self.arguments.extend(member.flags());
         self
     }
@@ -132,11 +132,11 @@ impl Launch {
     /// Starts it and waits until it answers.
     pub(crate) fn start(self) -> Server {
         let directory = (self.make_directory)();
-        let member = Member {
+        let member = MemberProcess {
             data: self.data_directory.clone().unwrap_or_else(|| directory.path().join("data")),
             log: directory.path().join("stderr.log"),
             advertised_peer_url: self.advertised_peer_url.clone(),
-            ..Member::on_ports(directory.path(), &self.name, ports::free(), ports::free())
+            ..MemberProcess::on_ports(directory.path(), &self.name, ports::free(), ports::free())
         };
         let mut server = Server { launch: self, member, directory };
         server.start();
@@ -152,7 +152,7 @@ impl Launch {
     }
 
     /// Runs the program with only its own arguments until it ends: for starts that must fail, and for `--version`.
-    pub(crate) fn run(self) -> Ended {
+    pub(crate) fn run(self) -> EndedProgram {
         let directory = scratch_directory();
         let out = directory.path().join("stdout");
         let err = directory.path().join("stderr");
@@ -167,12 +167,12 @@ impl Launch {
         let status = ended.unwrap_or_else(|| {
             panic!("{command:?} did not end by itself.\nstderr:\n{}", read(&err))
         });
-        Ended { status, stdout: read(&out), stderr: read(&err) }
+        EndedProgram { status, stdout: read(&out), stderr: read(&err) }
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct EndedProgram {
     pub status: ExitStatus,
     pub stdout: String,
     pub stderr: String,
@@ -181,7 +181,7 @@ pub(crate) struct Ended {
 #[derive(Debug)]
 pub(crate) struct Server {
     launch: Launch,
-    member: Member,
+    member: MemberProcess,
     directory: TempDir,
 }
 
@@ -271,7 +271,7 @@ impl Server {
 
     /// Starts once. Returns an error if a port is in use, and panics for any other failure.
     fn attempt(&mut self) -> Result<(), String> {
-        Member::join(slice::from_mut(&mut self.member));
+        MemberProcess::join(slice::from_mut(&mut self.member));
         let mut command = self.launch.command();
         self.hand_over_settings(&mut command);
         command.args(self.launch.program.io_flag()).args(&self.launch.later_arguments);
@@ -318,20 +318,20 @@ impl Server {
             _ => (name, value),
         });
         match self.launch.form {
-            Form::Flags => {
+            SettingsForm::Flags => {
                 command.args(settings.iter().map(|(name, value)| format!("--{name}={value}")));
             }
-            Form::SingleDashFlags => {
+            SettingsForm::SingleDashFlags => {
                 command.args(
                     settings.iter().flat_map(|(name, value)| [format!("-{name}"), value.clone()]),
                 );
             }
-            Form::Environment => {
+            SettingsForm::Environment => {
                 let variable =
                     |name: &str| format!("ETCD_{}", name.to_uppercase().replace('-', "_"));
                 command.envs(settings.iter().map(|(name, value)| (variable(name), value)));
             }
-            Form::ConfigFile => {
+            SettingsForm::ConfigFile => {
                 let lines: Vec<String> =
                     settings.iter().map(|(name, value)| format!("{name}: {value}\n")).collect();
                 let path = self.directory.path().join("config.yaml");

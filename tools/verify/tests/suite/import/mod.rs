@@ -17,7 +17,7 @@ use std::process::{Command, Output, Stdio};
 use serde_json::Value;
 
 use crate::harness::{Cluster, Launch, Program, Server, built, only_urd};
-use state::{State, etcdctl, v2};
+use state::{ResponsesByName, etcdctl, v2};
 
 /// Entries between two `.snap` files.
 const SNAPSHOT_COUNT: u32 = 40;
@@ -45,7 +45,7 @@ impl Etcd {
     }
 
     /// Writes through both APIs and kills the server.
-    fn filled() -> (Self, State) {
+    fn filled() -> (Self, ResponsesByName) {
         let mut etcd = Self::start(None);
         let endpoint = etcd.server.endpoint();
         fill_v3(&endpoint);
@@ -60,7 +60,7 @@ impl Etcd {
             v2(&endpoint, "PUT", "/keys/late/deep/_hidden", "value=1&ttl=6000");
             v2(&endpoint, "POST", "/keys/queue", "value=third");
         }
-        let state = State::of(&endpoint, etcd.has_v2);
+        let state = ResponsesByName::of(&endpoint, etcd.has_v2);
         etcd.server.kill();
         (etcd, state)
     }
@@ -146,20 +146,20 @@ fn all_data_are_imported_and_exported_back() {
 
     let launch = Launch::new(Program::Subject).argument("--enable-v2").data_directory(&new);
     let mut urd = launch.start();
-    expected.assert_equals(&State::of(&urd.endpoint(), etcd.has_v2), "etcd's and Urd's");
+    expected.assert_equals(&ResponsesByName::of(&urd.endpoint(), etcd.has_v2), "etcd's and Urd's");
     // The member accepts writes and keeps them.
     etcdctl(&urd.endpoint(), &["put", "new", "1"]);
     if etcd.has_v2 {
         v2(&urd.endpoint(), "PUT", "/keys/new", "value=1");
     }
-    let expected = State::of(&urd.endpoint(), etcd.has_v2);
+    let expected = ResponsesByName::of(&urd.endpoint(), etcd.has_v2);
     urd.kill();
 
     let back = directory.join("back");
     let printed = well(&["export", "--data-dir", text(&new), "--to", text(&back)]);
     assert!(printed.starts_with("exported revision "), "{printed}");
     let again = Etcd::start(Some(&back));
-    let found = State::of(&again.server.endpoint(), etcd.has_v2);
+    let found = ResponsesByName::of(&again.server.endpoint(), etcd.has_v2);
     // At its start, etcd makes writes that count in v2's index.
     expected.without_v2_index().assert_equals(&found.without_v2_index(), "Urd's and etcd's");
     etcdctl(&again.server.endpoint(), &["put", "newer", "1"]);

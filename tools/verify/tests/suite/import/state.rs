@@ -47,9 +47,9 @@ pub(super) fn v2(endpoint: &str, method: &str, path: &str, body: &str) -> String
 
 /// Responses by name.
 #[derive(Debug, PartialEq)]
-pub(super) struct State(Vec<(&'static str, Value)>);
+pub(super) struct ResponsesByName(Vec<(&'static str, Value)>);
 
-impl State {
+impl ResponsesByName {
     pub(super) fn of(endpoint: &str, has_v2: bool) -> Self {
         let json = |arguments: &[&str]| {
             let text = etcdctl(endpoint, &[arguments, &["-w", "json"]].concat());

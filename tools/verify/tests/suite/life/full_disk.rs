@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use urd_proto::etcdserverpb as pb;
-use urd_tools::lab::disk::{self, Disk};
+use urd_tools::lab::disk::{self, LoopDisk};
 use urd_tools::lab::run;
 
 use crate::harness::grpc::{get_request, put_request};
@@ -78,7 +78,7 @@ async fn a_disk_is_reported_full_only_while_it_is() {
 
 /// Three members, and the name of their leader, whose data are on `disk`. Drop them before the disk: it can be unmounted only
 /// when no member uses it.
-pub(super) async fn led_from(disk: &Disk) -> (Cluster, String) {
+pub(super) async fn led_from(disk: &LoopDisk) -> (Cluster, String) {
     let mut cluster = Cluster::start(Program::Subject, 3, &[]);
     // Moves a follower to the small disk and makes it the leader.
     let name = cluster.follower().await;

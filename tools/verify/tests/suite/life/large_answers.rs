@@ -10,7 +10,7 @@ use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::mvccpb::KeyValue;
 
-use super::memory_limit::Group;
+use super::memory_limit::MemoryCgroup;
 use crate::harness::grpc::{prefix_request, put_request};
 use crate::harness::{Client, Launch, Program, Server, only_urd, process};
 
@@ -29,7 +29,7 @@ async fn many_clients_list_more_data_than_memory() {
         return;
     }
     // Declared before the server and so dropped after it: the group can be removed only when the server has ended.
-    let Some(group) = Group::create("large-answers", LIMIT) else { return };
+    let Some(group) = MemoryCgroup::create("large-answers", LIMIT) else { return };
     let mut server = load().await;
     // After a restart the member reads the data from its file.
     server.kill();

@@ -32,7 +32,7 @@ async fn more_data_than_memory() {
     if only_urd("how etcd's file is read is its own affair") {
         return;
     }
-    let Some(group) = Group::create("more-data", LIMIT) else { return };
+    let Some(group) = MemoryCgroup::create("more-data", LIMIT) else { return };
     let launch = Launch::new(Program::Subject).on_disk();
     let mut server = launch.argument(format!("--snapshot-count={SNAPSHOT_COUNT}")).start();
     group.take(server.pid());
@@ -142,16 +142,16 @@ fn file_bytes(server: &Server) -> u64 {
 }
 
 /// A memory cgroup of either version, removed when dropped.
-pub(super) struct Group(PathBuf);
+pub(super) struct MemoryCgroup(PathBuf);
 
-impl Group {
+impl MemoryCgroup {
     /// `None`, and the test is reported as ignored, if this user or kernel cannot make one.
-    pub(super) fn create(test: &str, limit_bytes: u64) -> Option<Group> {
+    pub(super) fn create(test: &str, limit_bytes: u64) -> Option<MemoryCgroup> {
         let name = format!("urd-test-{}-{test}", std::process::id());
         let versions =
             [("/sys/fs/cgroup/memory", "memory.limit_in_bytes"), ("/sys/fs/cgroup", "memory.max")];
         for (root, limit) in versions {
-            let group = Group(PathBuf::from(root).join(&name));
+            let group = MemoryCgroup(PathBuf::from(root).join(&name));
             if fs::create_dir(&group.0).is_ok() && group.0.join(limit).exists() {
                 fs::write(group.0.join(limit), limit_bytes.to_string()).expect("set the limit");
                 return Some(group);
@@ -167,7 +167,7 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for MemoryCgroup {
     fn drop(&mut self) {
         // The server was declared later and has ended before.
         fs::remove_dir(&self.0).ok();

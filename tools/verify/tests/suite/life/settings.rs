@@ -2,7 +2,7 @@
 //! have no effect.
 
 use crate::harness::grpc::put_request;
-use crate::harness::{Client, Form, Launch, Program, assert_logged, only_urd};
+use crate::harness::{Client, Launch, Program, SettingsForm, assert_logged, only_urd};
 
 #[tokio::test]
 async fn common_settings_of_unit_files_and_clusters_are_accepted() {
@@ -10,7 +10,7 @@ async fn common_settings_of_unit_files_and_clusters_are_accepted() {
         return;
     }
     let launch = Launch::new(Program::Subject)
-        .form(Form::Environment)
+        .form(SettingsForm::Environment)
         // Flags of etcd 0.4, and flags of 3.5 with new names since.
         .argument("-snapshot=true")
         .argument("-force")

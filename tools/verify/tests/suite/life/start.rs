@@ -6,7 +6,7 @@ use urd_proto::etcdserverpb as pb;
 
 use crate::harness::grpc::put_request;
 use crate::harness::{
-    Client, Form, Launch, Program, Server, assert_logged, incompressible, only_urd, ports,
+    Client, Launch, Program, Server, SettingsForm, assert_logged, incompressible, only_urd, ports,
     scratch_directory, subject_is_etcd,
 };
 
@@ -14,7 +14,12 @@ const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
 #[tokio::test]
 async fn settings_are_accepted_in_every_form() {
-    for form in [Form::Flags, Form::SingleDashFlags, Form::Environment, Form::ConfigFile] {
+    for form in [
+        SettingsForm::Flags,
+        SettingsForm::SingleDashFlags,
+        SettingsForm::Environment,
+        SettingsForm::ConfigFile,
+    ] {
         let server = Launch::new(Program::Subject).form(form).start();
         let mut client = Client::connect(&server.endpoint()).await;
         client

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use urd_base::url::Url;
 use urd_client::tls;
-use urd_client::{Client, Login, Password, Source};
+use urd_client::{Client, Login, Password, SourceCluster};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 
@@ -13,10 +13,10 @@ use crate::harness::{Cluster, Program, get_request, ports, put_request};
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";
 
-fn source(endpoints: &[String], login: Option<Login>) -> Source {
+fn source(endpoints: &[String], login: Option<Login>) -> SourceCluster {
     let url = |endpoint: &String| Url::parse(&format!("http://{endpoint}")).expect("a URL");
     let endpoints = endpoints.iter().map(url).collect();
-    Source { endpoints, tls: tls::Settings::default(), login, ca_flag: "--cacert" }
+    SourceCluster { endpoints, tls: tls::Settings::default(), login, ca_flag: "--cacert" }
 }
 
 async fn add_root(client: &Client) {

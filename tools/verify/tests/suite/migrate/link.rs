@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use crate::harness::ports;
 
 /// Forwards connections to one address.
-pub(super) struct Link {
+pub(super) struct Forwarder {
     pub endpoint: String,
     is_cut: Arc<AtomicBool>,
     /// A new connection cuts the link after so many bytes from the target.
@@ -19,8 +19,8 @@ pub(super) struct Link {
     cuts: watch::Sender<u32>,
 }
 
-impl Link {
-    pub(super) async fn to(target: String) -> Link {
+impl Forwarder {
+    pub(super) async fn to(target: String) -> Forwarder {
         let endpoint = format!("127.0.0.1:{}", ports::free());
         let listener = TcpListener::bind(&endpoint).await.expect("bind a free port");
         let is_cut = Arc::new(AtomicBool::new(false));
@@ -57,7 +57,7 @@ impl Link {
                 });
             }
         });
-        Link { endpoint, is_cut, bytes_max, cuts }
+        Forwarder { endpoint, is_cut, bytes_max, cuts }
     }
 
     /// Ends all connections and refuses new ones.

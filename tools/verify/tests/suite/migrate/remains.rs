@@ -6,7 +6,7 @@ use tokio::time::sleep;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{self as pb, AlarmType};
 
-use super::link::Link;
+use super::link::Forwarder;
 use super::load::open_watch;
 use super::pair::{follower_of, migrate, until, wait_for_status, wait_until_ready};
 use crate::harness::{Client, Program, Server, get_request, only_urd, put_request};
@@ -43,7 +43,7 @@ async fn a_lease_lives_as_long_as_etcd_may_renew_it() {
         return;
     }
     let mut etcd = Server::start_fresh(Program::Etcd);
-    let link = Link::to(etcd.endpoint()).await;
+    let link = Forwarder::to(etcd.endpoint()).await;
     let mut urd = follower_of(&link.endpoint).start();
     wait_until_ready(&urd).await;
     let mut old = Client::connect(&etcd.endpoint()).await;

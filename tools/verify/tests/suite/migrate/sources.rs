@@ -3,7 +3,7 @@
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 
-use super::link::Link;
+use super::link::Forwarder;
 use super::pair::{follower_of, migrate, probe, until, wait_until_ready};
 use crate::harness::{Client, Cluster, Launch, Program, Server, only_urd, put_request};
 
@@ -57,7 +57,7 @@ async fn commands_and_probes_report_an_etcd_that_is_away() {
         return;
     }
     let etcd = Server::start_fresh(Program::Etcd);
-    let link = Link::to(etcd.endpoint()).await;
+    let link = Forwarder::to(etcd.endpoint()).await;
     link.cut();
     let urd = follower_of(&link.endpoint).start();
     let status = migrate(&urd, &["status"]).await.expect("a status");

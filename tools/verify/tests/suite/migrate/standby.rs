@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tokio_stream::StreamExt;
 use urd_proto::etcdserverpb as pb;
 
-use super::link::Link;
+use super::link::Forwarder;
 use super::pair::{follower_of, migrate, until, wait_for_status, wait_until_ready};
 use crate::harness::{
     Client, Program, Server, get_request, http, incompressible, only_urd, put_request,
@@ -37,7 +37,7 @@ async fn clients_read_again_after_the_source_is_lost() {
     let mut old = Client::connect(&source.endpoint()).await;
     old.lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 3600 }).await.expect("grant");
     old.put(pb::PutRequest { lease: 7, ..put_request("a", b"copied") }).await.expect("put");
-    let link = Link::to(source.endpoint()).await;
+    let link = Forwarder::to(source.endpoint()).await;
     let begun = now();
     let mut standby = follower_of(&link.endpoint).start();
     wait_until_ready(&standby).await;
@@ -95,7 +95,7 @@ async fn a_standby_keeps_its_data_until_it_has_a_new_snapshot() {
     let source = Server::start_fresh(Program::Subject);
     let mut old = Client::connect(&source.endpoint()).await;
     old.put(put_request("a", b"copied")).await.expect("put");
-    let link = Link::to(source.endpoint()).await;
+    let link = Forwarder::to(source.endpoint()).await;
     link.cut();
     let standby = follower_of(&link.endpoint).start();
     wait_for_status(&standby, &["Copying"]).await;

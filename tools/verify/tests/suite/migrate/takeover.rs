@@ -11,7 +11,7 @@ use tonic::Status;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::{etcdserverpb as pb, urdpb};
 
-use super::link::Link;
+use super::link::Forwarder;
 use super::load::{Watchers, Writers, Written, open_watch};
 use crate::harness::grpc::prefix_request;
 use crate::harness::{
@@ -31,7 +31,7 @@ fn setting(name: &str, default: u32) -> u32 {
 struct Migration {
     etcd: Cluster,
     urd: Cluster,
-    links: Vec<Link>,
+    links: Vec<Forwarder>,
 }
 
 impl Migration {
@@ -46,7 +46,7 @@ impl Migration {
         }
         let mut links = Vec::new();
         for endpoint in etcd.endpoints() {
-            links.push(Link::to(endpoint).await);
+            links.push(Forwarder::to(endpoint).await);
         }
         let urls: Vec<String> =
             links.iter().map(|link| format!("http://{}", link.endpoint)).collect();
@@ -153,11 +153,11 @@ async fn a_migration_survives_lost_leaders_and_a_cut_link() {
     let mut migration = Migration::start(&[]).await;
     let first = migration.urd.names()[0].clone();
     // Without the link, writes through Urd fail, and the checks report the reason.
-    migration.links.iter().for_each(Link::cut);
+    migration.links.iter().for_each(Forwarder::cut);
     let refused = migration.finish(&first, false).await.unwrap_err();
     assert!(refused.message().contains("etcd was not stopped"), "{refused}");
     migration.can_write(&migration.etcd.endpoints()[0]).await.expect("etcd goes on");
-    migration.links.iter().for_each(Link::mend);
+    migration.links.iter().for_each(Forwarder::mend);
 
     let leader = migration.etcd.wait_for_leader().await;
     migration.etcd.kill(&leader);
@@ -186,9 +186,9 @@ async fn a_migration_survives_lost_leaders_and_a_cut_link() {
         status.is_none_or(|status| status.phase() == urdpb::Phase::Following)
     };
     while !switching.is_finished() && is_following().await {}
-    migration.links.iter().for_each(Link::cut);
+    migration.links.iter().for_each(Forwarder::cut);
     sleep(Duration::from_secs(1)).await;
-    migration.links.iter().for_each(Link::mend);
+    migration.links.iter().for_each(Forwarder::mend);
     let outcome = switching.await.expect("the task does not panic");
     println!("the switch with a cut link: {outcome:?}");
     let etcd = migration.etcd.wait_for_leader().await;

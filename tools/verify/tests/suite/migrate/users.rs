@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 use urd_proto::{authpb, etcdserverpb as pb, urdpb};
 
-use super::link::Link;
+use super::link::Forwarder;
 use super::pair::{follower_of, wait_until_ready};
 use crate::harness::{Client, Launch, Program, Server, get_request, http, only_urd, put_request};
 
@@ -68,7 +68,7 @@ async fn users_have_the_same_permissions_through_urd() {
         return;
     }
     let etcd = start_etcd().await;
-    let link = Link::to(etcd.endpoint()).await;
+    let link = Forwarder::to(etcd.endpoint()).await;
     link.cut();
     let urd = Launch::new(Program::Subject)
         .argument(format!("--migrate-from=http://{}", link.endpoint))

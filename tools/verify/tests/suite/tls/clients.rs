@@ -3,11 +3,11 @@
 use etcd_client::{Certificate as Pem, Client, ConnectOptions, Identity, TlsOptions};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 
-use super::fixture::{Certificate, Files, Secured};
+use super::fixture::{Certificate, CertificateFiles, Secured};
 
 #[test]
 fn etcdctl_connects_without_a_client_certificate() {
-    let files = Files::new();
+    let files = CertificateFiles::new();
     let secured = Secured::start(&files, &[]);
     assert_eq!(secured.ask(&files, None, &["put", "a/1", "value"]), "OK\n");
     assert_eq!(secured.ask(&files, None, &["get", "a/1"]), "a/1\nvalue\n");
@@ -23,18 +23,18 @@ fn etcdctl_connects_without_a_client_certificate() {
 
 #[test]
 fn a_server_can_require_certificates_of_its_ca() {
-    let files = Files::new();
+    let files = CertificateFiles::new();
     let secured = Secured::start_for_certificates(&files, &[]);
     let amy = files.issue("amy");
     assert_eq!(secured.ask(&files, Some(&amy), &["put", "a/1", "value"]), "OK\n");
     secured.assert_locked_out(&files, None);
-    let stranger = Files::new().issue("amy");
+    let stranger = CertificateFiles::new().issue("amy");
     secured.assert_locked_out(&files, Some(&stranger));
 }
 
 #[test]
 fn etcdctl_saves_a_snapshot_for_root_only() {
-    let files = Files::new();
+    let files = CertificateFiles::new();
     let secured = Secured::start(&files, &[]);
     secured.ask(&files, None, &["put", "a/1", "value"]);
     secured.enable_authentication(&files, None);
@@ -50,7 +50,7 @@ fn etcdctl_saves_a_snapshot_for_root_only() {
 /// The common name of a client's certificate is its user, unless it authenticates as another one.
 #[test]
 fn a_certificate_authenticates_its_user() {
-    let files = Files::new();
+    let files = CertificateFiles::new();
     let secured = Secured::start_for_certificates(&files, &[]);
     let root = files.issue("root");
     let amy = files.issue("amy");
@@ -68,7 +68,7 @@ fn a_certificate_authenticates_its_user() {
 }
 
 /// Flags for tokens that are signed with a new key on the curve P-256.
-fn signed_tokens(files: &Files) -> Vec<String> {
+fn signed_tokens(files: &CertificateFiles) -> Vec<String> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
     let private = files.directory().join("jwt.key");
     let public = files.directory().join("jwt.pub");
@@ -83,7 +83,7 @@ fn signed_tokens(files: &Files) -> Vec<String> {
 
 #[test]
 fn etcdctl_takes_signed_tokens() {
-    let files = Files::new();
+    let files = CertificateFiles::new();
     let secured = Secured::start(&files, &signed_tokens(&files));
     secured.enable_authentication(&files, None);
     assert_eq!(secured.ask(&files, None, &["--user=amy:pw", "put", "a/1", "value"]), "OK\n");
@@ -91,7 +91,7 @@ fn etcdctl_takes_signed_tokens() {
     assert!(refusal.contains("permission denied"), "{refusal}");
 }
 
-fn options(files: &Files, certificate: Option<&Certificate>) -> ConnectOptions {
+fn options(files: &CertificateFiles, certificate: Option<&Certificate>) -> ConnectOptions {
     let read = |path| std::fs::read(path).expect("read a file of ours");
     let mut tls =
         TlsOptions::new().domain_name("localhost").ca_certificate(Pem::from_pem(read(files.ca())));
@@ -103,7 +103,7 @@ fn options(files: &Files, certificate: Option<&Certificate>) -> ConnectOptions {
 
 #[tokio::test]
 async fn the_rust_crate_connects_with_certificate_password_and_signed_token() {
-    let files = Files::new();
+    let files = CertificateFiles::new();
     let secured = Secured::start_for_certificates(&files, &signed_tokens(&files));
     let amy = files.issue("amy");
     let url = format!("https://{}", secured.endpoint);

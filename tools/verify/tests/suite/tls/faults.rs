@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use super::fixture::{Files, Secured};
+use super::fixture::{CertificateFiles, Secured};
 use crate::harness::{try_wait_for, wait_until};
 
 const HEALTH: &str = "GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
@@ -14,7 +14,7 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
 /// GHSA-3wh4-j44w-pg92: the revocation list was ignored for gRPC.
 #[test]
 fn a_revoked_certificate_is_refused_for_grpc_and_http() {
-    let files = Files::new();
+    let files = CertificateFiles::new();
     let amy = files.issue("amy");
     let bob = files.issue("bob");
     files.revoke(&[&bob]);
@@ -40,7 +40,7 @@ fn a_revoked_certificate_is_refused_for_grpc_and_http() {
 #[test]
 fn an_incomplete_handshake_times_out() {
     const CONNECTIONS: usize = 300;
-    let files = Files::new();
+    let files = CertificateFiles::new();
     let secured = Secured::start(&files, &[]);
     let begin = Instant::now();
     let open = |nth: usize| {
@@ -69,7 +69,7 @@ fn an_incomplete_handshake_times_out() {
 /// CVE-2018-16886: the JSON gateway used the common name of a certificate as the user.
 #[test]
 fn a_certificate_authenticates_no_user_for_json() {
-    let files = Files::new();
+    let files = CertificateFiles::new();
     let root = files.issue("root");
     let secured = Secured::start_for_certificates(&files, &[]);
     secured.ask(&files, Some(&root), &["put", "secret", "hidden"]);
@@ -89,7 +89,7 @@ fn a_certificate_authenticates_no_user_for_json() {
 /// The server responds at once to a client without `https`.
 #[test]
 fn plain_http_on_an_encrypted_port_ends_at_once() {
-    let files = Files::new();
+    let files = CertificateFiles::new();
     let secured = Secured::start(&files, &[]);
     let begin = Instant::now();
     let mut stream = TcpStream::connect(&secured.endpoint).expect("connect");
@@ -106,7 +106,7 @@ fn plain_http_on_an_encrypted_port_ends_at_once() {
 /// GHSA-5x4g-q5rc-36jp: weak ciphers were enabled by default. Versions before TLS 1.2 have no others.
 #[test]
 fn old_versions_of_tls_are_refused() {
-    let files = Files::new();
+    let files = CertificateFiles::new();
     let secured = Secured::start(&files, &[]);
     let mut stream = TcpStream::connect(&secured.endpoint).expect("connect");
     // A ClientHello of TLS 1.0 with one cipher suite, AES-128 in CBC mode with SHA-1.

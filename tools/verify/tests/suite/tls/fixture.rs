@@ -26,15 +26,15 @@ pub(super) struct Certificate {
 }
 
 /// A directory with a CA's certificate, the certificates that it issues, and its revocation list.
-pub(super) struct Files {
+pub(super) struct CertificateFiles {
     authority: Authority,
     directory: TempDir,
 }
 
-impl Files {
-    pub(super) fn new() -> Files {
+impl CertificateFiles {
+    pub(super) fn new() -> CertificateFiles {
         let authority = Authority::new("test").expect("a certificate authority");
-        let files = Files { authority, directory: scratch_directory() };
+        let files = CertificateFiles { authority, directory: scratch_directory() };
         std::fs::write(files.ca(), files.authority.certificate()).expect("write the CA");
         files.revoke(&[]);
         files
@@ -85,7 +85,7 @@ pub(super) struct Secured {
 
 impl Secured {
     /// Starts the subject with a certificate. `arguments` may require certificates from clients.
-    pub(super) fn start(files: &Files, arguments: &[String]) -> Secured {
+    pub(super) fn start(files: &CertificateFiles, arguments: &[String]) -> Secured {
         let own = files.issue("server");
         let endpoint = format!("127.0.0.1:{}", ports::free());
         let launch = Launch::new(Program::Subject)
@@ -99,7 +99,10 @@ impl Secured {
     }
 
     /// Starts a server that requires certificates of the same CA from clients.
-    pub(super) fn start_for_certificates(files: &Files, arguments: &[String]) -> Secured {
+    pub(super) fn start_for_certificates(
+        files: &CertificateFiles,
+        arguments: &[String],
+    ) -> Secured {
         let mut all = vec![
             "--client-cert-auth".to_owned(),
             format!("--trusted-ca-file={}", files.ca().display()),
@@ -111,7 +114,7 @@ impl Secured {
     /// Runs etcdctl, which trusts the CA.
     pub(super) fn etcdctl(
         &self,
-        files: &Files,
+        files: &CertificateFiles,
         certificate: Option<&Certificate>,
         arguments: &[&str],
     ) -> Output {
@@ -130,7 +133,7 @@ impl Secured {
     /// Runs etcdctl, which must succeed. Returns the output.
     pub(super) fn ask(
         &self,
-        files: &Files,
+        files: &CertificateFiles,
         certificate: Option<&Certificate>,
         arguments: &[&str],
     ) -> String {
@@ -143,7 +146,7 @@ impl Secured {
     /// Runs etcdctl, which must fail. Returns the errors.
     pub(super) fn refused(
         &self,
-        files: &Files,
+        files: &CertificateFiles,
         certificate: Option<&Certificate>,
         arguments: &[&str],
     ) -> String {
@@ -153,7 +156,11 @@ impl Secured {
     }
 
     /// Checks that etcdctl gets no connection. It repeats the handshake until its timeout.
-    pub(super) fn assert_locked_out(&self, files: &Files, certificate: Option<&Certificate>) {
+    pub(super) fn assert_locked_out(
+        &self,
+        files: &CertificateFiles,
+        certificate: Option<&Certificate>,
+    ) {
         self.refused(
             files,
             certificate,
@@ -162,7 +169,11 @@ impl Secured {
     }
 
     /// Adds the users root and amy, who may read and write the prefix `a/`, and enables authentication.
-    pub(super) fn enable_authentication(&self, files: &Files, certificate: Option<&Certificate>) {
+    pub(super) fn enable_authentication(
+        &self,
+        files: &CertificateFiles,
+        certificate: Option<&Certificate>,
+    ) {
         for line in [
             "user add root:pw",
             "user add amy:pw",
@@ -181,7 +192,7 @@ impl Secured {
     /// Sends an HTTP/1.1 request. Returns the whole response, or the error of the connection.
     pub(super) fn http(
         &self,
-        files: &Files,
+        files: &CertificateFiles,
         certificate: Option<&Certificate>,
         request: &str,
     ) -> std::io::Result<String> {

@@ -8,8 +8,8 @@
 //! differ.
 
 use super::{Ctl, Printed};
-use crate::etcdctl::normalise::{Context, granted};
-use crate::etcdctl::script::{self, Step};
+use crate::etcdctl::normalise::{OutputContext, granted};
+use crate::etcdctl::script::{self, ScriptLine};
 use crate::harness::{Launch, Program, Server};
 
 const DIFFERENCES_SHOWN: usize = 12;
@@ -50,7 +50,7 @@ impl Side {
         Side { ctl, server: launch.start(), leases: Vec::new() }
     }
 
-    fn run(&mut self, step: &Step) -> Printed {
+    fn run(&mut self, step: &ScriptLine) -> Printed {
         let step = &step.with_leases(&self.leases);
         let endpoint = self.server.endpoint();
         let mut command =
@@ -69,7 +69,7 @@ impl Side {
     }
 
     /// The output without the parts that depend on this server.
-    fn comparable(&self, step: &Step, printed: &Printed) -> (Option<i32>, Vec<u8>) {
+    fn comparable(&self, step: &ScriptLine, printed: &Printed) -> (Option<i32>, Vec<u8>) {
         let step = step.with_leases(&self.leases);
         let printed = match self.ctl {
             Ctl::Etcdctl => as_3_7_prints_it(&step, printed),
@@ -79,7 +79,7 @@ impl Side {
         if is_of_this_run(&step) {
             let text = without_what_3_4_lacks(&step, &printed.stdout());
             let peer = self.server.peer_endpoint();
-            let context = Context::new(&step, &endpoint, &peer, &self.leases);
+            let context = OutputContext::new(&step, &endpoint, &peer, &self.leases);
             return (printed.code, context.stdout(text.as_bytes()).into_bytes());
         }
         let mut bytes = replace(&printed.stdout, endpoint.as_bytes(), b"ENDPOINT");
@@ -93,13 +93,13 @@ impl Side {
 }
 
 /// Whether the output has times, sizes, raft indexes, or ids made from the time.
-fn is_of_this_run(step: &Step) -> bool {
+fn is_of_this_run(step: &ScriptLine) -> bool {
     let is_one_that_prints_them = step.has("status") || step.has("health") || step.has("defrag");
     is_one_that_prints_them && !step.has("protobuf")
 }
 
 /// Converts the output of etcdctl 3.4 to that of 3.7.
-fn as_3_7_prints_it(step: &Step, printed: &Printed) -> Printed {
+fn as_3_7_prints_it(step: &ScriptLine, printed: &Printed) -> Printed {
     let mut printed = printed.clone();
     // 3.7 prints the usage on standard error.
     if printed.code == Some(1) && printed.stdout.starts_with(b"NAME:\n") {
@@ -168,7 +168,7 @@ fn hex_ids(text: &str) -> String {
 }
 
 /// Removes the columns and fields of `endpoint status` that only 3.7 has.
-fn without_what_3_4_lacks(step: &Step, text: &str) -> String {
+fn without_what_3_4_lacks(step: &ScriptLine, text: &str) -> String {
     if !step.has("status") {
         return text.to_owned();
     }
@@ -259,7 +259,7 @@ fn replace(bytes: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {
 }
 
 /// Lines whose output in 3.7 is completely different. Other tests check them.
-fn is_skipped(step: &Step) -> bool {
+fn is_skipped(step: &ScriptLine) -> bool {
     let names_itself = step.has("version");
     // 3.7 has the flag, and prints the revision of a hash.
     let is_new = step.has("--count-only") || step.has("hashkv");
@@ -314,7 +314,7 @@ fn changes_of_the_membership_are_printed_the_same() {
 
 fn compare(program: Program, script: &str) {
     let steps = script::parse(script).into_iter().filter(|step| !is_skipped(step));
-    let steps: Vec<Step> = steps.collect();
+    let steps: Vec<ScriptLine> = steps.collect();
     assert!(steps.len() >= COMMANDS_MIN, "only {} commands", steps.len());
     let mut etcdctl = Side::start(Ctl::Etcdctl, program);
     let mut urdctl = Side::start(Ctl::Urdctl, program);
@@ -343,7 +343,7 @@ fn compare(program: Program, script: &str) {
     );
 }
 
-fn difference(step: &Step, expected: &Printed, found: &Printed) -> String {
+fn difference(step: &ScriptLine, expected: &Printed, found: &Printed) -> String {
     let side = |name: &str, printed: &Printed| {
         let clip = |bytes: &[u8]| -> String {
             String::from_utf8_lossy(bytes)

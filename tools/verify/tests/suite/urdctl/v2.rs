@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{Ctl, Printed, Running};
-use crate::etcdctl::script::{self, Step};
+use crate::etcdctl::script::{self, ScriptLine};
 use crate::harness::{Launch, Program, Server, wait_for};
 
 const COMMANDS_MIN: usize = 140;
@@ -68,7 +68,7 @@ fn compare(program: Program) {
     assert!(steps.len() >= COMMANDS_MIN, "only {} commands", steps.len());
     let beside_etcdctl = start(program);
     let beside_urdctl = start(program);
-    let run = |ctl: Ctl, server: &Server, step: &Step| {
+    let run = |ctl: Ctl, server: &Server, step: &ScriptLine| {
         ctl.run(command(ctl, server).args(step.arguments()), &step.input)
     };
     let mut differences = Vec::new();

@@ -1,6 +1,6 @@
 //! Users and roles of the v2 API, compared with etcd, and in a cluster.
 
-use super::pair::{ANSWER_TIMEOUT, Asked, Pair, set};
+use super::pair::{ANSWER_TIMEOUT, Pair, PairRequest, set};
 use crate::harness::http::Answer;
 use crate::harness::{Cluster, Launch, Program, wait_until};
 
@@ -166,11 +166,11 @@ const AFTER: &str = r#"
     - GET /v2/auth/enable
 "#;
 
-fn request(method: &str, rest: &str) -> Asked {
+fn request(method: &str, rest: &str) -> PairRequest {
     const METHODS: [&str; 7] = ["GET", "HEAD", "PUT", "POST", "DELETE", "PATCH", "OPTIONS"];
     let method = METHODS.into_iter().find(|known| *known == method).expect("a method");
     let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
-    let mut asked = Asked::new(method, path);
+    let mut asked = PairRequest::new(method, path);
     if !body.is_empty() {
         asked.body = body.into();
         asked.headers.push(("Content-Type", "application/json"));
@@ -178,7 +178,7 @@ fn request(method: &str, rest: &str) -> Asked {
     asked
 }
 
-fn by(asked: Asked, who: &str) -> Asked {
+fn by(asked: PairRequest, who: &str) -> PairRequest {
     let credentials = match who {
         "-" => return asked,
         "root" => ROOT,

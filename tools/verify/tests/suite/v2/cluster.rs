@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::pair::{ANSWER_TIMEOUT, Asked, index, index_at, set};
+use super::pair::{ANSWER_TIMEOUT, PairRequest, index, index_at, set};
 use crate::harness::http::{self, Answer, RawRequest};
 use crate::harness::{
     Cluster, FEW_ENTRIES, Launch, MANY_PUTS, Program, STEADY_LEADER, assert_logged, try_wait_for,
@@ -13,7 +13,7 @@ const FLAGS: &[&str] = &["--enable-v2=true"];
 
 /// The data of a member, in a form that does not depend on the time.
 fn state(endpoint: &str) -> (u64, String) {
-    let answer = Asked::new("GET", "/v2/keys?recursive=true&sorted=true").send(endpoint);
+    let answer = PairRequest::new("GET", "/v2/keys?recursive=true&sorted=true").send(endpoint);
     assert_eq!(answer.status, 200, "{answer:?}");
     (index(&answer), answer.body)
 }
@@ -39,7 +39,7 @@ fn acknowledged_writes_survive_kills() {
             assert!(now > last, "{now} after {last}");
             last = now;
         }
-        Asked::new("POST", "/v2/keys/queue").form("value=job").send(&endpoint);
+        PairRequest::new("POST", "/v2/keys/queue").form("value=job").send(&endpoint);
         last += 1;
         let before = state(&endpoint);
         assert_eq!(before.0, last);
@@ -90,7 +90,7 @@ async fn acknowledged_writes_survive_failovers() {
         last = now;
         for nth in 0..50 {
             let key = format!("/v2/keys/{round}/{nth}?quorum=true");
-            assert_eq!(Asked::new("GET", key).send(&endpoint).status, 200);
+            assert_eq!(PairRequest::new("GET", key).send(&endpoint).status, 200);
         }
         cluster.restart(&leader);
     }
@@ -106,10 +106,10 @@ async fn every_member_serves_reads_and_writes() {
     for (nth, endpoint) in endpoints.iter().enumerate() {
         let key = format!("/by/{nth}");
         set(endpoint, &key, "x");
-        assert_eq!(Asked::new("GET", format!("/v2/keys{key}")).send(endpoint).status, 200);
+        assert_eq!(PairRequest::new("GET", format!("/v2/keys{key}")).send(endpoint).status, 200);
         // A read with `quorum` at another member includes the write too.
         for other in &endpoints {
-            let read = Asked::new("GET", format!("/v2/keys{key}?quorum=true")).send(other);
+            let read = PairRequest::new("GET", format!("/v2/keys{key}?quorum=true")).send(other);
             assert_eq!(read.status, 200, "{read:?}");
         }
     }
@@ -134,7 +134,7 @@ async fn members_count_their_traffic() {
     let follower = cluster.endpoint(&cluster.follower().await);
     (0..10).for_each(|nth| drop(set(&leader, &format!("/{nth}"), "x")));
     let ask = |endpoint: &str, what: &str| -> serde_json::Value {
-        let statistics = Asked::new("GET", format!("/v2/stats/{what}")).send(endpoint).body;
+        let statistics = PairRequest::new("GET", format!("/v2/stats/{what}")).send(endpoint).body;
         serde_json::from_str(&statistics).expect("JSON")
     };
     // The numbers are updated at intervals.
@@ -164,11 +164,11 @@ async fn nodes_expire_on_all_members() {
     for nth in 0..20 {
         set(&follower, &format!("/dir/{nth}"), "x");
         let key = format!("/v2/keys/brief/{nth}");
-        let begun = index(&Asked::new("PUT", key).form("value=x&ttl=1").send(&follower));
+        let begun = index(&PairRequest::new("PUT", key).form("value=x&ttl=1").send(&follower));
         assert!(begun > 0);
     }
     // Only now: after its expiry, the next key would create the directory again, without a TTL.
-    let dir = Asked::new("PUT", "/v2/keys/dir").form("dir=true&ttl=2&prevExist=true");
+    let dir = PairRequest::new("PUT", "/v2/keys/dir").form("dir=true&ttl=2&prevExist=true");
     assert_eq!(dir.send(&follower).status, 200);
     let (expired, body) = wait_for("all to expire on all members", ANSWER_TIMEOUT, || {
         let (index, body) = until_equal(&cluster);

@@ -8,7 +8,7 @@
 
 use fastrand::Rng;
 
-use super::pair::{Asked, FORM, Pair, index, masked};
+use super::pair::{FORM, Pair, PairRequest, index, masked};
 use crate::harness::http::Poll;
 
 const REQUESTS: usize = 1500;
@@ -50,9 +50,9 @@ fn run(pair: &Pair, requests: usize) {
         }
     }
     // The test compares little if most requests fail.
-    let at_end = Asked::new("GET", "/v2/keys?recursive=true");
+    let at_end = PairRequest::new("GET", "/v2/keys?recursive=true");
     pair.ask(&at_end);
-    pair.ask(&Asked::new("GET", "/v2/keys?recursive=true&sorted=true"));
+    pair.ask(&PairRequest::new("GET", "/v2/keys?recursive=true&sorted=true"));
     let [.., successes, _, refusals, _] = run.statuses;
     assert!(
         successes > requests / 5 && refusals > requests / 10,
@@ -97,7 +97,7 @@ impl Run<'_> {
         }
     }
 
-    fn request(&mut self) -> Asked {
+    fn request(&mut self) -> PairRequest {
         let method = match self.random.u8(..) {
             0..64 => "GET",
             64..70 => "HEAD",
@@ -115,13 +115,13 @@ impl Run<'_> {
             path += "?";
             path += &in_query.join("&");
         }
-        let asked = Asked::new(method, path);
+        let asked = PairRequest::new(method, path);
         match self.random.u8(..) {
             // A body that is not parsed as a form, or is not read.
-            0..8 => Asked { body: in_body.join("&").into(), ..asked },
-            8..12 => Asked { body: in_body.join("&").into(), ..asked }
+            0..8 => PairRequest { body: in_body.join("&").into(), ..asked },
+            8..12 => PairRequest { body: in_body.join("&").into(), ..asked }
                 .header("Content-Type", "application/json"),
-            12..16 => Asked { headers: vec![FORM], ..asked },
+            12..16 => PairRequest { headers: vec![FORM], ..asked },
             _ => asked.form(in_body.join("&")),
         }
     }
@@ -240,9 +240,10 @@ impl Run<'_> {
 
     /// Removes existing nodes, so that a file can be set.
     fn replace(&mut self, key: &str) {
-        self.pair.ask(&Asked::new("DELETE", format!("/v2/keys{key}?recursive=true")));
-        let answer =
-            self.pair.ask(&Asked::new("PUT", format!("/v2/keys{key}")).form("value=the+last"));
+        self.pair.ask(&PairRequest::new("DELETE", format!("/v2/keys{key}?recursive=true")));
+        let answer = self
+            .pair
+            .ask(&PairRequest::new("PUT", format!("/v2/keys{key}")).form("value=the+last"));
         assert_eq!(answer.status, 201);
         self.index = index(&answer);
     }

@@ -7,7 +7,7 @@ use std::thread;
 
 use urd_tools::process::Child;
 
-use super::pair::{ANSWER_TIMEOUT, Asked, Pair, replace_after, set};
+use super::pair::{ANSWER_TIMEOUT, Pair, PairRequest, replace_after, set};
 use crate::harness::{etcdctl_path, wait_until};
 
 /// One command per line, in the words of a shell. They run in order.
@@ -206,7 +206,7 @@ fn until_waiting(endpoint: &str) {
 
 fn until_watchers_are(endpoint: &str, count: usize) {
     wait_until("those who wait for an event", ANSWER_TIMEOUT, || {
-        let counted = Asked::new("GET", "/v2/stats/store").send(endpoint);
+        let counted = PairRequest::new("GET", "/v2/stats/store").send(endpoint);
         counted.body.contains(&format!("\"watchers\":{count}}}"))
     });
 }

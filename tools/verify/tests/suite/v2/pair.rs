@@ -22,7 +22,7 @@ const MASKED: [&str; 3] = ["x-etcd-cluster-id", "x-raft-index", "x-raft-term"];
 pub(super) const FORM: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Asked {
+pub(super) struct PairRequest {
     pub method: &'static str,
     /// With the query.
     pub path: String,
@@ -30,41 +30,41 @@ pub(super) struct Asked {
     pub body: Vec<u8>,
 }
 
-impl Asked {
-    pub(super) fn new(method: &'static str, path: impl Into<String>) -> Asked {
-        Asked { method, path: path.into(), ..Asked::default() }
+impl PairRequest {
+    pub(super) fn new(method: &'static str, path: impl Into<String>) -> PairRequest {
+        PairRequest { method, path: path.into(), ..PairRequest::default() }
     }
 
     /// Adds a form body.
-    pub(super) fn form(mut self, body: impl Into<Vec<u8>>) -> Asked {
+    pub(super) fn form(mut self, body: impl Into<Vec<u8>>) -> PairRequest {
         self.body = body.into();
         self.headers.push(FORM);
         self
     }
 
-    pub(super) fn header(mut self, name: &'static str, value: &'static str) -> Asked {
+    pub(super) fn header(mut self, name: &'static str, value: &'static str) -> PairRequest {
         self.headers.push((name, value));
         self
     }
 
     pub(super) fn send(&self, endpoint: &str) -> Answer {
-        let Asked { method, path, headers, body } = self;
+        let PairRequest { method, path, headers, body } = self;
         let request = RawRequest { method, path, headers, body };
         http::exchange(endpoint, ANSWER_TIMEOUT, &request)
             .unwrap_or_else(|error| panic!("{self} to {endpoint}: {error}"))
     }
 }
 
-impl std::fmt::Display for Asked {
+impl std::fmt::Display for PairRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Asked { method, path, headers, body } = self;
+        let PairRequest { method, path, headers, body } = self;
         write!(f, "{method} {path} {headers:?} {:?}", String::from_utf8_lossy(body))
     }
 }
 
 /// Sets a key. Panics if that fails.
 pub(super) fn set(endpoint: &str, key: &str, value: &str) -> Answer {
-    let asked = Asked::new("PUT", format!("/v2/keys{key}")).form(format!("value={value}"));
+    let asked = PairRequest::new("PUT", format!("/v2/keys{key}")).form(format!("value={value}"));
     let answer = asked.send(endpoint);
     assert!(matches!(answer.status, 200 | 201), "{asked}: {answer:?}");
     answer
@@ -78,7 +78,7 @@ pub(super) fn index(answer: &Answer) -> u64 {
 
 /// The current index of an endpoint.
 pub(super) fn index_at(endpoint: &str) -> u64 {
-    index(&Asked::new("GET", "/v2/keys").send(endpoint))
+    index(&PairRequest::new("GET", "/v2/keys").send(endpoint))
 }
 
 /// Dropping them ends the servers.
@@ -145,7 +145,7 @@ impl Pair {
     }
 
     /// Sends a request to both. Panics if the responses differ.
-    pub(super) fn ask(&self, asked: &Asked) -> Answer {
+    pub(super) fn ask(&self, asked: &PairRequest) -> Answer {
         let expected = asked.send(&self.etcd);
         let found = asked.send(&self.subject);
         if let Some(difference) = differences(&expected, &found, is_sorted(&asked.path)) {

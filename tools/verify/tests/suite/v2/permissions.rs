@@ -3,7 +3,7 @@
 //! The v3 API has its own users and roles. They are enabled here too, which changes nothing for keys, and forbids
 //! changes of the members, as no user here is one of the v3 API.
 
-use super::pair::{Asked, Pair};
+use super::pair::{Pair, PairRequest};
 use crate::auth::fixture::{add_role, add_user, do_it, give_role};
 use crate::harness::Client;
 use urd_proto::etcdserverpb as pb;
@@ -56,11 +56,11 @@ const PAGES: [&str; 9] = [
     "/metrics",
 ];
 
-fn asked(line: &'static str) -> Asked {
+fn asked(line: &'static str) -> PairRequest {
     let mut words = line.trim().splitn(3, ' ');
     let method = words.next().expect("a method");
     let path = words.next().expect("a path");
-    let mut asked = Asked::new(method, path);
+    let mut asked = PairRequest::new(method, path);
     if let Some(body) = words.next() {
         asked.body = body.into();
         asked.headers.push(("Content-Type", "application/json"));
@@ -68,7 +68,7 @@ fn asked(line: &'static str) -> Asked {
     asked
 }
 
-fn by(asked: Asked, authorization: Option<&'static str>) -> Asked {
+fn by(asked: PairRequest, authorization: Option<&'static str>) -> PairRequest {
     match authorization {
         Some(value) => asked.header("Authorization", value),
         None => asked,
@@ -115,7 +115,7 @@ async fn each_route_allows_and_refuses_the_users_that_etcd_does() {
     }
     for page in PAGES {
         for (name, authorization) in CALLERS {
-            let asked = by(Asked::new("GET", page), authorization);
+            let asked = by(PairRequest::new("GET", page), authorization);
             let expected = asked.send(&pair.etcd).status;
             let found = asked.send(&pair.subject).status;
             assert_eq!(expected, found, "{page} by {name}: etcd's status, and the subject's");

@@ -1,25 +1,25 @@
 //! Typical requests, one after the other.
 
-use super::pair::{Asked, Pair};
+use super::pair::{Pair, PairRequest};
 
-fn get(path: &str) -> Asked {
-    Asked::new("GET", path)
+fn get(path: &str) -> PairRequest {
+    PairRequest::new("GET", path)
 }
 
-fn put(path: &str, form: &str) -> Asked {
-    Asked::new("PUT", path).form(form)
+fn put(path: &str, form: &str) -> PairRequest {
+    PairRequest::new("PUT", path).form(form)
 }
 
-fn post(path: &str, form: &str) -> Asked {
-    Asked::new("POST", path).form(form)
+fn post(path: &str, form: &str) -> PairRequest {
+    PairRequest::new("POST", path).form(form)
 }
 
-fn delete(path: &str) -> Asked {
-    Asked::new("DELETE", path)
+fn delete(path: &str) -> PairRequest {
+    PairRequest::new("DELETE", path)
 }
 
 /// Sends each request to both servers. Fails if a status differs from the one given here.
-fn play(pair: &Pair, requests: &[(Asked, u16)]) {
+fn play(pair: &Pair, requests: &[(PairRequest, u16)]) {
     for (asked, status) in requests {
         let answer = pair.ask(asked);
         assert_eq!(answer.status, *status, "{asked}: {answer:?}");
@@ -36,8 +36,8 @@ fn keys_are_set_read_compared_and_removed() {
             (get("/v2/keys/"), 200),
             (put("/v2/keys/message", "value=Hello world"), 201),
             (get("/v2/keys/message"), 200),
-            (Asked::new("HEAD", "/v2/keys/message"), 200),
-            (Asked::new("HEAD", "/v2/keys/nothing"), 404),
+            (PairRequest::new("HEAD", "/v2/keys/message"), 200),
+            (PairRequest::new("HEAD", "/v2/keys/nothing"), 404),
             (put("/v2/keys/message", "value=Hello etcd"), 200),
             (delete("/v2/keys/message"), 200),
             (delete("/v2/keys/message"), 404),
@@ -133,23 +133,29 @@ fn invalid_requests_get_equal_errors() {
             (put("/v2/keys//a//b/", "value=1"), 301),
             (get("/v2/keys/../keys/a/./b?x='%3C&y=1"), 301),
             (get("/v2/keys/a%2F%2Fb"), 301),
-            (Asked::new("PATCH", "/v2/keys/a"), 405),
-            (Asked::new("OPTIONS", "/v2/keys/a"), 200),
-            (Asked::new("OPTIONS", "/unknown"), 200),
+            (PairRequest::new("PATCH", "/v2/keys/a"), 405),
+            (PairRequest::new("OPTIONS", "/v2/keys/a"), 200),
+            (PairRequest::new("OPTIONS", "/unknown"), 200),
             (get("/v2"), 404),
             (get("/v2/"), 404),
             (get("/v2/unknown"), 404),
             (get("/v2/keysx"), 404),
             (get("/v2/stats"), 404),
             (get("/v2/machines/"), 404),
-            (Asked::new("POST", "/v2/machines"), 405),
-            (Asked::new("HEAD", "/v2/stats/self"), 405),
-            (Asked::new("POST", "/v2/stats/store"), 405),
-            (Asked::new("DELETE", "/v2/stats/leader"), 405),
+            (PairRequest::new("POST", "/v2/machines"), 405),
+            (PairRequest::new("HEAD", "/v2/stats/self"), 405),
+            (PairRequest::new("POST", "/v2/stats/store"), 405),
+            (PairRequest::new("DELETE", "/v2/stats/leader"), 405),
             (put("/v2/keys/a", "value=1").header("X-Other", "x"), 201),
-            (Asked { body: b"value=1".to_vec(), ..Asked::new("PUT", "/v2/keys/no_form") }, 201),
             (
-                Asked { body: b"value=1".to_vec(), ..Asked::new("PUT", "/v2/keys/b") }
+                PairRequest {
+                    body: b"value=1".to_vec(),
+                    ..PairRequest::new("PUT", "/v2/keys/no_form")
+                },
+                201,
+            ),
+            (
+                PairRequest { body: b"value=1".to_vec(), ..PairRequest::new("PUT", "/v2/keys/b") }
                     .header("Content-Type", "application/x-www-form-urlencoded; charset"),
                 400,
             ),
@@ -167,8 +173,8 @@ fn the_flag_determines_the_allowed_origins() {
             (get("/v2/keys/none").header("Origin", "http://b.example:8080"), 404),
             (get("/v2/keys").header("Origin", "http://c.example:80"), 200),
             (get("/v2/keys"), 200),
-            (Asked::new("OPTIONS", "/v2/keys").header("Origin", "http://a.example:80"), 200),
-            (Asked::new("OPTIONS", "/v2/keys").header("Origin", "http://c.example:80"), 200),
+            (PairRequest::new("OPTIONS", "/v2/keys").header("Origin", "http://a.example:80"), 200),
+            (PairRequest::new("OPTIONS", "/v2/keys").header("Origin", "http://c.example:80"), 200),
         ],
     );
 }
@@ -177,24 +183,24 @@ fn the_flag_determines_the_allowed_origins() {
 #[test]
 fn members_are_listed_and_changed() {
     let pair = Pair::start(&[]);
-    let json = |method, path: &str, body: &str| Asked {
+    let json = |method, path: &str, body: &str| PairRequest {
         body: body.into(),
         headers: vec![("Content-Type", "application/json")],
-        ..Asked::new(method, path)
+        ..PairRequest::new(method, path)
     };
     play(
         &pair,
         &[
             (get("/v2/members/unknown"), 404),
-            (Asked::new("PATCH", "/v2/members"), 405),
-            (Asked::new("HEAD", "/v2/members"), 405),
+            (PairRequest::new("PATCH", "/v2/members"), 405),
+            (PairRequest::new("HEAD", "/v2/members"), 405),
             (delete("/v2/members"), 405),
             (delete("/v2/members/xx"), 404),
             (delete("/v2/members/12345"), 404),
             (json("PUT", "/v2/members/12345", r#"{"peerURLs":["http://127.0.0.1:1"]}"#), 404),
             (json("PUT", "/v2/members/12345", r#"{"peerURLs":["x"]}"#), 400),
             (json("PUT", "/v2/members", "{}"), 405),
-            (Asked::new("POST", "/v2/members"), 415),
+            (PairRequest::new("POST", "/v2/members"), 415),
             (put("/v2/members/12345", "x"), 415),
             (json("POST", "/v2/members", "{"), 400),
             (json("POST", "/v2/members", "{}"), 400),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::pair::{ANSWER_TIMEOUT, Asked, Pair, index, set};
+use super::pair::{ANSWER_TIMEOUT, Pair, PairRequest, index, set};
 use crate::harness::http::Poll;
 use crate::harness::{Launch, Program, Server, wait_until};
 
@@ -17,7 +17,7 @@ fn open(endpoint: &str, path: &str) -> Poll {
 }
 
 fn watchers(endpoint: &str) -> usize {
-    let counted = Asked::new("GET", "/v2/stats/store").send(endpoint);
+    let counted = PairRequest::new("GET", "/v2/stats/store").send(endpoint);
     let counted: serde_json::Value = serde_json::from_str(&counted.body).expect("JSON");
     let watchers = counted["watchers"].as_u64().expect("a number");
     usize::try_from(watchers).expect("a small number")
@@ -127,7 +127,7 @@ fn a_stop_ends_long_polls() {
 fn events_end_the_right_long_polls() {
     let pair = Pair::start(&[]);
     for key in ["/dir/a", "/dir/sub/b", "/dir/_h/c", "/other"] {
-        pair.ask(&Asked::new("PUT", format!("/v2/keys{key}")).form("value=1"));
+        pair.ask(&PairRequest::new("PUT", format!("/v2/keys{key}")).form("value=1"));
     }
     let wait = |path: &str| pair.wait(&format!("/v2/keys{path}"));
     let mut received = [
@@ -138,7 +138,7 @@ fn events_end_the_right_long_polls() {
         wait("/?wait=true&recursive=true"),
         wait("/dir/_h/c?wait=true"),
     ];
-    pair.ask(&Asked::new("DELETE", "/v2/keys/dir?recursive=true"));
+    pair.ask(&PairRequest::new("DELETE", "/v2/keys/dir?recursive=true"));
     for polls in &mut received {
         let event = Pair::event("the removal", polls).expect("an event");
         assert!(event.contains("\"action\":\"delete\""), "{event}");
@@ -146,18 +146,18 @@ fn events_end_the_right_long_polls() {
 
     let mut hidden = wait("/dir/_h?wait=true&recursive=true");
     let mut open = wait("/dir?wait=true&recursive=true");
-    pair.ask(&Asked::new("PUT", "/v2/keys/dir/_h/c").form("value=2"));
-    pair.ask(&Asked::new("PUT", "/v2/keys/dir/seen").form("value=3"));
+    pair.ask(&PairRequest::new("PUT", "/v2/keys/dir/_h/c").form("value=2"));
+    pair.ask(&PairRequest::new("PUT", "/v2/keys/dir/seen").form("value=3"));
     let event = Pair::event("the hidden one", &mut hidden).expect("an event");
     assert!(event.contains("\"key\":\"/dir/_h/c\""), "{event}");
     let event = Pair::event("the open one", &mut open).expect("an event");
     assert!(event.contains("\"key\":\"/dir/seen\""), "{event}");
 
     // A refresh ends no long poll.
-    pair.ask(&Asked::new("PUT", "/v2/keys/life").form("value=1&ttl=5000"));
+    pair.ask(&PairRequest::new("PUT", "/v2/keys/life").form("value=1&ttl=5000"));
     let mut polls = wait("/life?wait=true");
-    pair.ask(&Asked::new("PUT", "/v2/keys/life").form("refresh=true&ttl=9000"));
-    pair.ask(&Asked::new("PUT", "/v2/keys/life").form("value=2"));
+    pair.ask(&PairRequest::new("PUT", "/v2/keys/life").form("refresh=true&ttl=9000"));
+    pair.ask(&PairRequest::new("PUT", "/v2/keys/life").form("value=2"));
     let event = Pair::event("life", &mut polls).expect("an event");
     assert!(event.contains("\"node\":{\"key\":\"/life\",\"value\":\"2\""), "{event}");
 }
@@ -171,7 +171,7 @@ fn events_before_the_history_are_an_error() {
             set(endpoint, "/k", &nth.to_string());
         }
     }
-    let answer = pair.ask(&Asked::new("GET", "/v2/keys/k?wait=true&waitIndex=50"));
+    let answer = pair.ask(&PairRequest::new("GET", "/v2/keys/k?wait=true&waitIndex=50"));
     assert!(answer.body.contains("\"errorCode\":401"), "{answer:?}");
     for back in [999, 1000, 1001] {
         let since = index(&answer) - back;

@@ -9,7 +9,7 @@ fn arrived(connection: &mut Connection<u32>) -> Vec<(u32, Vec<u8>)> {
 }
 
 /// The bytes sent on `stream`.
-fn data_of(frames: &[(Head, Vec<u8>)], stream: u32) -> Vec<u8> {
+fn data_of(frames: &[(FrameHeader, Vec<u8>)], stream: u32) -> Vec<u8> {
     let data = frames.iter().filter(|(head, _)| head.kind == kind::DATA && head.stream == stream);
     data.flat_map(|(_, payload)| payload.clone()).collect()
 }
@@ -38,7 +38,7 @@ fn messages_go_both_ways_until_the_server_ends() {
 
     let end = flag::END_HEADERS | flag::END_STREAM;
     receive(&mut connection, &frame(kind::HEADERS, end, stream, &trailers_ok()));
-    assert_eq!(finished(&mut connection), [(7, Ok(Response::default()))]);
+    assert_eq!(finished(&mut connection), [(7, Ok(CallResponse::default()))]);
     sent(&mut connection);
     connection.send(stream, &message(b"too late"));
     assert_eq!(sent(&mut connection).len(), 0);
