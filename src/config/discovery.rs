@@ -6,9 +6,9 @@ use urd_base::source::{Login, Password, SourceCluster, Timing};
 use urd_base::url::Url;
 use urd_base::values;
 
+use super::client_tls;
 use super::failure::ConfigFailure;
 use super::settings::FlagValues;
-use super::tls;
 
 const SRV: &str = "discovery-srv";
 const SRV_NAME: &str = "discovery-srv-name";
@@ -118,7 +118,7 @@ fn text(settings: &FlagValues, name: &'static str) -> String {
 }
 
 fn registry(settings: &FlagValues, endpoints: &[String]) -> Result<Registry, ConfigFailure> {
-    let mut tls = tls::of_client(settings, [CERT, KEY, CA])?;
+    let mut tls = client_tls::read(settings, [CERT, KEY, CA])?;
     tls.skip_server_verification = settings.read(SKIP_VERIFY, values::boolean)?;
     let is_encrypted = tls != Default::default() || !settings.read(INSECURE, values::boolean)?;
     let endpoints = endpoints.iter().map(|endpoint| {

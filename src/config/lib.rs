@@ -18,6 +18,7 @@
 pub mod archive;
 mod assemble;
 pub mod auth;
+mod client_tls;
 mod command;
 pub mod discovery;
 mod encoding;

@@ -6,7 +6,7 @@ use urd_base::values;
 
 use super::failure::ConfigFailure;
 use super::settings::FlagValues;
-use super::{login, tls};
+use super::{client_tls, login};
 
 const FROM: &str = "migrate-from";
 const USER: &str = "migrate-from-user";
@@ -41,7 +41,7 @@ pub(super) fn build(
              the etcd to migrate from"
         ));
     }
-    let tls = tls::of_client(settings, [CERT, KEY, CA])?;
+    let tls = client_tls::read(settings, [CERT, KEY, CA])?;
     Ok(Some(SourceCluster {
         endpoints,
         tls,

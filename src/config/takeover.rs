@@ -11,7 +11,7 @@ use super::failure::ConfigFailure;
 use super::flag::Flag;
 use super::settings::FlagValues;
 use super::table::OURS;
-use super::{login, names, parse, tls};
+use super::{client_tls, login, names, parse};
 
 /// The flags without which a member cannot find etcd's data and report to its cluster. Those of TLS count, too.
 const ESSENTIAL: [&str; 9] = [
@@ -48,7 +48,7 @@ pub(super) fn build(settings: &FlagValues) -> Result<Takeover, ConfigFailure> {
     Ok(Takeover {
         etcd: settings.path("carried-etcd"),
         after: settings.read_optional("takeover-after", values::duration)?,
-        tls: tls::of_client(settings, ["takeover-cert", "takeover-key", "takeover-cacert"])?,
+        tls: client_tls::read(settings, ["takeover-cert", "takeover-key", "takeover-cacert"])?,
         login: flags.read(settings)?,
     })
 }

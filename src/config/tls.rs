@@ -159,22 +159,6 @@ fn common(
     Ok(tls::Settings { cipher_suites: supported, min_version, max_version, ..default })
 }
 
-/// Reads the TLS settings for connecting to another cluster from the flags whose names are in `cert`, `key` and `ca`.
-pub(super) fn of_client(
-    settings: &FlagValues,
-    [cert, key, ca]: [&'static str; 3],
-) -> Result<tls::Settings, ConfigFailure> {
-    let client_cert_file = settings.path(cert);
-    let client_key_file = settings.path(key);
-    if client_cert_file.is_some() != client_key_file.is_some() {
-        let reason = format!("--{cert} and --{key} must both be present or both absent");
-        return Err(ConfigFailure::Invalid(reason));
-    }
-    let trusted_ca_file = settings.path(ca);
-    let default = tls::Settings::default();
-    Ok(tls::Settings { client_cert_file, client_key_file, trusted_ca_file, ..default })
-}
-
 impl Flags {
     /// Reads the TLS flags for clients or for peers, and returns also whether auto TLS is on. With auto TLS and without
     /// certificate files, the flags that verify the other side have no effect, as in etcd.

@@ -30,7 +30,10 @@ impl Liveness {
 
     pub(super) fn begin_outgoing(&self) {
         let former = self.outgoing_since.replace(Some(Instant::now()));
-        assert!(former.is_none(), "invariant: there is one control connection to a peer at a time");
+        debug_assert!(
+            former.is_none(),
+            "invariant: there is one control connection to a peer at a time"
+        );
         self.is_gone.set(false);
     }
 

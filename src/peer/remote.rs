@@ -114,7 +114,7 @@ impl Remote {
     /// Ends all connections with a removed peer. The peer learns of its removal when its next handshake is refused.
     pub(super) fn leave(&self) {
         let was_leaving = self.is_leaving.replace(true);
-        assert!(!was_leaving, "invariant: a peer is removed once");
+        debug_assert!(!was_leaving, "invariant: a peer is removed once");
         self.requests.wake.notify_one();
         self.wake_connections();
     }

@@ -80,7 +80,10 @@ impl SnapshotReader {
                     // Skip duplicates: after a reconnect, the sender repeats a chunk whose acknowledgement was lost.
                     if self.link.next > self.received {
                         self.received += 1;
-                        assert_eq!(self.link.next, self.received, "invariant: no chunk is skipped");
+                        debug_assert_eq!(
+                            self.link.next, self.received,
+                            "invariant: no chunk is skipped"
+                        );
                         return Ok(Some(body));
                     }
                 }

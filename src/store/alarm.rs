@@ -18,7 +18,6 @@ use urd_proto::etcdserverpb::{
 use super::command::Command;
 use super::encoding::header;
 use super::keys;
-use super::view::View;
 
 /// The raised alarms, cached from the table `alarm`. Probes and metrics read them, and must not wait for the disk.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +26,12 @@ pub(super) struct RaisedAlarms(Arc<[AlarmMember]>);
 impl RaisedAlarms {
     pub(super) fn read(reader: &EngineReader) -> Self {
         Self(list(reader, AlarmType::None).into())
+    }
+
+    /// The alarms of a kind; of all kinds for [`AlarmType::None`].
+    pub(super) fn of_kind(&self, wanted: AlarmType) -> Vec<AlarmMember> {
+        let raised = self.0.iter().copied();
+        raised.filter(|alarm| wanted == AlarmType::None || wanted == alarm.alarm()).collect()
     }
 
     fn has(&self, kind: AlarmType) -> bool {
@@ -99,12 +104,4 @@ fn list(reader: &EngineReader, wanted: AlarmType) -> Vec<AlarmMember> {
     let keys = reader.cursor_at(&keys::alarm(0, 0)).map_while(|(key, _)| keys::alarm_key(key));
     let alarms = keys.map(|(alarm, member_id)| AlarmMember { member_id, alarm });
     alarms.filter(|alarm| wanted == AlarmType::None || wanted == alarm.alarm()).collect()
-}
-
-impl View {
-    /// The raised alarms of a kind; of all kinds for [`AlarmType::None`].
-    pub fn alarms(&self, wanted: AlarmType) -> Vec<AlarmMember> {
-        let raised = self.raised().0.iter().copied();
-        raised.filter(|alarm| wanted == AlarmType::None || wanted == alarm.alarm()).collect()
-    }
 }

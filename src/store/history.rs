@@ -11,14 +11,12 @@
 
 use std::collections::BTreeMap;
 
-use crc32c::crc32c_append;
 use serde::{Deserialize, Serialize};
-use urd_base::history::{ClusterHistory, DiskId, LogId, Origin, Timeline};
-use urd_base::ids::{MemberId, Revision};
+use urd_base::history::{ClusterHistory, DiskId, LogId, Timeline};
+use urd_base::ids::MemberId;
 use urd_engine::{Engine, EngineReader};
 
 use super::keys;
-use super::view::View;
 
 /// Most marks that a store keeps. A further one drops the oldest.
 pub const MARKS_MAX: usize = 128;
@@ -153,38 +151,4 @@ impl Recorded {
 
 pub(super) fn write_disk(engine: &mut Engine, member: MemberId, disk: DiskId) {
     engine.insert(&keys::disk(member), &disk.0.to_le_bytes());
-}
-
-/// Describes restored data. Members with equal seeds were restored from the same backup, and in the same way.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seed {
-    /// `None` if the backup is of etcd, or of an earlier release.
-    pub origin: Option<Origin>,
-    index: u64,
-    term: u64,
-    revision: i64,
-    compacted: i64,
-    /// The `HashKV` of the keys, and a CRC-32C of the other tables, which include the history and the members.
-    hashes: [u32; 2],
-}
-
-impl View {
-    /// Reads all data. The result does not depend on how far compacted changes are removed.
-    pub fn seed(&self) -> Seed {
-        let keys = self.hash_kv(Revision(0)).expect("invariant: the newest revision can be hashed");
-        let mut tables = 0;
-        for (key, value) in self.snapshot().cursor_at(&[]) {
-            if key != keys::META_KEY {
-                tables = crc32c_append(crc32c_append(tables, key), value);
-            }
-        }
-        Seed {
-            origin: self.members().history().map(|history| history.origin),
-            index: self.applied().0,
-            term: self.term().0,
-            revision: keys.revision.0,
-            compacted: keys.compact_revision.0,
-            hashes: [keys.hash, tables],
-        }
-    }
 }

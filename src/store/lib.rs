@@ -45,6 +45,7 @@ pub mod lease;
 pub mod load;
 pub mod members;
 pub mod mirror;
+pub mod seed;
 pub mod storage;
 pub mod v2;
 pub mod validate;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use urd_base::ids::{Index, Revision, Term};
 use urd_engine::{EngineExport, EngineSnapshot};
+use urd_proto::etcdserverpb::{AlarmMember, AlarmType};
 
-use super::alarm::RaisedAlarms;
 use super::auth::state::Auth;
 use super::compactions::Compactions;
 use super::count::RecentCounts;
@@ -43,8 +43,9 @@ impl View {
         &self.0.state.recent_counts
     }
 
-    pub(super) fn raised(&self) -> &RaisedAlarms {
-        &self.0.state.alarms
+    /// The raised alarms of a kind; of all kinds for [`AlarmType::None`].
+    pub fn alarms(&self, wanted: AlarmType) -> Vec<AlarmMember> {
+        self.0.state.alarms.of_kind(wanted)
     }
 
     pub(super) fn v2(&self) -> &Numbers {

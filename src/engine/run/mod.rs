@@ -21,9 +21,12 @@ pub(crate) use self::sum::{KeyBounds, WeightSum};
 use crate::blob::{Blob, Checked};
 use crate::change::ChangeId;
 use crate::damage::insist;
+use crate::map::load_ahead;
 use crate::numbers::{ByteReader, put_numbers};
 
 const FOOTER_BYTES: usize = 10 * 8;
+/// Cache lines to prefetch at the start of a node: enough for the header and the slot array of a typical node.
+const SLOT_LINES: usize = 6;
 
 /// The metadata stored at the end of a run, which is an immutable B-tree of index entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -160,6 +163,11 @@ impl Run {
             self.load_slots(child);
             child
         })
+    }
+
+    #[inline]
+    fn load_slots(&self, node: usize) {
+        load_ahead(self.blob.all().get(node..).unwrap_or_default(), SLOT_LINES);
     }
 
     /// The byte offset in this run of the Bloom filter block for the key with `hash`.

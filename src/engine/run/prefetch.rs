@@ -18,8 +18,6 @@ use crate::map::{DirectRead, load_ahead};
 
 /// Bloom filters of runs below this size are not prefetched: they are in the CPU's cache anyway.
 const RUN_BYTES_MIN: usize = 256 << 10;
-/// Cache lines to prefetch at the start of a node: enough for the header and the slot array of a typical node.
-const SLOT_LINES: usize = 6;
 /// One in this many uncached leaves is read through the page cache, so that frequently used leaves become cached.
 const ADMITTED_ONE_OF: u32 = 32;
 
@@ -201,10 +199,5 @@ impl Run {
     #[inline]
     pub(crate) fn load_filter(&self, hash: KeyHash) {
         load_ahead(self.blob.all().get(self.filter_block(hash)..).unwrap_or_default(), 1);
-    }
-
-    #[inline]
-    pub(super) fn load_slots(&self, node: usize) {
-        load_ahead(self.blob.all().get(node..).unwrap_or_default(), SLOT_LINES);
     }
 }

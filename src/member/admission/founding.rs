@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use urd_base::history::{DiskId, LogId};
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::MemberId;
-use urd_store::history::Seed;
+use urd_store::seed::Seed;
 
 /// The beginning of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 use urd_base::history::{DiskId, LogId};
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::{ClusterId, MemberId};
-use urd_store::history::Seed;
 use urd_store::members::Member;
+use urd_store::seed::Seed;
 
 use super::card::Card;
 use super::founding::{Ballot, Founding, Vote};

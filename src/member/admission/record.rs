@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use urd_base::history::{DiskId, LogId};
 use urd_base::ids::MemberId;
 use urd_store::Store;
-use urd_store::history::{Recorded, Seed};
+use urd_store::history::Recorded;
+use urd_store::seed::Seed;
 
 use super::card::Card;
 use super::founding::{Founding, Vote};

@@ -130,7 +130,7 @@ impl SnapshotReceiver {
         self.metrics.snapshot_saved(start.elapsed(), writing.get() + begun.get().elapsed());
         let (sender, outcome) = oneshot::channel();
         let former = inbox.snapshot_outcome.replace(Some(sender));
-        assert!(former.is_none(), "invariant: the member gets one snapshot at a time");
+        debug_assert!(former.is_none(), "invariant: the member gets one snapshot at a time");
         inbox.push(MemberEvent::SnapshotArrived(Box::new(arrived)));
         outcome.await.unwrap_or_else(|_| Err("this member is stopping".to_owned()))
     }

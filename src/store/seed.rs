@@ -1,0 +1,43 @@
+//! Identifies the data with which a cluster is founded, so that founders can compare theirs.
+
+use crc32c::crc32c_append;
+use serde::{Deserialize, Serialize};
+use urd_base::history::Origin;
+use urd_base::ids::Revision;
+
+use super::keys;
+use super::view::View;
+
+/// Describes restored data. Members with equal seeds were restored from the same backup, and in the same way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seed {
+    /// `None` if the backup is of etcd, or of an earlier release.
+    pub origin: Option<Origin>,
+    index: u64,
+    term: u64,
+    revision: i64,
+    compacted: i64,
+    /// The `HashKV` of the keys, and a CRC-32C of the other tables, which include the history and the members.
+    hashes: [u32; 2],
+}
+
+impl View {
+    /// Reads all data. The result does not depend on how far compacted changes are removed.
+    pub fn seed(&self) -> Seed {
+        let keys = self.hash_kv(Revision(0)).expect("invariant: the newest revision can be hashed");
+        let mut tables = 0;
+        for (key, value) in self.snapshot().cursor_at(&[]) {
+            if key != keys::META_KEY {
+                tables = crc32c_append(crc32c_append(tables, key), value);
+            }
+        }
+        Seed {
+            origin: self.members().history().map(|history| history.origin),
+            index: self.applied().0,
+            term: self.term().0,
+            revision: keys.revision.0,
+            compacted: keys.compact_revision.0,
+            hashes: [keys.hash, tables],
+        }
+    }
+}
