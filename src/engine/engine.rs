@@ -102,7 +102,7 @@ impl Engine {
         (InsertionPoint { position, previous, after }, entry)
     }
 
-    /// Adds a version of `key`. `point` comes from [`Engine::place`]. `id` must be after all existing changes and the compacted
+    /// Adds a version of `key`. `point` comes from [`Engine::look_up_for_write`]. `id` must be after all existing changes and the compacted
     /// revision. `head` is the version's metadata, which should be short because it is also copied into the index.
     #[inline]
     pub fn put(
@@ -117,7 +117,7 @@ impl Engine {
         self.append(point, &HistoryChange { id, key, is_live: true, previous, head, value });
     }
 
-    /// Adds a deletion of `key`, which need not exist. `point` comes from [`Engine::place`].
+    /// Adds a deletion of `key`, which need not exist. `point` comes from [`Engine::look_up_for_write`].
     pub fn delete(&mut self, point: InsertionPoint, id: ChangeId, key: &[u8]) {
         let previous = point.previous;
         self.append(

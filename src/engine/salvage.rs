@@ -84,7 +84,7 @@ impl StoreSalvage {
         Ok(missing)
     }
 
-    /// Builds a repaired store beside the damaged files. `replacements` has the [missing](Salvage::missing) records.
+    /// Builds a repaired store beside the damaged files. `replacements` has the [missing](StoreSalvage::missing) records.
     pub async fn rebuild<D: Disk>(
         &self,
         disk: &D,

@@ -267,7 +267,7 @@ impl Engine {
         }
     }
 
-    /// Whether so many changes are in memory that a bulk load should write a checkpoint with [`Engine::relieve`].
+    /// Whether so many changes are in memory that a bulk load should write a checkpoint with [`Engine::checkpoint_if_full`].
     pub fn is_full(&self) -> bool {
         self.plan.unwritten_bytes >= LOAD_BYTES
     }

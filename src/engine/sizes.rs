@@ -11,7 +11,7 @@ const BYTES_MAX: usize = 256 << 20;
 ///
 /// They are not stored, and no read depends on them: any engine reads the files and snapshots of any other.
 ///
-/// The sizes of a run's nodes are not among them. `FORMAT.md` fixes those, and [`Reader::check`](crate::Reader::check) relies on
+/// The sizes of a run's nodes are not among them. `FORMAT.md` fixes those, and [`EngineReader::check`](crate::EngineReader::check) relies on
 /// that. Long keys give a tall run instead: with a common prefix of 1,000 bytes a branch is full at four children, and 100
 /// entries make three levels of branches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

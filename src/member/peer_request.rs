@@ -16,9 +16,9 @@
 //! differs     request:   empty
 //!             response:  empty
 //! rejoin      request:   `admission::rejoin::RejoinRequest`
-//!             response:  the list of members, as for `Kind::Members`
-//! admission   request:   `admission::Request` as JSON
-//!             response:  `admission::Response` as JSON | line feed | a running member's list of members, if it has one
+//!             response:  the list of members, as for `PeerRequestKind::Members`
+//! admission   request:   `admission::AdmissionRequest` as JSON
+//!             response:  `admission::AdmissionResponse` as JSON | line feed | a running member's list of members, if it has one
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -54,7 +54,7 @@ pub enum ShardRequest {
     Leases(Vec<(RequestKey, LeaseRequest)>),
     /// Transfer leadership. The response is [`ShardResponse::LeaderMoved`].
     MoveLeader { key: RequestKey, to: MemberId },
-    /// A defragmentation was added to [`Requests`](crate::defragmentation::Requests).
+    /// A defragmentation was added to [`DefragmentationRequests`](crate::defragmentation::DefragmentationRequests).
     Defragment,
     /// The shard has responded to all its calls and closed its connections.
     Drained,
@@ -67,7 +67,7 @@ pub enum ShardResponse {
         key: RequestKey,
         /// One outcome for each request of the batch, in order.
         outcomes: Vec<CommandOutcome>,
-        /// A view that includes the applied batch. [Draft](urd_store::Draft) responses read their key-values from it.
+        /// A view that includes the applied batch. [Draft](urd_store::ResponseDraft) responses read their key-values from it.
         view: View,
         /// How long the batch took to be proposed, written, replicated and applied. `None` for a membership change.
         stages: Option<EntryStages>,

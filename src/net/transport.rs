@@ -1,4 +1,4 @@
-//! A socket, encrypted or not ([`Stream`]), that bounds what one poll receives and sends many frames together.
+//! A socket, encrypted or not ([`ClientStream`]), that bounds what one poll receives and sends many frames together.
 //!
 //! All connections of a thread receive into one buffer, and parse the bytes there. One poll of a connection receives at most
 //! [`POLL_RECEIVE_BYTES`], so that a client that never stops sending does not delay other connections.

@@ -1,7 +1,7 @@
 //! Puts and transactions with compressed values, as they are in entries.
 //!
 //! In such a request, each value of a put begins with a byte for its [`ValueForm`], unless it is empty. Values in compares stay
-//! as they are. Clients cannot send such requests: they have their own [kinds](super::command::Kind).
+//! as they are. Clients cannot send such requests: they have their own [kinds](super::command::CommandKind).
 
 use bytes::Bytes;
 use urd_proto::etcdserverpb::request_op::Request;

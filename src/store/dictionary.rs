@@ -5,7 +5,7 @@
 //! and a Pod, as protobuf. The bytes at the end cost least to refer to.
 //!
 //! Every compressed value needs these bytes, so they never change. A better dictionary gets another
-//! [`Form`](super::value::Form).
+//! [`ValueForm`](super::value::ValueForm).
 
 pub(super) const DICTIONARY: &[u8] = b"\
     7\xa40\xec\x01\x00\x00\x00D\x10\xa03\xa3\x07\xc30\x0c\xc30\x0c\xc30\x0c\xc30\x0c;\xee\xf2\x9f\xcd\xd2~\

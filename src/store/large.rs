@@ -1,7 +1,7 @@
 //! Responses that are too large to be encoded at once: first measured, then encoded in parts from their view.
 //!
 //! gRPC sends the length of a message before the message. So a first walk adds up the length of the response
-//! ([`LargeRead`]), and a second one encodes it ([`Message`]), a part whenever the connection has space. Between two parts
+//! ([`LargeRead`]), and a second one encodes it ([`LargeMessage`]), a part whenever the connection has space. Between two parts
 //! only the position of the second walk is kept, whatever the response's size. Long values are copied in parts, too.
 
 use std::collections::VecDeque;

@@ -1,7 +1,7 @@
 //! One version of one user key. Its value is in the engine's history. Its numbers are the *head*, which the index has too:
 //!
 //! ```text
-//! flags      1        bit 1: a lease follows; from bit 2 on: how the value is stored (`value::Form`)
+//! flags      1        bit 1: a lease follows; from bit 2 on: how the value is stored (`value::ValueForm`)
 //! age        varint   mod revision - create revision: 0 for a new key
 //! version    varint   1 for a new key
 //! lease      varint   only when flagged

@@ -70,7 +70,7 @@ impl<'a> StoredValue<'a> {
         Self::stored(ValueForm::Plain, bytes)
     }
 
-    /// Wraps the bytes of a value that is stored in `form`. They must be [sound](Value::is_sound).
+    /// Wraps the bytes of a value that is stored in `form`. They must be [sound](StoredValue::is_sound).
     pub(super) const fn stored(form: ValueForm, bytes: &'a [u8]) -> Self {
         Self { form, source: Source::Stored(bytes) }
     }

@@ -59,7 +59,7 @@ pub enum OpenError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
     /// The disk is full, and the log's remaining space is reserved for hard states and a new leader's first entry. Appends work
-    /// again once a [`Prepare`](crate::Prepare) has created the next segment.
+    /// again once a [`PrepareSegment`](crate::PrepareSegment) has created the next segment.
     #[error("the log has no space: the disk is full")]
     Full,
     /// The next segment is still being prepared: try again after

@@ -34,7 +34,7 @@ impl EntryLocations {
         self.base + 1
     }
 
-    /// The index of the last entry; one less than [`first`](Index::first) when there are none.
+    /// The index of the last entry; one less than [`first`](EntryLocations::first) when there are none.
     pub(crate) fn last(&self) -> u64 {
         self.base + self.entries.len() as u64
     }

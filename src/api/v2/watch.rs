@@ -1,6 +1,6 @@
 //! `wait=true`: a response whose body comes with the next event, or with `stream=true` a piece for each event.
 //!
-//! A watch reads the history first, and then waits in the shard's [`Hub`](super::hub::Hub). etcd's stream gets no more
+//! A watch reads the history first, and then waits in the shard's [`V2WatchHub`](super::hub::V2WatchHub). etcd's stream gets no more
 //! events if its first event was in the history. Urd's stream goes on.
 //!
 //! A watch ends without an event when its [`Admission`] no longer holds.
@@ -34,7 +34,7 @@ pub(super) struct V2WatchBody<N: Tasks + WatchAccess> {
     is_stream: bool,
     /// The v2 index from which this watch looks for its next event.
     next: u64,
-    /// The watch's id in the shard's `Hub`, while it is registered there for new events.
+    /// The watch's id in the shard's `V2WatchHub`, while it is registered there for new events.
     place: Option<usize>,
     has_ended: bool,
     admission: Admission,

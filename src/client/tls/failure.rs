@@ -9,7 +9,7 @@ use super::period::OutOfDate;
 /// The start of the text for an alert from the other side. The alert's meaning follows.
 pub const ALERT_RECEIVED: &str = "the other side has ended the TLS connection: ";
 
-/// Why a TLS connection has failed. The errors of a [`Stream`](super::Stream) contain it.
+/// Why a TLS connection has failed. The errors of a [`MaybeTlsStream`](super::MaybeTlsStream) contain it.
 #[derive(Debug)]
 pub struct TlsFailure(pub Error);
 

@@ -1,4 +1,4 @@
-//! Takes the [samples](Sample) of the load while the console is enabled.
+//! Takes the [samples](LoadSample) of the load while the console is enabled.
 //!
 //! Each sample reads counters, and asks each other member for its report.
 

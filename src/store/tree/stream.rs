@@ -1,6 +1,6 @@
 //! The format of a snapshot in transfer: a header, pages in a fixed order, and an end.
 //!
-//! `FORMAT.md` specifies and explains it. [`export`](super::export) makes the stream, `assemble` reads it.
+//! `FORMAT.md` specifies and explains it. `export` makes the stream, `assemble` reads it.
 
 use urd_base::ids::{Index, Term};
 use urd_base::version::NEWER;

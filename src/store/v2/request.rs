@@ -25,7 +25,7 @@ pub enum Action {
 pub struct V2Request {
     #[prost(enumeration = "Action", tag = "1")]
     pub action: i32,
-    /// The path as the client wrote it; [`V2Path::new`](super::Path::new) cleans it.
+    /// The path as the client wrote it; [`V2Path::new`](super::V2Path::new) cleans it.
     #[prost(string, tag = "2")]
     pub path: String,
     #[prost(bytes = "bytes", tag = "3")]

@@ -137,7 +137,7 @@ impl MemberProcess {
         ]
     }
 
-    /// The [settings](Member::settings) in the form `--name=value`.
+    /// The [settings](MemberProcess::settings) in the form `--name=value`.
     pub fn flags(&self) -> [String; 7] {
         self.settings().map(|(name, value)| format!("--{name}={value}"))
     }

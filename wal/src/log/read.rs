@@ -56,7 +56,7 @@ impl<D: Disk> Log<D> {
 }
 
 impl<D: ReadDisk> LogEntries<'_, D> {
-    /// The index of the log's first entry; one more than [`last`](Entries::last) if the log is empty.
+    /// The index of the log's first entry; one more than [`last`](LogEntries::last) if the log is empty.
     pub fn first(&self) -> u64 {
         self.index.first()
     }
@@ -121,7 +121,7 @@ impl<D: ReadDisk> LogEntries<'_, D> {
         Ok(run)
     }
 
-    /// Reads consecutive entries of one segment, at the locations from [`run`](Entries::run), through one memory mapping.
+    /// Reads consecutive entries of one segment, at the locations from [`run`](LogEntries::run), through one memory mapping.
     fn read_run(
         &self,
         lo: u64,

@@ -4,7 +4,7 @@
 //! 2. Raise [`alarms`] at etcd, which rejects all writes from then on.
 //! 3. Set the phase [`Phase::Switching`]: members do not forward writes any more.
 //! 4. Wait until this cluster has copied the last revision, and leases, users and compactions once more
-//!    ([`Progress::is_settled`](crate::migrate::Progress::is_settled)).
+//!    ([`MigrationProgress::is_settled`](crate::migrate::MigrationProgress::is_settled)).
 //! 5. Compare `HashKV` at the last revision on both sides. If that takes longer than [`HASH_PAUSE_MAX`], it is done
 //!    after step 6: the checks have found the data equal, and both sides keep that revision.
 //! 6. An entry ends the migration, and all members accept writes. It begins the [`hold`](super::hold) on etcd's leases.

@@ -27,7 +27,7 @@ pub trait ArchiveStorage {
     /// Whether all members of the cluster use this storage. Then only the leader uploads.
     fn is_shared(&self) -> bool;
 
-    /// The [checksum of the public keys](Piece::keys) for which new files are encrypted.
+    /// The [checksum of the public keys](ArchiveFile::keys) for which new files are encrypted.
     fn keys(&self) -> u32;
 
     /// Lists complete files with their sizes in bytes.

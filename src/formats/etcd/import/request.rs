@@ -188,7 +188,7 @@ impl Internal {
         });
         let lease = lease.or(self.lease_revoke.map(Command::LeaseRevoke));
         let lease = lease.or(self.lease_checkpoint.map(|request| {
-            // etcd does not record `as_of`, the raft index at which the leader read the remaining TTLs. `Effect::into_batch`
+            // etcd does not record `as_of`, the raft index at which the leader read the remaining TTLs. `EntryEffect::into_batch`
             // later sets it to the index before this entry.
             let checkpoints = request.checkpoints;
             Command::LeaseCheckpoints(LeaseCheckpoints { as_of: 0, checkpoints })

@@ -1,4 +1,4 @@
-//! Writes a leader's [mark](crate::admission::Marks) into the first entry of its term.
+//! Writes a leader's [mark](crate::admission::TermMarks) into the first entry of its term.
 
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};

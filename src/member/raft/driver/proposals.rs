@@ -16,8 +16,8 @@ use super::node::MembershipStage;
 
 impl<D: Disk, P, R> Driver<D, P, R> {
     /// Proposes a batch as one entry. The log must have space for it. The caller gets `proposal` back later: in
-    /// [`Output::outcomes`](super::Output::outcomes) once the batch is applied, in
-    /// [`Output::not_applied`](super::Output::not_applied) if it may be proposed again, or when its outcomes stay unknown.
+    /// [`DriverOutput::outcomes`](super::DriverOutput::outcomes) once the batch is applied, in
+    /// [`DriverOutput::not_applied`](super::DriverOutput::not_applied) if it may be proposed again, or when its outcomes stay unknown.
     ///
     /// # Errors
     /// There is no leader to accept the batch. It was certainly not proposed.
@@ -147,7 +147,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Requests one read index for all `readers`.
     ///
     /// # Errors
-    /// [`Node::can_read`](super::Node::can_read) is false.
+    /// [`RaftNode::can_read`](super::RaftNode::can_read) is false.
     pub fn read_index(&mut self, readers: Vec<R>) -> Result<(), (Unavailable, Vec<R>)> {
         if !self.node.can_read() {
             return Err((Unavailable::NoLeader, readers));

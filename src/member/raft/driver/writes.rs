@@ -100,10 +100,7 @@ impl<D: Disk> LogWriter<D> {
         self.unwritten = Some(state.clone());
         let vote = (state.term, state.vote);
         let former = std::mem::replace(&mut self.vote, vote);
-        debug_assert!(
-            vote.0 >= former.0,
-            "invariant: the term never decreases: {former:?} to {vote:?}"
-        );
+        assert!(vote.0 >= former.0, "invariant: the term never decreases: {former:?} to {vote:?}");
         assert!(
             vote.0 > former.0 || former.1 == 0 || former == vote,
             "invariant: a member votes once in a term: {former:?} to {vote:?}"
