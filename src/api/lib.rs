@@ -4,6 +4,7 @@
 //! - `console` has the web page for people, and `profile` the CPU profiles.
 //! - [`auth`] has passwords and tokens, and [`migrate`] follows a running etcd.
 //! - [`quota`] is the space quota.
+//! - [`shard`] batches the services' requests to the member, and passes on its responses.
 //!
 //! Requests arrive through [`rpc`](urd_rpc), and [`node`] is the interface to the member. The scope of an address
 //! decides which APIs it serves.
@@ -38,6 +39,7 @@ pub mod read;
 mod required_auth;
 pub mod samples;
 pub mod scrubs;
+pub mod shard;
 pub mod state;
 pub mod v2;
 pub mod v3;

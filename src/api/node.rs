@@ -1,4 +1,4 @@
-//! The interface between the services and the member. `server` implements it for each shard.
+//! The interface between the services and the member. [`Shard`](crate::shard::Shard) implements it.
 //!
 //! Each trait is one kind of need, so that a function's bounds show what it does to the member. [`ApiNode`] is all of
 //! them.

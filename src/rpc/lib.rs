@@ -34,6 +34,7 @@ pub mod responses;
 pub mod scope;
 mod secret;
 pub mod service;
+pub mod signal;
 pub mod slow;
 pub mod status;
 pub mod trace_parent;

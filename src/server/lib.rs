@@ -42,7 +42,6 @@ mod log_shard;
 mod mesh;
 mod repair;
 mod shard;
-mod signal;
 pub mod start;
 pub mod takeover;
 mod tasks;

@@ -145,7 +145,7 @@ fn answer_draft<N: Tasks>(
                 let answer = || answers::answer(&**node, &published, reply, Ok(response));
                 match origin {
                     ResponseOrigin::Read => node.state().slow_calls.answer(answer, details),
-                    // A slow write is logged by `server::shard`, which has the details of its raft entry.
+                    // A slow write is logged by `shard`, which has the details of its raft entry.
                     ResponseOrigin::Write => answer(),
                 }
             }

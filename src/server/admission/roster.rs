@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use tokio::sync::Mutex;
+use urd_api::shard::Publication;
 use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
 use urd_member::admission::{Card, DiskRecord, TermMarks};
@@ -15,7 +16,6 @@ use urd_runtime as runtime;
 use urd_store::history::Recorded;
 
 use super::disk_file;
-use crate::mesh::publication::Publication;
 
 /// The parts of a member with an open store that its [`Roster`] uses.
 pub struct OpenMember {

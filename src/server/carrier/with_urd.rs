@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::thread::sleep;
 
+use urd_api::shard::Publication;
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::Revision;
 use urd_base::takeover::{MemberProgram, TakeoverCheck, TakeoverReport};
@@ -13,7 +14,6 @@ use super::agent::{Advice, Agent, GRACE, Switch};
 use super::checks;
 use super::session::LocalReport;
 use super::setup::CarrierSetup;
-use crate::mesh::publication::Publication;
 use crate::start;
 use crate::takeover::back::{self, Revert, RevertOptions, RevertedMember};
 

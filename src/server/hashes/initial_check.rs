@@ -104,7 +104,7 @@ pub async fn run(shard: &Rc<Shard>, comparer: &Comparer, opened: View) -> Result
             break tally;
         }
         attempt += 1;
-        sleep(shard.shared().limits.election_timeout).await;
+        sleep(shard.host().shared.limits.election_timeout).await;
     };
     let members = different.iter().map(MemberId::to_string).collect::<Vec<_>>().join(", ");
     if different.len() >= same {
@@ -127,7 +127,7 @@ pub async fn run(shard: &Rc<Shard>, comparer: &Comparer, opened: View) -> Result
 /// Waits until this member is connected to a majority of the voters in `view`, or to the leader. A known leader is not enough:
 /// its entries can arrive before both directions are connected, and only fully connected peers are asked for their hash.
 async fn await_majority(shard: &Shard, transport: &Transport, view: &View) {
-    let own = shard.shared().identity.member;
+    let own = shard.host().shared.identity.member;
     let voters = view.members().conf().0;
     let is_connected = |id: MemberId| id == own || transport.connected_since(id).is_some();
     while 2 * voters.iter().filter(|id| is_connected(**id)).count() <= voters.len()
@@ -143,7 +143,7 @@ async fn current_view(shard: &Rc<Shard>) -> View {
         let has_joined = {
             let published = shard.published();
             published.leader.is_some()
-                && is_published(&published, &shard.shared().startup.advertised)
+                && is_published(&published, &shard.host().shared.startup.advertised)
         };
         if has_joined && linearizable(shard).await.is_ok() {
             return shard.published().view.clone();

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::or;
 use urd_api::node::StateAccess;
+use urd_api::shard::ShardHost;
 use urd_base::limits;
 use urd_member::ShardRequest;
 use urd_monitoring::metrics::ConnectionCounts;
@@ -13,7 +14,7 @@ use urd_net::{self as net, ListenerOptions};
 use urd_runtime::{self as runtime, Task, TcpStream};
 
 use crate::mesh::ToShard;
-use crate::shard::Shard;
+use crate::shard::{Shard, ShardService, start_shard};
 
 /// Interval at which a shard adds the counters of its connections to the member's metrics.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
@@ -21,6 +22,7 @@ const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 /// A shard together with its client connections.
 pub struct Frontend {
     shard: Rc<Shard>,
+    service: Rc<ShardService>,
     connections: Rc<net::Connections>,
     /// The connections' counters as they were last added to the member's metrics.
     counted: Cell<ConnectionCounts>,
@@ -30,11 +32,12 @@ pub struct Frontend {
 
 impl Frontend {
     pub fn start(shard: Rc<Shard>, options: net::Options) -> Rc<Self> {
-        shard.start();
+        start_shard(&shard);
         let connections = net::Connections::new(options);
-        shard.shared().metrics.serve(shard.id, &connections.statistics().methods);
+        shard.host().shared.metrics.serve(shard.host().id, &connections.statistics().methods);
         connections.set_slow_calls(Rc::clone(&shard.state().slow_calls));
         let frontend = Rc::new(Self {
+            service: Rc::new(ShardService(Rc::clone(&shard))),
             shard,
             connections,
             counted: Cell::default(),
@@ -58,13 +61,17 @@ impl Frontend {
                 let frontend = Rc::clone(self);
                 runtime::spawn_local(async move {
                     frontend.serve(accepted.bind_to_executor(), listener).await;
-                    frontend.shard.shared().shards.placement.release(frontend.shard.id);
+                    frontend.shard.host().shared.shards.placement.release(frontend.shard.host().id);
                 })
                 .detach();
             }
             ToShard::Listeners(listeners) => {
                 assert!(self.is_probe_shard(), "invariant: only the probe shard gets listeners");
-                self.accepting.replace(net::accept_all(listeners, &self.shard, &self.connections));
+                self.accepting.replace(net::accept_all(
+                    listeners,
+                    &self.service,
+                    &self.connections,
+                ));
             }
             // The member's end does not wait for probes.
             ToShard::Drain if self.is_probe_shard() => {
@@ -85,7 +92,7 @@ impl Frontend {
                     frontend.shard.drain();
                     frontend.connections.drain();
                     or(frontend.connections.drained(), late).await;
-                    frontend.shard.request(ShardRequest::Drained);
+                    frontend.shard.host().post(ShardRequest::Drained);
                 })
                 .detach();
             }
@@ -101,9 +108,9 @@ impl Frontend {
 
     /// Serves a connection until it ends.
     pub async fn serve(&self, stream: TcpStream, listener: ListenerOptions) {
-        let shard = Rc::clone(&self.shard);
+        let service = Rc::clone(&self.service);
         let connections = Rc::clone(&self.connections);
-        net::serve(stream, listener, shard, connections).await;
+        net::serve(stream, listener, service, connections).await;
     }
 
     /// Runs a TLS handshake under the limit on concurrent handshakes that clients' connections share.
@@ -113,23 +120,23 @@ impl Frontend {
 
     /// Serves a connection after its TLS handshake, until it ends.
     pub async fn serve_encrypted(&self, stream: net::ClientStream, listener: ListenerOptions) {
-        let shard = Rc::clone(&self.shard);
+        let service = Rc::clone(&self.service);
         let connections = Rc::clone(&self.connections);
-        net::serve_encrypted(stream, listener, shard, connections).await;
+        net::serve_encrypted(stream, listener, service, connections).await;
     }
 
     fn is_probe_shard(&self) -> bool {
-        self.shard.shared().shards.probe_shard() == Some(self.shard.id)
+        self.shard.host().shared.shards.probe_shard() == Some(self.shard.host().id)
     }
 
     fn count(&self) {
-        self.shard.count();
+        self.shard.host().count(self.shard.state());
         let statistics = self.connections.statistics();
         let now = ConnectionCounts {
             connections: statistics.open.get() as u64,
             bytes_received: statistics.message_received_bytes.get(),
             bytes_sent: statistics.message_sent_bytes.get(),
         };
-        self.shard.shared().metrics.network(self.counted.replace(now), now);
+        self.shard.host().shared.metrics.network(self.counted.replace(now), now);
     }
 }

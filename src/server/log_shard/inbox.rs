@@ -10,11 +10,11 @@ use tokio::sync::oneshot;
 use urd_base::ids::Index;
 use urd_member::peer_request::PeerResponse;
 use urd_member::{MemberEvent, PeerEvent, Ticket};
+use urd_rpc::signal::Signal;
 use urd_runtime as runtime;
 use urd_system::memory_pressure::Prefetcher;
 
 use crate::mesh::ToLog;
-use crate::signal::Signal;
 
 /// The events that tasks of the log shard's executor have queued for the member.
 pub struct Inbox {

@@ -43,7 +43,7 @@ use crate::mesh::port::{Port, post_to_all};
 use crate::mesh::uplink::Uplink;
 use crate::mesh::{LogShardEnd, Outbox, ToShard};
 use crate::repair::scrubber::Scrubber;
-use crate::shard::{MemberShared, Shard};
+use crate::shard::{MemberShared, Shard, new_shard};
 use crate::start::claim::IdentityClaim;
 use crate::start::early_probes::EarlyProbes;
 use crate::start::open_data::{MemberDriver, OpenedData};
@@ -83,7 +83,7 @@ impl LogExecutor {
         let shared = Arc::clone(&self.shared);
         lower_blocking_work(shared.shards.cpus.clone()).await;
         let inbox = Rc::new(Inbox::new(Prefetcher::new(&shared.shards.cpus)));
-        let local = Shard::new(0, Arc::clone(&shared), Uplink::Local(Rc::clone(&inbox)));
+        let local = new_shard(0, Arc::clone(&shared), Uplink::Local(Rc::clone(&inbox)));
         self.start_proposing(&local);
         let frontend =
             Frontend::start(Rc::clone(&local), options::net(&self.config, &shared.memory));

@@ -5,9 +5,7 @@
 //! member responds to each once.
 
 pub(super) mod port;
-pub(super) mod publication;
 pub(super) mod uplink;
-pub(super) mod watching;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -19,9 +17,8 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use urd_api::auth::SimpleToken;
 use urd_member::{ShardRequest, ShardResponse};
 use urd_net::{Bound, ListenerOptions};
+use urd_rpc::signal::Signal;
 use urd_runtime::{self as runtime, AcceptedTcpStream};
-
-use super::signal::Signal;
 
 /// Capacity of a channel between two shards, in messages.
 const CHANNEL_MESSAGES: usize = 256;

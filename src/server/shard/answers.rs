@@ -4,8 +4,7 @@ use std::cell::RefCell;
 use std::time::Instant;
 
 use urd_monitoring::metrics::Metrics;
-
-use crate::signal::Signal;
+use urd_rpc::signal::Signal;
 
 /// Entries whose responses wait in the send buffers of connections.
 #[derive(Default)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use urd_api::limits::ServiceLimits;
 use urd_api::migrate::Migration;
+use urd_api::shard::Publication;
 use urd_base::identity::MemberIdentity;
 use urd_member::defragmentation::DefragmentationRequests;
 use urd_monitoring::metrics::Metrics;
@@ -14,7 +15,6 @@ use urd_rpc::fair::MemoryBudget;
 use super::access::ClientAccess;
 use super::table::ShardTable;
 use crate::hashes::compaction_hashes::CompactionHashes;
-use crate::mesh::publication::Publication;
 use crate::start::startup::Startup;
 use crate::tasks::console::ConsoleData;
 use crate::tasks::observers::CallMonitors;

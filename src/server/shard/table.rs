@@ -1,9 +1,9 @@
 //! What all threads of a member know about each shard.
 
+use urd_api::shard::WatcherProgress;
 use urd_system::progress::ShardProgress;
 
 use crate::listeners::placement::Placement;
-use crate::mesh::watching::WatcherProgress;
 
 /// The CPU, the connections, the watchers and the progress of each shard, by its number. The log shard has number 0.
 pub struct ShardTable {

@@ -21,6 +21,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
 use urd_api::http::health::STARTING;
+use urd_api::shard::Publication;
 use urd_base::identity::MemberIdentity;
 use urd_base::limits;
 use urd_config::Config;
@@ -44,11 +45,10 @@ use super::listeners::certificates::Certificates;
 use super::listeners::frontend::Frontend;
 use super::listeners::listen::{self, Listeners, Listening};
 use super::log_shard::log_executor::LogExecutor;
-use super::mesh::publication::Publication;
 use super::mesh::uplink::Uplink;
 use super::mesh::{self, Outbox, ShardEnd, ToShard};
 use super::repair::{restart, session};
-use super::shard::{MemberShared, Shard};
+use super::shard::{MemberShared, new_shard};
 use super::takeover::ahead::Ahead;
 use super::takeover::{self, TakeOver};
 use super::tasks::observers::Observers;
@@ -371,7 +371,7 @@ fn spawn_shard<T: Future<Output = ()> + 'static>(
 async fn run_shard(id: usize, shared: Arc<MemberShared>, options: net::Options, ends: ShardEnd) {
     let (to_log, mut receiver) = ends;
     let outbox = Outbox::start(to_log);
-    let frontend = Frontend::start(Shard::new(id, shared, Uplink::Mesh(outbox)), options);
+    let frontend = Frontend::start(new_shard(id, shared, Uplink::Mesh(outbox)), options);
     while let Some(message) = receiver.recv().await {
         if matches!(message, ToShard::End) {
             break;

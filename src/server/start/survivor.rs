@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use urd_api::shard::Publication;
 use urd_config::Config;
 use urd_system::stop::Stop;
 
 use crate::data_dir;
-use crate::mesh::publication::Publication;
 
 /// The file in the state directory that records that the name is spent.
 const SPENT: &str = "survived";

@@ -33,7 +33,7 @@ pub async fn run(shard: Rc<Shard>, mode: AutoCompaction) {
         runtime::sleep(plan.interval).await;
         let published = shard.published();
         let due = plan.next(published.view.revision());
-        let leads = published.leader == Some(shard.shared().identity.member);
+        let leads = published.leader == Some(shard.host().shared.identity.member);
         if let Some(revision) = due
             && revision > published.view.compacted()
             && leads

@@ -89,8 +89,8 @@ impl MigratingMember for Link {
 /// from etcd are stored in `directory`.
 pub async fn run(shard: Rc<Shard>, client: Client, directory: PathBuf) {
     let (proposals, mut arrived) = mpsc::unbounded_channel();
-    let link = Link { shared: Arc::clone(shard.shared()), proposals };
-    let cpus = shard.shared().shards.cpus.clone();
+    let link = Link { shared: Arc::clone(&shard.host().shared), proposals };
+    let cpus = shard.host().shared.shards.cpus.clone();
     let thread = urd_base::thread::spawn("urd-follow", move || {
         // Ignore a failure to set the CPU affinity: the thread then shares the CPU of the executor that started it.
         urd_runtime::set_affinity(&cpus).ok();

@@ -43,7 +43,7 @@ pub fn connect(config: &Config) -> Result<Option<Client>, RunError> {
 /// # Errors
 /// The data are not from a migration, or the marker file `migrated` cannot be written.
 pub fn begin(shard: &Rc<Shard>, view: &View, data_dir: &Path) -> Result<(), RunError> {
-    let migration = &shard.shared().migration;
+    let migration = &shard.host().shared.migration;
     check(migration, view, data_dir)?;
     if let Some(client) = migration.client()
         && (migration.is_on() || view.hold().is_some())

@@ -57,7 +57,7 @@ pub fn is_due(shared: &MemberShared) -> bool {
 
 async fn run(shard: Rc<Shard>, password: Secret<String>) {
     loop {
-        if is_due(shard.shared())
+        if is_due(&shard.host().shared)
             && !shard.is_leaderless()
             && let Err(status) = enable(&shard, &password).await
             && !shard.is_auth_enabled()

@@ -1,20 +1,12 @@
 //! The shard as the services see it.
 
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::oneshot;
-use urd_api::member_report::Reported;
-use urd_api::node::{
-    LeaderAccess, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, V2Response, WatchAccess,
-};
-use urd_api::read::WaitingRead;
-use urd_api::samples::LoadSample;
-use urd_api::state::ShardState;
 use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision};
 use urd_base::limits;
@@ -24,23 +16,28 @@ use urd_member::defragmentation::DefragmentationStatus;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
 use urd_rpc::reply::{Reply, Respond};
-use urd_runtime as runtime;
 use urd_store::auth::Caller;
 use urd_store::command::CommandKind;
 use urd_store::{HashKv, v2};
-use urd_system::logging;
 
+use super::Shard;
+use super::host::ShardHost;
 use super::waiter::WriteWaiter;
-use super::{MemberShared, Shard};
-use crate::clock::unix_nanoseconds;
+use crate::member_report::Reported;
+use crate::node::{
+    LeaderAccess, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, V2Response, WatchAccess,
+};
+use crate::read::WaitingRead;
+use crate::samples::LoadSample;
+use crate::state::ShardState;
 
-impl StateAccess for Shard {
+impl<H: ShardHost> StateAccess for Shard<H> {
     fn is_starting(&self) -> bool {
-        !self.shared.startup.is_complete()
+        self.host.is_starting()
     }
 
     fn longest_stop(&self) -> Duration {
-        self.shared.shards.progress.longest_stop(Instant::now())
+        self.host.longest_stop()
     }
 
     fn state(&self) -> &ShardState {
@@ -48,65 +45,59 @@ impl StateAccess for Shard {
     }
 
     fn published(&self) -> Arc<Published> {
-        self.shared.publication.load_full()
+        self.host.publication().load_full()
     }
 
     fn is_learner(&self) -> bool {
-        self.shared.publication.load().view.members().is_learner(self.shared.identity.member)
+        self.host.publication().load().view.members().is_learner(self.state.identity.member)
     }
 
     fn is_auth_enabled(&self) -> bool {
-        self.shared.publication.is_auth_enabled()
+        self.host.publication().is_auth_enabled()
     }
 
     fn is_leaderless(&self) -> bool {
-        self.shared.publication.load().leader.is_none()
+        self.host.publication().load().leader.is_none()
     }
 
     fn bytes_in_use(&self) -> u64 {
-        self.shared.publication.bytes_in_use()
+        self.host.publication().bytes_in_use()
     }
 
     fn refuses_growth(&self) -> bool {
-        self.shared.publication.refuses_growth()
+        self.host.publication().refuses_growth()
     }
 }
 
-impl Tasks for Shard {
+impl<H: ShardHost> Tasks for Shard<H> {
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        runtime::spawn_local(task).detach();
+        self.host.spawn(task);
     }
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
-        runtime::sleep(duration)
+        self.host.sleep(duration)
     }
 
     fn unix_nanoseconds(&self) -> i64 {
-        unix_nanoseconds()
+        self.host.unix_nanoseconds()
     }
 
     fn reads_aside(&self) -> bool {
-        self.shared.publication.reads_aside()
+        self.host.publication().reads_aside()
     }
 
     fn aside<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
-        let pool = if self.reads_aside() { Some(Rc::clone(&self.threads.reading)) } else { None };
-        async move {
-            match pool {
-                Some(pool) => pool.run(read).await,
-                None => read(),
-            }
-        }
+        self.host.aside(read)
     }
 
     fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
-        self.threads.computing.run(work)
+        self.host.compute(work)
     }
 
     fn is_draining(&self) -> bool {
@@ -122,7 +113,7 @@ impl Tasks for Shard {
     }
 }
 
-impl Shard {
+impl<H: ShardHost> Shard<H> {
     fn append_call(
         &self,
         kind: CommandKind,
@@ -139,7 +130,7 @@ impl Shard {
     }
 }
 
-impl LogAccess for Shard {
+impl<H: ShardHost> LogAccess for Shard<H> {
     fn propose(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Respond>) {
         let caller = if self.is_auth_enabled() { reply.caller().cloned() } else { None };
         self.append_call(kind, message, caller, WriteWaiter::Call(reply));
@@ -152,12 +143,12 @@ impl LogAccess for Shard {
 
     fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response> {
         let (sender, receiver) = oneshot::channel();
-        if self.shared.migration.is_on() {
+        if self.state.migration.is_on() {
             // Reject v2 writes during a migration here: the store rejects them only once the migration's first entry is applied.
             sender.send(Err(Rejected::Migrating.into())).ok();
             return receiver;
         }
-        let request = v2::V2Request { history: self.shared.limits.v2_history, ..request };
+        let request = v2::V2Request { history: self.state.limits.v2_history, ..request };
         let bytes = request.encoded_len();
         self.append(bytes, WriteWaiter::V2(sender), |batch| batch.append_v2(&request));
         receiver
@@ -168,8 +159,8 @@ impl LogAccess for Shard {
             return reply.fail(Unavailable::TooManyRequests.into());
         }
         let waiter = WriteWaiter::Call(reply);
-        let request = self.batches.borrow_mut().change_members(Instant::now(), change, waiter);
-        self.request(request);
+        let request = self.batches.borrow_mut().change_members(self.host.now(), change, waiter);
+        self.host.post(request);
     }
 
     fn read(&self, read: WaitingRead) {
@@ -177,7 +168,7 @@ impl LogAccess for Shard {
             read,
             WaitingRead::Range(..) | WaitingRead::RangeStream(..) | WaitingRead::Txn(..)
         );
-        let is_of_etcd = is_of_keys && self.shared.migration.is_on();
+        let is_of_etcd = is_of_keys && self.state.migration.is_on();
         match is_of_etcd {
             true => self.reads_of_etcd.borrow_mut().push(read),
             false => self.batches.borrow_mut().add_read(read),
@@ -186,13 +177,13 @@ impl LogAccess for Shard {
     }
 }
 
-impl LeaderAccess for Shard {
+impl<H: ShardHost> LeaderAccess for Shard<H> {
     fn request_lease(&self, request: LeaseRequest) -> oneshot::Receiver<LeaseResponse> {
         let (sender, receiver) = oneshot::channel();
         if self.leases.len() >= limits::LEASE_REQUESTS_PER_SHARD_MAX {
             sender.send(Err(Unavailable::TooManyRequests)).ok();
         } else {
-            self.leases.add(request, sender);
+            self.leases.add(self.host.now(), request, sender);
             self.flush.set();
         }
         receiver
@@ -206,7 +197,7 @@ impl LeaderAccess for Shard {
     fn move_leader(&self, to: MemberId) -> oneshot::Receiver<Result<(), Error>> {
         let (sender, receiver) = oneshot::channel();
         let key = self.transfers.borrow_mut().insert(sender);
-        self.request(ShardRequest::MoveLeader { key, to });
+        self.host.post(ShardRequest::MoveLeader { key, to });
         receiver
     }
 
@@ -215,13 +206,13 @@ impl LeaderAccess for Shard {
     }
 
     fn leader_since(&self) -> Option<(MemberId, i64)> {
-        self.leader.since(self.shared.publication.load().leader)
+        self.leader.since(self.host.publication().load().leader, || self.host.unix_nanoseconds())
     }
 }
 
-impl WatchAccess for Shard {
+impl<H: ShardHost> WatchAccess for Shard<H> {
     fn set_watching(&self, watching: bool) {
-        let own = self.watching();
+        let own = self.host.watching();
         if watching && !own.has_watchers.load(SeqCst) {
             // Mark all revisions as still needed by this shard's watchers, until the shard reports how far they have read.
             own.next.store(0, SeqCst);
@@ -232,74 +223,71 @@ impl WatchAccess for Shard {
     }
 
     fn set_v2_watching(&self, watching: bool) {
-        self.watching().has_v2_watchers.store(watching, SeqCst);
+        self.host.watching().has_v2_watchers.store(watching, SeqCst);
         self.news.set();
     }
 
     fn set_watched(&self, next: Revision) {
-        self.watching().next.store(next.0, SeqCst);
+        self.host.watching().next.store(next.0, SeqCst);
     }
 }
 
-impl Upkeep for Shard {
+impl<H: ShardHost> Upkeep for Shard<H> {
     fn defragment(&self) -> u64 {
-        let number = self.shared.defragmentations.ask();
-        self.request(ShardRequest::Defragment);
+        let number = self.host.add_defragmentation();
+        self.host.post(ShardRequest::Defragment);
         number
     }
 
     fn defragmentation_status(&self, number: u64) -> DefragmentationStatus {
-        self.shared.defragmentations.status(number)
+        self.host.defragmentation_status(number)
     }
 
     fn compaction_hash(&self, revision: Revision) -> Option<HashKv> {
-        self.shared.compaction_hashes.get(revision)
+        self.host.compaction_hash(revision)
     }
 
     fn conflicts(&self) -> Vec<(MemberId, String)> {
-        self.shared.metrics.conflicts.get()
+        self.host.conflicts()
     }
 
     fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>> {
-        self.shared.metrics.peers.load_full()
+        self.host.peer_traffic()
     }
 
     fn count_range(&self) {
-        self.ranges.set(self.ranges.get() + 1);
+        self.host.count_range();
     }
 
     fn measure(&self, read: MeasuredRead, took: Duration) {
-        self.shared.metrics.read(self.id, read, took);
+        self.host.measure(read, took);
     }
 
     fn snapshot_begun(&self) -> u64 {
-        self.shared.metrics.snapshot_begun()
+        self.host.snapshot_begun()
     }
 
     fn snapshot_ended(&self, number: u64) {
-        self.shared.metrics.snapshot_ended(number);
+        self.host.snapshot_ended(number);
     }
 
     fn count_check(&self, endpoint: &'static str, check: &'static str, passes: bool) {
-        self.shared.metrics.health_checked(endpoint, check, passes);
+        self.host.count_check(endpoint, check, passes);
     }
 
     fn member_reports(&self) -> Arc<Vec<Reported>> {
-        self.shared.console.member_reports.get()
+        self.host.member_reports()
     }
 
     fn samples(&self, after: i64) -> Vec<LoadSample> {
-        self.shared.console.samples.after(after)
+        self.host.samples(after)
     }
 
     fn metrics(&self) -> String {
-        self.count();
-        let MemberShared { metrics, identity, limits, publication, memory, monitors, .. } =
-            &*self.shared;
-        metrics.text(identity, limits, &publication.load(), memory, &monitors.v2_tally)
+        self.host.metrics(&self.state)
     }
 
     fn set_log_level(&self, level: &str) -> Result<(), String> {
-        level.parse().map(logging::set_level)
+        self.host.set_log_level(level)
     }
 }

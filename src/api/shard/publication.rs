@@ -20,17 +20,21 @@ pub struct Publication {
 impl Default for Publication {
     /// An empty store without a leader, until the log shard has opened the data.
     fn default() -> Self {
-        Self {
-            newest: ArcSwap::from_pointee(Published::of_store(&Store::new())),
-            is_auth_enabled: AtomicBool::new(false),
-            bytes_in_use: AtomicU64::new(0),
-            refuses_growth: AtomicBool::new(false),
-            reads_aside: AtomicBool::new(false),
-        }
+        Self::new(Published::of_store(&Store::new()))
     }
 }
 
 impl Publication {
+    pub fn new(published: Published) -> Self {
+        Self {
+            is_auth_enabled: AtomicBool::new(published.view.auth().is_enabled()),
+            bytes_in_use: AtomicU64::new(published.sizes.bytes_in_use),
+            refuses_growth: AtomicBool::new(published.refuses_growth),
+            reads_aside: AtomicBool::new(published.is_disk_stalled),
+            newest: ArcSwap::from_pointee(published),
+        }
+    }
+
     /// Replaces the published state. Only the log shard calls this.
     pub fn store(&self, published: Published, is_under_memory_pressure: bool) {
         debug_assert!(
@@ -47,31 +51,37 @@ impl Publication {
     }
 
     /// The published state, for a short use.
+    #[inline]
     pub fn load(&self) -> Guard<Arc<Published>> {
         self.newest.load()
     }
 
     /// The published state, for a caller that keeps it.
+    #[inline]
     pub fn load_full(&self) -> Arc<Published> {
         self.newest.load_full()
     }
 
     /// Whether v3's authentication is enabled.
+    #[inline]
     pub fn is_auth_enabled(&self) -> bool {
         self.is_auth_enabled.load(Relaxed)
     }
 
     /// Bytes of the store that count against the quota: its size without the free space.
+    #[inline]
     pub fn bytes_in_use(&self) -> u64 {
         self.bytes_in_use.load(Relaxed)
     }
 
     /// A copy of [`Published::refuses_growth`].
+    #[inline]
     pub fn refuses_growth(&self) -> bool {
         self.refuses_growth.load(Relaxed)
     }
 
     /// Whether a read of the store may wait for the disk: under memory pressure, and while the disk stalls.
+    #[inline]
     pub fn reads_aside(&self) -> bool {
         self.reads_aside.load(Relaxed)
     }

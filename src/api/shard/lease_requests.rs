@@ -31,8 +31,13 @@ impl LeaseRequests {
         self.waiters.borrow().len()
     }
 
-    pub(super) fn add(&self, request: LeaseRequest, waiter: oneshot::Sender<LeaseResponse>) {
-        let key = self.waiters.borrow_mut().insert((Instant::now(), Some(waiter)));
+    pub(super) fn add(
+        &self,
+        now: Instant,
+        request: LeaseRequest,
+        waiter: oneshot::Sender<LeaseResponse>,
+    ) {
+        let key = self.waiters.borrow_mut().insert((now, Some(waiter)));
         self.open.borrow_mut().push((key, request));
     }
 

@@ -4,14 +4,15 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use tokio::sync::oneshot;
-use urd_api::node::{Tasks, V2Response};
-use urd_api::v3;
 use urd_base::error::Unavailable;
 use urd_member::published::Published;
 use urd_rpc::CallEvent;
 use urd_rpc::reply::{Reply, Respond};
 use urd_rpc::slow::WriteStages;
 use urd_store::{CommandOutcome, CommandResponse, View};
+
+use crate::node::{Tasks, V2Response};
+use crate::v3;
 
 /// A caller that waits for the outcome of a proposed request.
 pub(super) enum WriteWaiter {

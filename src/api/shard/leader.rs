@@ -6,8 +6,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use urd_base::ids::MemberId;
 
-use crate::clock::unix_nanoseconds;
-
 /// Tracks the leader as one shard sees it, and since when there has been none.
 #[derive(Default)]
 pub(super) struct LeaderWatch {
@@ -20,9 +18,8 @@ pub(super) struct LeaderWatch {
 }
 
 impl LeaderWatch {
-    /// Records the current leader. After `patience` without one, the leader counts as lost.
+    /// Records whether there is a leader. After `patience` without one, the leader counts as lost.
     pub(super) fn record(&self, leader: Option<MemberId>, now: Instant, patience: Duration) {
-        self.since(leader);
         let lost_at = match leader {
             Some(_) => None,
             None => Some(self.lost_at.get().unwrap_or(now)),
@@ -33,7 +30,11 @@ impl LeaderWatch {
     }
 
     /// Records `leader`, and returns it with the Unix time in nanoseconds at which this shard learned of it.
-    pub(super) fn since(&self, leader: Option<MemberId>) -> Option<(MemberId, i64)> {
+    pub(super) fn since(
+        &self,
+        leader: Option<MemberId>,
+        unix_nanoseconds: impl Fn() -> i64,
+    ) -> Option<(MemberId, i64)> {
         if leader != self.known.get().map(|(leader, _)| leader) {
             self.known.set(leader.map(|leader| (leader, unix_nanoseconds())));
         }

@@ -13,6 +13,7 @@ pub struct Signal {
 
 impl Signal {
     /// Wakes the waiting task, or lets its next wait return at once.
+    #[inline]
     pub fn set(&self) {
         if !self.set.replace(true)
             && let Some(waiter) = self.waiter.borrow_mut().take()

@@ -1,0 +1,289 @@
+//! One shard: the requests that its services have sent to the log shard, and their responses.
+//!
+//! Requests that arrive in one pass of the executor's loop are sent together: a task that runs at the end of the pass
+//! hands them to the log shard. The responses to a batch arrive together, too, and are written before any connection
+//! flushes.
+//!
+//! The server, the simulator and the fuzzers run the same [`Shard`], each with a [`ShardHost`].
+
+mod host;
+mod leader;
+mod lease_requests;
+mod node;
+mod publication;
+mod waiter;
+mod watching;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Instant;
+
+use slab::Slab;
+use tokio::sync::{oneshot, watch};
+use urd_base::error::{Error, Unavailable};
+use urd_member::batches::Batches;
+use urd_member::leases::timeout_error;
+use urd_member::slow::SlowEntry;
+use urd_member::{self as member, RequestKey, ShardRequest, ShardResponse};
+use urd_rpc::call::Call;
+use urd_rpc::signal::Signal;
+use urd_rpc::slow::{SlowCallDetails, WriteStages};
+use urd_store::command::BatchBuilder;
+
+pub use self::host::{HostUpkeep, ShardHost};
+use self::leader::LeaderWatch;
+use self::lease_requests::LeaseRequests;
+pub use self::publication::Publication;
+use self::waiter::WriteWaiter;
+pub use self::watching::WatcherProgress;
+use crate::node::{StateAccess, Tasks};
+use crate::read::WaitingRead;
+use crate::state::ShardState;
+use crate::{v2, v3};
+
+/// While a shard is at half of its limit of waiting writes, a connection with more requests in progress than this gets "too many
+/// requests", so that other connections find capacity.
+const REQUESTS_OF_A_BUSY_CONNECTION_MAX: usize = 5_000;
+
+/// The state of one executor that serves clients, with the requests that it has sent to the log shard.
+pub struct Shard<H> {
+    host: H,
+    /// The state that the API's handlers keep on this shard, such as watchers and authentication tokens.
+    state: ShardState,
+    batches: RefCell<Batches<WriteWaiter, WaitingRead>>,
+    /// Reads that must wait until this member has caught up with the etcd that the cluster follows.
+    reads_of_etcd: RefCell<Vec<WaitingRead>>,
+    leases: LeaseRequests,
+    /// Callers that wait for a transfer of leadership.
+    transfers: RefCell<Slab<oneshot::Sender<Result<(), Error>>>>,
+    /// Wakes the task that sends the queued requests to the log shard.
+    flush: Signal,
+    /// Wakes the task that delivers new events to watchers.
+    news: Signal,
+    leader: LeaderWatch,
+    draining: watch::Sender<bool>,
+}
+
+impl<H: ShardHost> Shard<H> {
+    /// Creates a shard. Call [`Shard::start`] to start its tasks. `seed` chooses the ids of new leases.
+    pub fn new(host: H, state: ShardState, seed: u64) -> Rc<Self> {
+        Rc::new(Self {
+            host,
+            state,
+            batches: RefCell::default(),
+            reads_of_etcd: RefCell::default(),
+            leases: LeaseRequests::new(seed),
+            transfers: RefCell::default(),
+            flush: Signal::default(),
+            news: Signal::default(),
+            leader: LeaderWatch::default(),
+            draining: watch::Sender::new(false),
+        })
+    }
+
+    pub fn host(&self) -> &H {
+        &self.host
+    }
+
+    /// Spawns this shard's background tasks, which notify watchers, send client requests to the log shard, and time them out.
+    /// The host grants the [turns](ShardState::turns) of large reads.
+    pub fn start(self: &Rc<Self>) {
+        let shard = Rc::clone(self);
+        self.spawn(async move {
+            loop {
+                shard.news.wait().await;
+                shard.host.watching().is_notified.store(false, SeqCst);
+                while v3::watch::deliver_events(&*shard) | v2::deliver_events(&*shard) {
+                    shard.host.pause().await;
+                }
+            }
+        });
+        let shard = Rc::clone(self);
+        self.spawn(async move {
+            loop {
+                shard.sleep(shard.state.limits.watch_progress_interval).await;
+                let mut next = Some(0);
+                while let Some(stream) = next {
+                    next = shard.state.watchers.borrow_mut().interval(stream);
+                    shard.host.pause().await;
+                }
+            }
+        });
+        let shard = Rc::clone(self);
+        self.spawn(async move {
+            loop {
+                shard.flush.wait().await;
+                // Yield first, so that all runnable tasks can add their requests to the batch.
+                futures_lite::future::yield_now().await;
+                shard.send_requests();
+                shard.catch_up_with_etcd();
+            }
+        });
+        let shard = Rc::clone(self);
+        self.spawn(async move {
+            loop {
+                let now = shard.host.tick().await;
+                shard.end_overdue(now);
+                let leader = shard.host.publication().load().leader;
+                // As in etcd, the leader counts as lost after three election timeouts without one.
+                let patience = 3 * shard.state.limits.election_timeout;
+                shard.leader.since(leader, || shard.host.unix_nanoseconds());
+                shard.leader.record(leader, now, patience);
+            }
+        });
+    }
+
+    /// Admits a call, and passes it to its service. The response goes to `call.reply`, now or later.
+    pub fn call(self: &Rc<Self>, call: Call) {
+        let Some(call) = v3::cost::admit(&**self, call) else { return };
+        v3::dispatch(self, self.host.observe(call));
+    }
+
+    /// Ends long-lived streams, such as watches, for a shutdown.
+    pub fn drain(&self) {
+        let was_draining = self.draining.send_replace(true);
+        assert!(!was_draining, "invariant: a shard is asked to drain once");
+        self.state.watchers.borrow_mut().wake_all();
+        self.state.v2_watchers.borrow_mut().wake_all();
+    }
+
+    /// Drops the waiting calls without a response. They may hold the shard, so a host that outlives it needs this to free it.
+    pub fn abandon(&self) {
+        self.batches.take();
+        self.reads_of_etcd.take();
+    }
+
+    fn send_requests(&self) {
+        let requests = self.leases.next_batch();
+        if !requests.is_empty() {
+            self.host.post(ShardRequest::Leases(requests));
+        }
+        let now = self.host.now();
+        loop {
+            // The borrow must end before the request is sent.
+            let Some(request) = self.batches.borrow_mut().next_request(now) else { break };
+            self.host.post(request);
+        }
+    }
+
+    /// During a migration, resumes the waiting linearizable reads once this member has applied all that etcd has.
+    fn catch_up_with_etcd(self: &Rc<Self>) {
+        let reads = self.reads_of_etcd.take();
+        if reads.is_empty() {
+            return;
+        }
+        let shard = Rc::clone(self);
+        self.spawn(async move {
+            let outcome = v3::migration::catch_up(&shard).await;
+            for read in reads {
+                v3::resume(&shard, read, outcome);
+            }
+        });
+    }
+
+    pub fn receive(self: &Rc<Self>, response: ShardResponse) {
+        match response {
+            ShardResponse::Applied { key, outcomes, view, stages, slow } => {
+                let requests = outcomes.len();
+                let is_traced = self.host.is_traced();
+                let published = self.host.publication().load();
+                assert!(
+                    published.view.applied() >= view.applied(),
+                    "invariant: an entry is published before its responses"
+                );
+                let waiters = self.settle(key);
+                // Not in release builds: the outcomes are those of the entry that the leader has sent.
+                debug_assert_eq!(waiters.len(), requests, "invariant: an outcome for each request");
+                for (place, (waiter, outcome)) in waiters.into_iter().zip(outcomes).enumerate() {
+                    if let Some(mut waiter) = waiter {
+                        if is_traced && let Some(stages) = &stages {
+                            waiter.written(&api_stages(stages), stages.published);
+                        }
+                        let answer = || waiter.answer(self, &published, &view, outcome);
+                        let details = || slow.as_ref().map(|entry| details_of(entry, place));
+                        self.state.slow_calls.answer(answer, || details().unwrap_or_default());
+                    }
+                }
+                if let Some(stages) = stages {
+                    self.host.record_responses(stages.published, requests);
+                }
+            }
+            ShardResponse::Failed { key, unavailable } => {
+                for waiter in self.settle(key).into_iter().flatten() {
+                    waiter.fail(unavailable);
+                }
+            }
+            ShardResponse::Readable { key, outcome } => {
+                let reads = self.batches.borrow_mut().settle_reads(key);
+                for read in reads {
+                    v3::resume(self, read, outcome);
+                }
+            }
+            ShardResponse::Leases(responses) => self.leases.settle(responses),
+            ShardResponse::LeaderMoved { key, outcome } => {
+                let caller = self.transfers.borrow_mut().try_remove(key);
+                let caller = caller.expect("invariant: a transfer of leadership has one response");
+                // Ignore a failed send: the client that requested the leadership transfer has disconnected.
+                caller.send(outcome).ok();
+            }
+        }
+    }
+
+    /// Wakes the task that sends the events of a newly published view to this shard's watchers.
+    pub fn wake_watchers(&self) {
+        self.news.set();
+    }
+
+    /// Adds a write of about `bytes` bytes to the next batch for the log shard, or fails it if too many are waiting.
+    fn append(&self, bytes: usize, waiter: WriteWaiter, append: impl FnOnce(&mut BatchBuilder)) {
+        let mut batches = self.batches.borrow_mut();
+        // A busy shard accepts requests only from connections that have few in progress.
+        let has_many = || waiter.under_way() > REQUESTS_OF_A_BUSY_CONNECTION_MAX;
+        if batches.is_full() || batches.is_busy() && has_many() {
+            drop(batches);
+            self.state.turns.memory().count_refused();
+            return waiter.fail(Unavailable::TooManyRequests);
+        }
+        batches.add_write(|| self.host.now(), bytes, waiter, append);
+        self.flush.set();
+    }
+
+    fn settle(&self, key: RequestKey) -> Vec<Option<WriteWaiter>> {
+        let waiters = self.batches.borrow_mut().settle_writes(key);
+        if self.batches.borrow().has_open() {
+            self.flush.set();
+        }
+        waiters
+    }
+
+    /// Fails the requests that have timed out. A write that has timed out may still be applied.
+    pub fn end_overdue(self: &Rc<Self>, now: Instant) {
+        let is_overdue = |timeout| move |at: Instant| now.duration_since(at) > timeout;
+        // The clients of a member that cannot keep up should try another one soon. Renewals of leases need no disk here.
+        let timeout = match self.host.publication().load().sheds_clients {
+            true => self.state.limits.election_timeout / 2,
+            false => self.host.request_timeout(),
+        };
+        let (waiters, reads) = self.batches.borrow_mut().take_overdue(is_overdue(timeout));
+        let error = timeout_error(!self.is_leaderless());
+        self.leases.end_overdue(is_overdue(self.host.request_timeout()), Err(error));
+        for waiter in waiters {
+            waiter.fail(Unavailable::TimedOut);
+        }
+        for read in reads {
+            v3::resume(self, read, Err(Unavailable::TimedOut));
+        }
+    }
+}
+
+/// Describes the request with index `place` in a slow raft entry, for the warning about slow requests.
+fn details_of(entry: &SlowEntry, place: usize) -> SlowCallDetails {
+    let Some((command, stages)) = entry.request(place) else { return SlowCallDetails::default() };
+    SlowCallDetails::of_command(&command, Some(api_stages(&stages)))
+}
+
+fn api_stages(stages: &member::stages::EntryStages) -> WriteStages {
+    let member::stages::EntryStages { queue, log_write, replication, apply, .. } = *stages;
+    WriteStages { queue, log_write, replication, apply }
+}

@@ -1,0 +1,216 @@
+//! What a shard has in the server: an executor, helper threads, the mesh, and the member's metrics.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use urd_api::member_report::Reported;
+use urd_api::node::MeasuredRead;
+use urd_api::samples::LoadSample;
+use urd_api::shard::{HostUpkeep, Publication, ShardHost, WatcherProgress};
+use urd_api::state::ShardState;
+use urd_base::ids::{MemberId, Revision};
+use urd_base::traffic::PeerTraffic;
+use urd_member::ShardRequest;
+use urd_member::defragmentation::DefragmentationStatus;
+use urd_rpc::call::Call;
+use urd_runtime as runtime;
+use urd_store::HashKv;
+use urd_system::logging;
+
+use super::answers::Answers;
+use super::shared::MemberShared;
+use super::slices;
+use super::threads::Threads;
+use crate::clock::unix_nanoseconds;
+use crate::mesh::ToLog;
+use crate::mesh::uplink::Uplink;
+
+/// Interval at which requests are checked for timeouts, and a shard records that it runs.
+const TIMEOUT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The surroundings of one shard of the server.
+pub struct ServerHost {
+    /// The shard's number.
+    pub id: usize,
+    pub shared: Arc<MemberShared>,
+    uplink: Uplink,
+    answers: Answers,
+    /// Served `Range` requests that have not been added to the metrics yet.
+    ranges: Cell<u64>,
+    threads: Threads,
+}
+
+impl ServerHost {
+    pub(super) fn new(id: usize, shared: Arc<MemberShared>, uplink: Uplink) -> Self {
+        assert_eq!(
+            id == 0,
+            matches!(uplink, Uplink::Local(_)),
+            "invariant: shard 0, and no other, runs on the log shard's executor"
+        );
+        let threads = Threads::new(&shared.shards.cpus);
+        Self { id, shared, uplink, answers: Answers::default(), ranges: Cell::new(0), threads }
+    }
+
+    /// Updates the metrics with the `Range` requests that this shard has served, and with its current watchers.
+    pub fn count(&self, state: &ShardState) {
+        self.shared.metrics.ranges(self.ranges.take());
+        self.shared.metrics.watched(self.id, &state.watchers.borrow().watched());
+    }
+
+    /// A task that measures the last stage of writes.
+    pub(super) async fn measure_answers(&self) {
+        self.answers.measure(&self.shared.metrics).await;
+    }
+}
+
+impl ShardHost for ServerHost {
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn unix_nanoseconds(&self) -> i64 {
+        unix_nanoseconds()
+    }
+
+    fn request_timeout(&self) -> Duration {
+        self.shared.limits.request_timeout()
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        runtime::spawn_local(task).detach();
+    }
+
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
+        runtime::sleep(duration)
+    }
+
+    fn pause(&self) -> impl Future<Output = ()> {
+        slices::pause()
+    }
+
+    async fn tick(&self) -> Instant {
+        runtime::tick(TIMEOUT_INTERVAL).await;
+        let now = Instant::now();
+        self.shared.shards.progress.record_shard(self.id, now);
+        now
+    }
+
+    fn aside<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> + 'static {
+        let reads_aside = self.shared.publication.reads_aside();
+        let pool = if reads_aside { Some(Rc::clone(&self.threads.reading)) } else { None };
+        async move {
+            match pool {
+                Some(pool) => pool.run(read).await,
+                None => read(),
+            }
+        }
+    }
+
+    fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> + 'static {
+        self.threads.computing.run(work)
+    }
+
+    fn post(&self, request: ShardRequest) {
+        self.uplink.post(ToLog { shard: self.id, request });
+    }
+
+    fn publication(&self) -> &Publication {
+        &self.shared.publication
+    }
+
+    fn watching(&self) -> &WatcherProgress {
+        self.shared.shards.watching.get(self.id).expect("invariant: every shard has a place there")
+    }
+}
+
+impl HostUpkeep for ServerHost {
+    fn observe(&self, call: Call) -> Call {
+        match &self.shared.monitors.observers {
+            Some(observers) => observers.observe(call),
+            None => call,
+        }
+    }
+
+    fn is_traced(&self) -> bool {
+        self.shared.monitors.has_tracer()
+    }
+
+    fn record_responses(&self, published: Instant, responses: usize) {
+        self.answers.push(published, responses);
+    }
+
+    fn is_starting(&self) -> bool {
+        !self.shared.startup.is_complete()
+    }
+
+    fn longest_stop(&self) -> Duration {
+        self.shared.shards.progress.longest_stop(Instant::now())
+    }
+
+    fn add_defragmentation(&self) -> u64 {
+        self.shared.defragmentations.ask()
+    }
+
+    fn defragmentation_status(&self, number: u64) -> DefragmentationStatus {
+        self.shared.defragmentations.status(number)
+    }
+
+    fn compaction_hash(&self, revision: Revision) -> Option<HashKv> {
+        self.shared.compaction_hashes.get(revision)
+    }
+
+    fn conflicts(&self) -> Vec<(MemberId, String)> {
+        self.shared.metrics.conflicts.get()
+    }
+
+    fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>> {
+        self.shared.metrics.peers.load_full()
+    }
+
+    fn count_range(&self) {
+        self.ranges.set(self.ranges.get() + 1);
+    }
+
+    fn measure(&self, read: MeasuredRead, took: Duration) {
+        self.shared.metrics.read(self.id, read, took);
+    }
+
+    fn snapshot_begun(&self) -> u64 {
+        self.shared.metrics.snapshot_begun()
+    }
+
+    fn snapshot_ended(&self, number: u64) {
+        self.shared.metrics.snapshot_ended(number);
+    }
+
+    fn count_check(&self, endpoint: &'static str, check: &'static str, passes: bool) {
+        self.shared.metrics.health_checked(endpoint, check, passes);
+    }
+
+    fn member_reports(&self) -> Arc<Vec<Reported>> {
+        self.shared.console.member_reports.get()
+    }
+
+    fn samples(&self, after: i64) -> Vec<LoadSample> {
+        self.shared.console.samples.after(after)
+    }
+
+    fn metrics(&self, state: &ShardState) -> String {
+        self.count(state);
+        let MemberShared { metrics, identity, limits, publication, memory, monitors, .. } =
+            &*self.shared;
+        metrics.text(identity, limits, &publication.load(), memory, &monitors.v2_tally)
+    }
+
+    fn set_log_level(&self, level: &str) -> Result<(), String> {
+        level.parse().map(logging::set_level)
+    }
+}
