@@ -1,6 +1,6 @@
 //! A shard's end of its requests to the member: the batches that it gathers, and those that wait for their outcome.
 //!
-//! The server and the simulator use the same code. `W` waits for the outcome of one write, and `R` is one read.
+//! `W` waits for the outcome of one write, and `R` is one read.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -83,10 +83,6 @@ impl<W, R> Batches<W, R> {
     /// Whether the shard has writes that it has not sent to the log shard yet.
     pub fn has_open(&self) -> bool {
         !self.open.is_empty()
-    }
-
-    pub fn is_idle(&self) -> bool {
-        self.writes == 0 && self.open_reads.is_empty() && self.sent_reads.is_empty()
     }
 
     /// Adds a write of about `bytes` bytes to the open batch. `now` is called only for the first write of a batch.

@@ -7,9 +7,10 @@
 //!
 //! # What always holds
 //!
-//! - The [`simulator`] runs the server's own member. At one commit, the same seed gives the same run.
+//! - The [`simulator`] runs the server's own member, shards and services. At one commit, the same seed gives the same run.
 //! - The [`checkers`] judge a history by their own model of etcd, and not by the store's code.
 
 pub mod checkers;
 pub mod fuzz;
+mod host;
 pub mod simulator;

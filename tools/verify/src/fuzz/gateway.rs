@@ -13,7 +13,6 @@ use bytes::Bytes;
 use fastrand::Rng;
 use http::{Request, Response};
 use serde_json::Value;
-use urd_api::v3;
 use urd_rpc::cors::Origins;
 use urd_rpc::gateway::{self, GatewaySettings};
 use urd_rpc::{Body, ClientInfo, Pieces};
@@ -109,7 +108,7 @@ fn serve(member: &Rc<RaftlessMember>, path: &[u8], body: &[u8], outcome: &mut Fu
     let origins = Origins::default();
     let client = Rc::<ClientInfo>::default();
     let settings = GatewaySettings { origins: &origins, is_auth_enabled: false };
-    let call = |call| v3::dispatch(member, call);
+    let call = |call| member.shard.call(call);
     let connection = gateway::GatewayConnection::unlimited(client, MESSAGE_BYTES_MAX);
     let mut response = pin!(gateway::serve(&settings, &connection, request, call));
     let mut context = Context::from_waker(Waker::noop());

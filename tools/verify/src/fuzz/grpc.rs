@@ -11,7 +11,6 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use fastrand::Rng;
 use prost::Message;
-use urd_api::v3;
 use urd_net::probe;
 use urd_proto::etcdserverpb::WatchResponse;
 use urd_rpc::{
@@ -185,10 +184,14 @@ fn call(
     };
     let reply = Box::new(Caller { received: Rc::clone(&received), requests });
     let credentials = Credentials::default();
-    v3::dispatch(
-        member,
-        Call { method, needs_leader: false, credentials, parent: None, message, reply },
-    );
+    member.shard.call(Call {
+        method,
+        needs_leader: false,
+        credentials,
+        parent: None,
+        message,
+        reply,
+    });
     member.work();
     let received = received.borrow();
     outcome.count("messages", received.messages);

@@ -1,4 +1,4 @@
-//! Runs a whole cluster in one thread, from one seed: the server's own [`Member`](urd_member::Member) and watch hub, on
+//! Runs a whole cluster in one thread, from one seed: the server's own [`Member`](urd_member::Member), shards and services, on
 //! simulated disks, links and clocks, with faults in all of them.
 //!
 //! Everything random comes from the seed, and time passes only from event to event. So a seed gives the same run every time. A
@@ -15,7 +15,7 @@
 //!   members were damaged, the cluster may stop; then it gets the sound files back. A member whose disk has reported writes as
 //!   durable and lost them is replaced: that member may lose data, the cluster may not.
 //!
-//! Some seeds draw a small quota. Members refuse writes and raise the alarm by the services' own rules (`urd_api::quota`), the
+//! Some seeds draw a small quota. The services refuse writes and raise the alarm, and the
 //! operator frees space (`cluster/operator`). In the end a put must succeed, as in every run. Half of the seeds draw [`sites`],
 //! where rare decisions of the product become frequent. A report counts both.
 //!
@@ -28,6 +28,7 @@ pub mod bucket;
 mod calls;
 mod clients;
 mod cluster;
+mod connection;
 mod damage;
 pub mod disasters;
 mod faults;

@@ -1,4 +1,4 @@
-//! One member's process: the server's own [`Member`] on a disk in memory, with simulated shards, peers and clocks.
+//! One member's process: the server's own [`Member`] on a disk in memory, with its shards, and simulated peers and clocks.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use raft::eraftpb::Message;
-use urd_api::v3::watch::WatchHub;
 use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
 use urd_base::version::Feature;
@@ -30,7 +29,7 @@ use super::access::{self, Judged};
 use super::calls::{CallId, ClientCall};
 use super::job::SimulatedJob;
 use super::settings::Settings;
-use super::shards::{Requester, ShardResults, Shards};
+use super::shards::{ShardResults, Shards};
 use super::sites::{Site, Sites};
 use super::v2::Traffic;
 use super::versions::ProgramVersions;
@@ -75,12 +74,9 @@ pub(super) struct Process {
     /// Events for the next pass.
     events: Vec<MemberEvent<MemoryDisk>>,
     has_ticked: bool,
-    shards: Shards,
+    pub(super) shards: Shards,
     /// The last published view.
     pub(super) view: View,
-    pub(super) hub: WatchHub,
-    /// The hub does, for watchers that accept fragments.
-    pub(super) splits_responses: bool,
     defragmentations: Arc<DefragmentationRequests>,
     requests: Itself,
     entries: AppliedEntries,
@@ -114,11 +110,6 @@ impl Process {
         rng: &mut Rng,
     ) -> Result<Self, ProcessEnd> {
         let ProcessStart { id, settings, sites, disk, understands, now } = start;
-        let splits_responses = sites.acts(Site::Fragments);
-        let mut hub = WatchHub::new(if splits_responses { 1 } else { usize::MAX });
-        if sites.acts(Site::SmallOutbox) {
-            hub.bound_outboxes(1);
-        }
         let published = Published {
             view: driver.publish(),
             term: driver.node().term(),
@@ -136,7 +127,7 @@ impl Process {
         let world = SimulatedWorld::new(settings, sites, published, rng.u64(..), now);
         let defragmentations = Arc::<DefragmentationRequests>::default();
         let of_member = member_settings(id, settings, sites, understands, rng.usize(1..=6));
-        let shards = Shards::new(id, settings, of_member.shards, now);
+        let shards = Shards::new(&of_member, settings, sites, &world.publication, now);
         let member =
             Member::new(world, of_member, driver, disk.clone(), Arc::clone(&defragmentations))?;
         Ok(Self {
@@ -148,8 +139,6 @@ impl Process {
             has_ticked: false,
             shards,
             view,
-            hub,
-            splits_responses,
             defragmentations,
             requests: Itself {
                 traffic: Traffic::new(id, now, settings.space.v2_history),
@@ -172,7 +161,7 @@ impl Process {
         self.member.world()
     }
 
-    pub(super) fn published(&self) -> Rc<Published> {
+    pub(super) fn published(&self) -> Arc<Published> {
         self.world().published()
     }
 
@@ -196,7 +185,7 @@ impl Process {
 
     /// Proposes a request of the member itself.
     pub(super) fn propose(&mut self, command: &Command) {
-        self.shards.enqueue(Requester::Nobody, command);
+        self.shards.propose(command);
     }
 
     pub(super) fn bytes_in_use(&self) -> u64 {
@@ -205,12 +194,12 @@ impl Process {
 
     pub(super) fn set_clock(&self, now: Instant) {
         self.world().now.set(now);
+        self.shards.set_clocks(now, urd_member::World::unix_nanoseconds(self.world()));
     }
 
     /// A user's call arrives.
     pub(super) fn call(&mut self, id: CallId, user: &'static str, call: ClientCall) {
-        let published = self.world().published();
-        self.shards.call(&published, id, user, call);
+        self.shards.call(id, user, call);
     }
 
     pub(super) fn change_members(&mut self, command: &Command) {
@@ -232,13 +221,13 @@ impl Process {
         let action = action.into();
         let alarm = AlarmType::Nospace.into();
         let request = AlarmRequest { action, member_id, alarm };
-        self.shards.enqueue(Requester::Nobody, &Command::Alarm(request));
+        self.shards.propose(&Command::Alarm(request));
     }
 
     /// An operator deletes all of v2's keys.
     pub(super) fn delete_v2(&mut self) {
         for command in self.requests.traffic.delete_all(self.world().now.get()) {
-            self.shards.enqueue(Requester::V2, &command);
+            self.shards.propose_v2(command);
         }
     }
 
@@ -257,25 +246,20 @@ impl Process {
         if self.settings.users
             && let Some(command) = access::change(&published.view, &mut self.requests.changes)
         {
-            self.shards.change_users(&published, &command);
+            self.shards.change_users(&command);
         }
         for command in self.requests.traffic.tick(self.world().now.get()) {
-            match self.shards.has_no_space(&published, &command) {
-                true => _ = self.shards.raise_alarm(&published, Requester::Nobody),
-                false => self.shards.enqueue(Requester::V2, &command),
-            }
+            self.shards.propose_v2(command);
         }
     }
 
     /// Runs a pass as the server's log shard does.
     pub(super) fn pass(&mut self, rng: &mut Rng) -> Result<NextPass, ProcessEnd> {
         self.world().begin_pass();
-        self.shards.publish_name(&self.world().published());
-        let next_revision = if self.hub.is_empty() { None } else { Some(self.hub.next()) };
-        self.world().watched_from.set(next_revision);
+        self.shards.publish_name();
+        self.world().watched_from.set(self.shards.watched_from());
         let events = std::mem::take(&mut self.events);
-        let now = self.world().now.get();
-        for event in events.into_iter().chain(self.shards.deliver(now, rng)) {
+        for event in events.into_iter().chain(self.shards.deliver(rng)) {
             self.member.receive(event)?;
         }
         if std::mem::take(&mut self.has_ticked) {
@@ -285,7 +269,7 @@ impl Process {
         let published = self.world().published();
         let responses = self.world().responses.take();
         self.view = published.view.clone();
-        self.shards.receive(&published, responses, rng);
+        self.shards.receive(responses, rng);
         let is_signalled = self.stops_since.is_some();
         if is_signalled || self.member.is_removed() {
             let tick = Duration::from_micros(self.settings.tick);

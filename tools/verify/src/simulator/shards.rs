@@ -1,54 +1,57 @@
-//! The shards of a member: they take clients' calls as the services do, and exchange messages with the member over a mesh whose
-//! channels are independent of each other. Their [`Batches`] are the server's.
+//! The shards of a member. Each is the product's [`Shard`](urd_api::shard::Shard), with the services of the API. They exchange
+//! messages with the member over a mesh whose channels are independent of each other.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use slab::Slab;
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
+use urd_api::limits::{Roles, ServiceLimits};
+use urd_api::node::{LeaderAccess, LogAccess, StateAccess, Tasks, V2Response};
 use urd_api::quota;
+use urd_api::shard::{Publication, ShardHost};
+use urd_api::v3::watch::WatchHub;
 use urd_base::error::{Rejected, Unavailable};
-use urd_base::ids::{LeaseId, MemberId};
-use urd_member::batches::Batches;
-use urd_member::lease_request::LeaseRequest;
-use urd_member::published::Published;
-use urd_member::{MemberEvent, ShardRequest, ShardResponse};
+use urd_base::ids::{Index, MemberId, Revision};
+use urd_member::{MemberEvent, MemberSettings, ShardRequest, ShardResponse};
 use urd_proto::etcdserverpb::{Member as Record, RangeRequest};
-use urd_rpc::status::Status;
+use urd_rpc::reply::callback;
+use urd_rpc::{Method, Status};
+use urd_store::auth::{Caller, ROOT};
 use urd_store::command::{BatchBuilder, Command};
-use urd_store::{self as store, CommandOutcome, v2};
+use urd_store::v2;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::access::{self, Judged};
-use super::calls::{CallId, ClientCall, ClientReply};
+use super::calls::{self, CallId, ClientCall, ClientReply};
+use super::connection::{CallStatus, ClientEnd};
 use super::settings::{Canary, Settings};
+use super::sites::{Site, Sites};
+use crate::host::{HostedShard, LIMITS, ShardParts};
 
 /// The sender of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Requester {
-    Call(CallId),
-    /// The alarm that is raised before this call is refused.
-    Refusal(CallId),
-    /// The member's own request about v2's keys.
-    V2,
+enum Requester {
+    Client {
+        id: CallId,
+        user: &'static str,
+        call: Box<ClientCall>,
+    },
     /// The member publishes its name.
     Name,
-    /// An operator or an administrator, who does not wait.
+    /// An operator or an administrator, who ignores the response.
     Nobody,
 }
 
-/// A linearizable read, with its user.
-type Read = (CallId, &'static str, RangeRequest);
-
-#[derive(Default)]
-struct Shard {
-    batches: Batches<Requester, Read>,
-    keep_alives: Slab<CallId>,
-    /// Leadership transfers without a response.
-    transfers: usize,
-    /// Messages on their way.
-    requests: VecDeque<ShardRequest>,
+/// A shard, with its calls and its channel from the member. The channel to the member is in its host.
+struct LinkedShard {
+    shard: HostedShard,
+    /// The calls that are under way.
+    calls: Vec<(Requester, ClientEnd)>,
+    /// Messages on their way to the shard.
     responses: VecDeque<ShardResponse>,
     has_drained: bool,
 }
@@ -66,298 +69,306 @@ pub(super) struct ShardResults {
 }
 
 pub(super) struct Shards {
-    member: u64,
+    member: MemberId,
     settings: Rc<Settings>,
-    shards: Vec<Shard>,
+    shards: Vec<LinkedShard>,
     pub(super) results: ShardResults,
     /// The member has published its name, or is about to.
     has_name: bool,
-    /// The time of the last delivery.
-    now: Instant,
+    /// The member's own requests about v2's keys that are under way.
+    v2_requests: Vec<oneshot::Receiver<V2Response>>,
+    /// The shards split their responses to watchers that accept fragments.
+    pub(super) splits_responses: bool,
 }
 
 impl Shards {
-    pub(super) fn new(member: u64, settings: &Rc<Settings>, count: usize, now: Instant) -> Self {
-        let shards = (0..count).map(|_| Shard::default()).collect();
-        let settings = Rc::clone(settings);
-        let results = ShardResults::default();
-        Self { member, settings, shards, results, has_name: false, now }
+    pub(super) fn new(
+        of_member: &MemberSettings,
+        settings: &Rc<Settings>,
+        sites: &Sites,
+        publication: &Arc<Publication>,
+        now: Instant,
+    ) -> Self {
+        let tick = Duration::from_micros(settings.tick);
+        let limits = ServiceLimits {
+            watch_progress_interval: 5 * tick,
+            quota_bytes: settings.space.quota_bytes,
+            // The padding of values must use up the quota.
+            compresses_values: false,
+            roles: Roles { learner_serves_clients: true, ..LIMITS.roles },
+            lease_ttl_min: 1,
+            election_timeout: of_member.election_timeout,
+            v2_history: of_member.v2_history,
+            ..LIMITS
+        };
+        let splits_responses = sites.acts(Site::Fragments);
+        let has_small_outboxes = sites.acts(Site::SmallOutbox);
+        let start = |_| {
+            let mut hub = WatchHub::new(if splits_responses { 1 } else { usize::MAX });
+            if has_small_outboxes {
+                hub.bound_outboxes(1);
+            }
+            let shard = HostedShard::start(ShardParts {
+                member: of_member.member,
+                limits,
+                hub,
+                publication: Arc::clone(publication),
+                now,
+                request_timeout: of_member.request_timeout,
+                tick,
+            });
+            LinkedShard { shard, calls: Vec::new(), responses: VecDeque::new(), has_drained: false }
+        };
+        Self {
+            member: of_member.member,
+            settings: Rc::clone(settings),
+            shards: (0..of_member.shards).map(start).collect(),
+            results: ShardResults::default(),
+            has_name: false,
+            v2_requests: Vec::new(),
+            splits_responses,
+        }
+    }
+
+    /// The shard for the requests of the member itself, and of operators.
+    fn first(&self) -> &HostedShard {
+        &self.shards[0].shard
+    }
+
+    /// Sets the monotonic clock, and the wall clock in nanoseconds of Unix time.
+    pub(super) fn set_clocks(&self, now: Instant, unix: i64) {
+        for LinkedShard { shard, .. } in &self.shards {
+            shard.host().executor.set_clock(now);
+            shard.host().unix.set(unix);
+        }
     }
 
     /// A user's call arrives at some shard.
-    pub(super) fn call(
-        &mut self,
-        published: &Published,
-        id: CallId,
-        user: &'static str,
-        call: ClientCall,
-    ) {
+    pub(super) fn call(&mut self, id: CallId, user: &'static str, call: ClientCall) {
+        let mut admitted = user;
+        match &call {
+            ClientCall::Read(_) if self.settings.canary == Some(Canary::ReadWithoutPermission) => {
+                admitted = ROOT;
+            }
+            ClientCall::Write(command) => self.count_alarm(command),
+            ClientCall::Read(_) | ClientCall::KeepAlive(_) => {}
+        }
         let nth = id as usize % self.shards.len();
-        match call {
-            ClientCall::Read(request)
-                if request.serializable || self.skips_read_index(published) =>
-            {
-                self.read(published, id, user, &request);
-            }
-            ClientCall::Read(request) => self.shards[nth].batches.add_read((id, user, request)),
-            ClientCall::KeepAlive(lease) => {
-                let shard = &mut self.shards[nth];
-                let key = shard.keep_alives.insert(id);
-                let renew = LeaseRequest::Renew(LeaseId(lease));
-                shard.requests.push_back(ShardRequest::Leases(vec![(key, renew)]));
-            }
-            ClientCall::Write(command) if self.has_no_space(published, &command) => {
-                if self.settings.canary == Some(Canary::CarryOutRefused) {
-                    self.propose(nth, Requester::Nobody, None, &command);
-                }
-                if !self.raise_alarm(published, Requester::Refusal(id)) {
-                    self.results.replies.push((id, no_space()));
-                }
-            }
-            ClientCall::Write(command) => {
-                let caller = access::caller(&published.view, user);
-                self.propose(nth, Requester::Call(id), caller, &command);
-            }
+        let linked = &mut self.shards[nth];
+        let (method, message) = call.encode();
+        let client = ClientEnd::call(&linked.shard, admitted, method, message);
+        client.close_sending();
+        linked.calls.push((Requester::Client { id, user, call: Box::new(call) }, client));
+        self.run();
+    }
+
+    /// A user opens a watch stream at some shard, with its first request.
+    pub(super) fn watch(&self, user: &str, request: bytes::Bytes, rng: &mut Rng) -> ClientEnd {
+        let linked = &self.shards[rng.usize(..self.shards.len())];
+        ClientEnd::call(&linked.shard, user, Method::Watch, request)
+    }
+
+    /// The oldest revision that the watchers of a shard need. `None` without watchers.
+    pub(super) fn watched_from(&self) -> Option<Revision> {
+        let all = self.shards.iter().map(|linked| linked.shard.host().watching());
+        let watched = all.filter(|watching| watching.has_watchers.load(SeqCst));
+        watched.map(|watching| Revision(watching.next.load(SeqCst))).min()
+    }
+
+    /// Counts the alarm that a command is about to raise, for the report.
+    fn count_alarm(&mut self, command: &Command) {
+        let shard = self.first();
+        if quota::is_exceeded(shard, quota::cost(command))
+            && !shard.refuses_growth()
+            && quota::alarm_to_raise(&shard.published().view, self.member).is_some()
+        {
+            self.results.alarms += 1;
         }
     }
 
-    /// Whether a planted bug serves a linearizable read at once.
-    fn skips_read_index(&self, published: &Published) -> bool {
-        let leads = published.leader.is_some_and(|leader| leader.0 == self.member);
-        let is_current = published.view.term() == published.term;
-        match self.settings.canary {
-            Some(Canary::StaleRead) => true,
-            Some(Canary::ReadAtDeposedLeader) => leads && is_current,
-            _ => false,
+    fn propose_for(&mut self, requester: Requester, caller: Option<Caller>, command: &Command) {
+        let client = ClientEnd::default();
+        let (kind, message) = calls::encode(command);
+        let reply = client.reply(self.first(), caller);
+        match command {
+            Command::Put(_) | Command::Txn(_) => self.first().propose_write(kind, &message, reply),
+            _ => self.first().propose(kind, &message, reply),
         }
-    }
-
-    fn propose(
-        &mut self,
-        nth: usize,
-        owner: Requester,
-        caller: Option<store::auth::Caller>,
-        command: &Command,
-    ) {
-        self.shards[nth].batches.add_write(
-            || self.now,
-            0,
-            owner,
-            |batch| {
-                if let Some(caller) = &caller {
-                    batch.append_caller(caller);
-                }
-                batch.append_command(command);
-            },
-        );
+        self.shards[0].calls.push((requester, client));
     }
 
     /// Proposes a request of the member itself, or of an operator.
-    pub(super) fn enqueue(&mut self, owner: Requester, command: &Command) {
-        self.propose(0, owner, None, command);
+    pub(super) fn propose(&mut self, command: &Command) {
+        self.propose_for(Requester::Nobody, None, command);
     }
 
-    /// An administrator changes users or roles.
-    pub(super) fn change_users(&mut self, published: &Published, command: &Command) {
-        let caller = access::caller(&published.view, store::auth::ROOT);
-        self.propose(0, Requester::Nobody, caller, command);
+    /// An administrator changes users or roles. The service would draw salts that no seed decides.
+    pub(super) fn change_users(&mut self, command: &Command) {
+        let caller = access::caller(&self.first().published().view, ROOT);
+        self.propose_for(Requester::Nobody, caller, command);
+    }
+
+    /// Proposes a request about v2's keys, unless the quota forbids it.
+    pub(super) fn propose_v2(&mut self, command: Command) {
+        self.count_alarm(&command);
+        if quota::is_exceeded(self.first(), quota::cost(&command)) {
+            return quota::refuse(self.first(), callback(drop));
+        }
+        let Command::V2(request) = command else { unreachable!("{command:?} is not of v2") };
+        self.v2_requests.push(self.first().propose_v2(request));
     }
 
     /// An operator changes the members.
     pub(super) fn change_members(&mut self, command: &Command) {
         let mut batch = BatchBuilder::default();
         batch.append_command(command);
-        let shard = &mut self.shards[0];
-        let request = shard.batches.change_members(self.now, batch.finish(), Requester::Nobody);
-        shard.requests.push_back(request);
+        let client = ClientEnd::default();
+        self.first().reconfigure(batch.finish(), client.reply(self.first(), None));
+        self.shards[0].calls.push((Requester::Nobody, client));
     }
 
     /// An operator wants another leader.
     pub(super) fn move_leader(&mut self, to: MemberId) {
-        let shard = &mut self.shards[0];
-        shard.transfers += 1;
-        shard.requests.push_back(ShardRequest::MoveLeader { key: 0, to });
+        let client = ClientEnd::default();
+        let reply = client.reply(self.first(), None);
+        let moved = self.first().move_leader(to);
+        self.first().spawn(async move {
+            if let Ok(outcome) = moved.await {
+                reply.fail(outcome.map_or_else(Status::from, |()| Status::OK));
+            }
+        });
+        self.shards[0].calls.push((Requester::Nobody, client));
     }
 
     /// A member publishes its name once it can.
-    pub(super) fn publish_name(&mut self, published: &Published) {
+    pub(super) fn publish_name(&mut self) {
+        let published = self.first().published();
         if !self.has_name && published.leader.is_some() && !published.view.members().is_empty() {
             self.has_name = true;
-            self.enqueue(Requester::Name, &publication(self.member));
+            self.propose_for(Requester::Name, None, &publication(self.member.0));
         }
     }
 
-    /// Whether the quota forbids a command, as the services check it.
-    pub(super) fn has_no_space(&self, published: &Published, command: &Command) -> bool {
-        let quota_bytes = self.settings.space.quota_bytes;
-        quota::exceeds(quota_bytes, published.sizes.bytes_in_use, quota::cost(command))
-    }
-
-    /// Raises the alarm for a quota that is used up, unless it is raised.
-    pub(super) fn raise_alarm(&mut self, published: &Published, owner: Requester) -> bool {
-        let Some(raise) = quota::alarm_to_raise(&published.view, MemberId(self.member)) else {
-            return false;
-        };
-        self.results.alarms += 1;
-        self.enqueue(owner, &Command::Alarm(raise));
-        true
-    }
-
-    /// Serves a range from the newest view, if the user may read it there.
-    fn read(&mut self, published: &Published, call: CallId, user: &'static str, it: &RangeRequest) {
-        let view = &published.view;
-        let caller = access::caller(&published.view, user);
-        let permitted = match self.settings.canary {
-            Some(Canary::ReadWithoutPermission) => Ok(()),
-            _ => view.auth().check_range(caller.as_ref(), &it.key, &it.range_end),
-        };
-        let reply = match permitted.and_then(|()| view.range(it)) {
-            Ok(response) => ClientReply::Read(response),
-            Err(rejected) => ClientReply::Refused(rejected.to_string()),
-        };
-        self.results.reads.push(Judged {
-            user,
-            index: view.applied(),
-            key: it.key.clone(),
-            range_end: it.range_end.clone(),
-            is_answered: permitted != Err(Rejected::PermissionDenied),
-        });
-        self.results.replies.push((call, reply));
-    }
-
     /// Messages of the shards that reach the member now. Each channel keeps its order, and some are late.
-    pub(super) fn deliver(&mut self, now: Instant, rng: &mut Rng) -> Vec<MemberEvent<MemoryDisk>> {
-        self.now = now;
-        self.end_overdue();
+    pub(super) fn deliver(&mut self, rng: &mut Rng) -> Vec<MemberEvent<MemoryDisk>> {
+        self.run();
+        let skips_read_index = self.skips_read_index();
         let mut events = Vec::new();
-        for (number, shard) in self.shards.iter_mut().enumerate() {
-            shard.requests.extend(std::iter::from_fn(|| shard.batches.next_request(now)));
-            let arrived = arrivals(rng, shard.requests.len());
-            let arrived = shard.requests.drain(..arrived);
-            events.extend(arrived.map(|request| MemberEvent::Request { shard: number, request }));
+        for (number, linked) in self.shards.iter_mut().enumerate() {
+            let mut requests = linked.shard.host().requests.borrow_mut();
+            let arrived = arrivals(rng, requests.len());
+            for request in requests.drain(..arrived) {
+                match request {
+                    ShardRequest::ReadIndex { key } if skips_read_index => {
+                        let outcome = Ok(());
+                        linked.responses.push_back(ShardResponse::Readable { key, outcome });
+                    }
+                    request => events.push(MemberEvent::Request { shard: number, request }),
+                }
+            }
         }
         events
     }
 
-    /// Ends the requests that the member has not responded to in time.
-    fn end_overdue(&mut self) {
-        let now = self.now;
-        let timeout = Duration::from_micros(self.settings.patience);
-        for number in 0..self.shards.len() {
-            let (writes, reads) = self.shards[number].batches.take_overdue(|at| now > at + timeout);
-            writes.into_iter().for_each(|owner| self.failed(owner, Unavailable::TimedOut));
-            let refused =
-                |(call, ..): Read| (call, ClientReply::Refused(Unavailable::TimedOut.to_string()));
-            self.results.replies.extend(reads.into_iter().map(refused));
+    /// Whether a planted bug confirms read indexes in the channel, without the member.
+    fn skips_read_index(&self) -> bool {
+        match self.settings.canary {
+            Some(Canary::StaleRead) => true,
+            Some(Canary::ReadAtDeposedLeader) => {
+                let published = self.first().published();
+                published.leader == Some(self.member) && published.view.term() == published.term
+            }
+            _ => false,
         }
     }
 
     /// The member has sent responses. Some reach their shards now.
-    pub(super) fn receive(
-        &mut self,
-        published: &Published,
-        responses: Vec<(usize, ShardResponse)>,
-        rng: &mut Rng,
-    ) {
+    pub(super) fn receive(&mut self, responses: Vec<(usize, ShardResponse)>, rng: &mut Rng) {
         for (shard, response) in responses {
             self.shards[shard].responses.push_back(response);
         }
-        for number in 0..self.shards.len() {
-            for _ in 0..arrivals(rng, self.shards[number].responses.len()) {
-                if let Some(response) = self.shards[number].responses.pop_front() {
-                    self.take(published, number, response);
-                }
+        for LinkedShard { shard, responses, .. } in &mut self.shards {
+            if shard.host().watching().has_watchers.load(SeqCst) {
+                shard.wake_watchers();
             }
+            let arrived = arrivals(rng, responses.len());
+            responses.drain(..arrived).for_each(|response| shard.receive(response));
         }
+        self.run();
     }
 
     /// Whether messages are on their way.
     pub(super) fn is_busy(&self) -> bool {
-        self.shards.iter().any(|shard| !shard.requests.is_empty() || !shard.responses.is_empty())
+        self.shards.iter().any(|linked| {
+            !linked.shard.host().requests.borrow().is_empty() || !linked.responses.is_empty()
+        })
     }
 
-    fn take(&mut self, published: &Published, number: usize, response: ShardResponse) {
-        let shard = &mut self.shards[number];
-        match response {
-            ShardResponse::Applied { key, outcomes, view, .. } => {
-                let owners = shard.batches.settle_writes(key);
-                assert_eq!(owners.len(), outcomes.len(), "an outcome for each request");
-                for (owner, outcome) in owners.into_iter().zip(outcomes) {
-                    let Some(owner) = owner else { continue };
-                    self.applied(owner, outcome.map(|response| view.complete(response)));
-                }
+    /// Runs the shards' tasks, and takes the responses to the calls that have ended.
+    pub(super) fn run(&mut self) {
+        let mut ended = Vec::new();
+        for LinkedShard { shard, calls, .. } in &mut self.shards {
+            shard.run();
+            ended.extend(calls.extract_if(.., |(_, client)| client.status().is_some()));
+        }
+        for (requester, client) in ended {
+            self.end_call(requester, &client);
+        }
+        self.v2_requests.retain_mut(|request| {
+            match request.try_recv() {
+                Ok(Ok(outcome)) => self.results.v2.extend(outcome),
+                Ok(Err(_)) => {}
+                Err(TryRecvError::Empty) => return true,
+                Err(TryRecvError::Closed) => panic!("a request of v2 has no outcome"),
             }
-            ShardResponse::Failed { key, unavailable } => {
-                let owners = shard.batches.settle_writes(key);
-                owners.into_iter().flatten().for_each(|owner| self.failed(owner, unavailable));
+            false
+        });
+    }
+
+    fn end_call(&mut self, requester: Requester, client: &ClientEnd) {
+        let Some(CallStatus::Sent(status, index)) = client.status() else {
+            panic!("a call was dropped without a response");
+        };
+        let (id, user, call) = match requester {
+            Requester::Client { id, user, call } => (id, user, call),
+            Requester::Name => return self.has_name = status == Status::OK,
+            Requester::Nobody => return,
+        };
+        match &*call {
+            ClientCall::Read(request) => self.judge_read(user, request, &status, index),
+            ClientCall::Write(command)
+                if self.settings.canary == Some(Canary::CarryOutRefused)
+                    && status == Unavailable::NoSpace.into() =>
+            {
+                self.propose(command);
             }
-            ShardResponse::Readable { key, outcome } => {
-                for (call, user, request) in shard.batches.settle_reads(key) {
-                    match outcome {
-                        Ok(()) => self.read(published, call, user, &request),
-                        Err(error) => {
-                            self.results
-                                .replies
-                                .push((call, ClientReply::Refused(error.to_string())));
-                        }
-                    }
-                }
-            }
-            ShardResponse::Leases(responses) => {
-                for (key, response) in responses {
-                    let call = shard.keep_alives.remove(key);
-                    let reply = match response {
-                        Ok(ttl) => ClientReply::KeptAlive(ttl),
-                        Err(unavailable) => ClientReply::Refused(unavailable.to_string()),
-                    };
-                    self.results.replies.push((call, reply));
-                }
-            }
-            ShardResponse::LeaderMoved { .. } => shard.transfers -= 1,
+            ClientCall::Write(_) | ClientCall::KeepAlive(_) => {}
+        }
+        let message = client.receive().map(|(message, _)| message);
+        self.results.replies.push((id, call.reply(&status, message)));
+    }
+
+    /// Reports a read whose permission was checked. A read ends in the run that checks it, so `index` is that of its view.
+    fn judge_read(&mut self, user: &'static str, it: &RangeRequest, status: &Status, index: Index) {
+        let of_permitted =
+            [Status::OK, Rejected::Compacted.into(), Rejected::FutureRevision.into()];
+        let is_answered = of_permitted.contains(status);
+        if is_answered || *status == Rejected::PermissionDenied.into() {
+            let key = it.key.clone();
+            let range_end = it.range_end.clone();
+            self.results.reads.push(Judged { user, index, key, range_end, is_answered });
         }
     }
 
-    fn applied(&mut self, owner: Requester, outcome: CommandOutcome) {
-        match (owner, outcome) {
-            (Requester::Refusal(call), _) => self.results.replies.push((call, no_space())),
-            (Requester::Call(call), Ok(response)) => {
-                self.results.replies.push((call, ClientReply::Written(response)));
-            }
-            (Requester::Call(call), Err(rejected)) => {
-                self.results.replies.push((call, ClientReply::Refused(rejected.to_string())));
-            }
-            (Requester::V2, Ok(store::CommandResponse::V2(outcome))) => {
-                self.results.v2.extend(*outcome)
-            }
-            (Requester::V2 | Requester::Name | Requester::Nobody, _) => {}
-        }
-    }
-
-    /// A request was not carried out, or its outcome is unknown. Clients trust the error: if it does not leave the outcome open,
-    /// the checkers accept no trace of the request.
-    fn failed(&mut self, owner: Requester, unavailable: Unavailable) {
-        match owner {
-            Requester::Call(call) => {
-                let reply = match unavailable.leaves_outcome_open() {
-                    true => ClientReply::Unknown,
-                    false => ClientReply::Refused(unavailable.to_string()),
-                };
-                self.results.replies.push((call, reply));
-            }
-            Requester::Refusal(call) => self.results.replies.push((call, no_space())),
-            Requester::Name => self.has_name = false,
-            Requester::V2 | Requester::Nobody => {}
-        }
-    }
-
-    /// The member stops: each shard reports it once it has responded to its calls, or with `is_late` in any case.
+    /// The member stops: each shard ends its streams, and reports once it has responded to its calls, or with `is_late` in any case.
     pub(super) fn drain(&mut self, is_late: bool) {
-        for shard in self.shards.iter_mut().filter(|shard| !shard.has_drained) {
-            let is_idle =
-                shard.batches.is_idle() && shard.keep_alives.is_empty() && shard.transfers == 0;
-            if is_idle || is_late {
-                shard.has_drained = true;
-                shard.requests.push_back(ShardRequest::Drained);
+        for linked in self.shards.iter_mut().filter(|linked| !linked.has_drained) {
+            if !linked.shard.is_draining() {
+                linked.shard.drain();
+            }
+            if linked.calls.is_empty() || is_late {
+                linked.has_drained = true;
+                linked.shard.host().post(ShardRequest::Drained);
             }
         }
     }
@@ -371,13 +382,8 @@ fn arrivals(rng: &mut Rng, messages: usize) -> usize {
     }
 }
 
-/// The response if the quota is used up.
-fn no_space() -> ClientReply {
-    ClientReply::Refused(Status::from(Unavailable::NoSpace).message.into_owned())
-}
-
 /// The name and URLs that a member publishes.
-pub(super) fn publication(id: u64) -> Command {
+fn publication(id: u64) -> Command {
     let client_ur_ls = vec![format!("http://127.0.0.1:{}", 10_000 + id)];
     let name = format!("m{id}");
     Command::MemberPublish(Record { id, name, client_ur_ls, ..Record::default() })

@@ -1,15 +1,16 @@
 //! The watchers. Each has a stream at one member. When that member is gone, the watcher resumes at another one.
 
-use std::collections::VecDeque;
-
+use bytes::Bytes;
 use fastrand::Rng;
 use prost::Message;
-use urd_api::v3::watch::WatchOwner;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
-use urd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
-use urd_store::auth::Caller;
+use urd_proto::etcdserverpb::watch_request::RequestUnion;
+use urd_proto::etcdserverpb::{
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
 
 use super::access::{self, Judged};
+use super::connection::{CallStatus, ClientEnd};
 use super::process::Process;
 use super::settings::Time;
 use crate::checkers::history::revision_of;
@@ -20,8 +21,7 @@ use crate::checkers::watching::WatchRecord;
 struct Open {
     member: u64,
     life: u64,
-    /// Its number in the hub.
-    stream: usize,
+    stream: ClientEnd,
     record: WatchRecord,
 }
 
@@ -72,35 +72,30 @@ impl Watchers {
         now: Time,
         rng: &mut Rng,
     ) -> Result<(), String> {
-        let view = process.view.clone();
-        while !process.hub.step(&view) {}
         for watcher in &mut self.watchers {
             watcher.drop_if_gone(member, life, &mut self.records);
             if watcher.open.is_none() && rng.u32(0..4) == 0 {
                 watcher.open(member, life, process, rng);
             }
             let Some(open) = &watcher.open else { continue };
-            if (open.member, open.life) != (member, life) || now < watcher.reads_from {
+            if (open.member, open.life) != (member, life) {
                 continue;
             }
-            let stream = open.stream;
-            while !process.hub.is_full(stream) && process.hub.catch_up(stream, &view) {}
-            match rng.u32(0..40) {
-                0 => process.hub.progress(stream),
-                1 => {
-                    let mut next = Some(0);
-                    while let Some(stream) = next {
-                        next = process.hub.interval(stream);
+            if now >= watcher.reads_from {
+                match rng.u32(0..40) {
+                    0 => open
+                        .stream
+                        .send(encode(RequestUnion::ProgressRequest(WatchProgressRequest {}))),
+                    1 => watcher.reads_from = now + rng.u64(0..200_000),
+                    2 => {
+                        watcher.end(&mut self.records);
+                        continue;
                     }
+                    _ => {}
                 }
-                2 => watcher.reads_from = now + rng.u64(0..200_000),
-                3 => {
-                    process.hub.close(stream);
-                    watcher.end(&mut self.records);
-                    continue;
-                }
-                _ => {}
             }
+            open.stream.stall(now < watcher.reads_from);
+            process.shards.run();
             if watcher.read(process, now, self.splits)? {
                 watcher.end(&mut self.records);
             }
@@ -143,16 +138,10 @@ impl Watcher {
             Some(last_revision) => last_revision + 1,
             None => self.request.start_revision * rng.i64(0..2),
         };
-        let fragment = process.splits_responses && rng.bool();
+        let fragment = process.shards.splits_responses && rng.bool();
         let request = WatchCreateRequest { start_revision, fragment, ..self.request.clone() };
-        let stream = process.hub.open();
-        // As the service does.
-        let caller = access::caller(&process.view, self.user);
-        let auth = process.view.auth();
-        let permitted = auth.check_range(caller.as_ref(), &request.key, &request.range_end);
-        let owner = |Caller { user, .. }| WatchOwner { user, password_hash: None };
-        let owner = permitted.map(|()| caller.map(owner));
-        process.hub.create(stream, &request, &process.view, owner);
+        let create = encode(RequestUnion::CreateRequest(request.clone()));
+        let stream = process.shards.watch(self.user, create, rng);
         let filters =
             request.filters.iter().filter_map(|filter| FilterType::try_from(*filter).ok());
         let record = WatchRecord {
@@ -173,21 +162,14 @@ impl Watcher {
         let Some(open) = &mut self.open else { return Ok(false) };
         let mut is_over = false;
         // Responses after a cancellation belong to no watcher.
-        let mut messages = VecDeque::new();
-        while !is_over {
-            if messages.is_empty()
-                && let Some(output) = process.hub.pop(open.stream)
-            {
-                messages.extend(output.into_messages());
-            }
-            let Some(message) = messages.pop_front() else { break };
+        while !is_over && let Some((message, index)) = open.stream.receive() {
             let response = WatchResponse::decode(message)
                 .map_err(|error| format!("a watcher received an invalid response: {error}"))?;
             is_over |= response.canceled;
             if !response.events.is_empty() {
                 process.judge(Judged {
                     user: self.user,
-                    index: process.view.applied(),
+                    index,
                     key: self.request.key.clone(),
                     range_end: self.request.range_end.clone(),
                     is_answered: true,
@@ -216,10 +198,10 @@ impl Watcher {
                 false => open.record.responses.push((time, response)),
             }
         }
-        if is_over {
-            process.hub.close(open.stream);
+        match open.stream.status() {
+            Some(CallStatus::Dropped) => Err("a watch was dropped without a status".to_owned()),
+            status => Ok(is_over || status.is_some()),
         }
-        Ok(is_over)
     }
 
     fn drop_if_gone(&mut self, member: u64, life: u64, records: &mut Vec<WatchRecord>) {
@@ -230,7 +212,12 @@ impl Watcher {
 
     fn end(&mut self, records: &mut Vec<WatchRecord>) {
         if let Some(open) = self.open.take() {
+            open.stream.cancel();
             records.push(open.record);
         }
     }
+}
+
+fn encode(request: RequestUnion) -> Bytes {
+    WatchRequest { request_union: Some(request) }.encode_to_vec().into()
 }

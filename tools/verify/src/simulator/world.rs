@@ -4,11 +4,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fastrand::Rng;
 use raft::eraftpb::{Message, MessageType};
+use urd_api::shard::Publication;
 use urd_base::history::DiskId;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::Version;
@@ -93,9 +95,9 @@ pub(super) struct SimulatedWorld {
     /// Whether there is memory pressure, and for how long that stays so.
     memory: Cell<(bool, Instant)>,
     /// The data that all shards read.
-    published: RefCell<Rc<Published>>,
+    pub(super) publication: Arc<Publication>,
     /// [`Canary::RespondBeforePublish`]: what is published with the next pass.
-    late: RefCell<Option<Rc<Published>>>,
+    late: RefCell<Option<Published>>,
     /// Responses on their way to the shards.
     pub(super) responses: RefCell<Vec<(usize, ShardResponse)>>,
     /// The revision that watchers need next.
@@ -150,7 +152,7 @@ impl SimulatedWorld {
             begun: now,
             memory: Cell::new((false, now)),
             effects: RefCell::new(Effects { views, ..Effects::default() }),
-            published: RefCell::new(Rc::new(published)),
+            publication: Arc::new(Publication::new(published)),
             late: RefCell::default(),
             responses: RefCell::default(),
             watched_from: Cell::new(None),
@@ -161,14 +163,19 @@ impl SimulatedWorld {
         }
     }
 
-    pub(super) fn published(&self) -> Rc<Published> {
-        Rc::clone(&self.published.borrow())
+    pub(super) fn published(&self) -> Arc<Published> {
+        self.publication.load_full()
+    }
+
+    fn store(&self, published: Published) {
+        let (is_under_memory_pressure, _) = self.memory.get();
+        self.publication.store(published, is_under_memory_pressure);
     }
 
     /// A pass begins.
     pub(super) fn begin_pass(&self) {
         if let Some(late) = self.late.take() {
-            self.published.replace(late);
+            self.store(late);
         }
     }
 
@@ -262,13 +269,12 @@ impl World for SimulatedWorld {
     }
 
     fn publish(&self, published: Published) {
-        if self.published.borrow().view.applied() != published.view.applied() {
+        if self.publication.load().view.applied() != published.view.applied() {
             self.effects.borrow_mut().views.push(published.view.clone());
         }
-        let published = Rc::new(published);
         match self.settings.canary {
             Some(Canary::RespondBeforePublish) => _ = self.late.replace(Some(published)),
-            _ => _ = self.published.replace(published),
+            _ => self.store(published),
         }
     }
 

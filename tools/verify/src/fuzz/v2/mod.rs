@@ -166,7 +166,7 @@ impl Service for Front {
         request: http::Request<Bytes>,
     ) -> http::Response<Body> {
         self.methods.borrow_mut().push_back(request.method().clone());
-        urd_api::http::serve(&self.member, scope, client, request).await
+        urd_api::http::serve(&self.member.shard, scope, client, request).await
     }
 }
 
@@ -178,7 +178,7 @@ impl Connection {
         let served = http1_probe::serve(&client, front, BODY_BYTES_MAX);
         let has_ended = Rc::new(Cell::new(false));
         let ended = Rc::clone(&has_ended);
-        member.spawn(async move {
+        member.shard.spawn(async move {
             served.await;
             ended.set(true);
         });
@@ -191,7 +191,7 @@ impl Connection {
         for received in received {
             match received {
                 ResponsePiece::Head(head) => {
-                    head.check(member.published().view.v2_index());
+                    head.check(member.shard.published().view.v2_index());
                     self.response = Some(Response::new(head));
                 }
                 ResponsePiece::Piece(piece) => {

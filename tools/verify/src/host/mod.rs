@@ -1,0 +1,215 @@
+//! The host of the product's [`Shard`] in the simulator and the fuzzers. It has no thread and no real clock, and its channel to the
+//! log shard is a queue.
+
+mod executor;
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::ops::Deref;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_lite::future::yield_now;
+use urd_api::auth::{Authenticator, Tokens};
+use urd_api::limits::{Roles, ServiceLimits};
+use urd_api::migrate::Migration;
+use urd_api::node::StateAccess;
+use urd_api::shard::{HostUpkeep, Publication, Shard, ShardHost, WatcherProgress};
+use urd_api::state::ShardState;
+use urd_api::v2::logins::Logins;
+use urd_api::v3::watch::WatchHub;
+use urd_base::identity::MemberIdentity;
+use urd_base::ids::{ClusterId, MemberId};
+use urd_member::ShardRequest;
+use urd_rpc::cors::Origins;
+use urd_rpc::fair::Turns;
+use urd_rpc::slow::{SlowCalls, SlowLog};
+
+use self::executor::SteppedExecutor;
+
+/// The Unix time at which a shard begins, in nanoseconds.
+const BEGIN: i64 = 1_700_000_000_000_000_000;
+/// The lowest cost, which is the fastest.
+const PASSWORD_COST: u32 = 4;
+/// How often one run polls the tasks at most.
+const POLLS_MAX: usize = 1000;
+
+/// Limits of the services, of which the simulator changes some.
+pub(crate) const LIMITS: ServiceLimits = ServiceLimits {
+    request_bytes: 1 << 16,
+    txn_ops: 16,
+    watch_progress_interval: Duration::from_secs(600),
+    quota_bytes: 1 << 30,
+    compresses_values: true,
+    roles: Roles { learners_max: 1, learner_serves_clients: false, is_arbiter: false },
+    lease_ttl_min: 2,
+    election_timeout: Duration::from_secs(1),
+    v2: true,
+    is_v2_open: false,
+    gateway: true,
+    requires_auth: false,
+    v2_history: 20,
+    serves_profiles: false,
+    console: false,
+};
+
+/// What a [`HostedShard`] is made of.
+pub(crate) struct ShardParts {
+    pub(crate) member: MemberId,
+    pub(crate) limits: ServiceLimits,
+    pub(crate) hub: WatchHub,
+    pub(crate) publication: Arc<Publication>,
+    pub(crate) now: Instant,
+    pub(crate) request_timeout: Duration,
+    /// Interval of the checks for timeouts.
+    pub(crate) tick: Duration,
+}
+
+/// The surroundings of a shard that its owner runs step by step.
+pub(crate) struct SteppedHost {
+    pub(crate) executor: Rc<SteppedExecutor>,
+    /// Requests on their way to the log shard.
+    pub(crate) requests: RefCell<VecDeque<ShardRequest>>,
+    /// The wall clock, in nanoseconds of Unix time.
+    pub(crate) unix: Cell<i64>,
+    publication: Arc<Publication>,
+    watching: WatcherProgress,
+    request_timeout: Duration,
+    tick: Duration,
+}
+
+/// Owns a started shard. Its tasks and calls end when this is dropped.
+pub(crate) struct HostedShard(Rc<Shard<SteppedHost>>);
+
+impl HostedShard {
+    pub(crate) fn start(parts: ShardParts) -> Self {
+        let ShardParts { member, limits, hub, publication, now, request_timeout, tick } = parts;
+        let tokens = Tokens::Simple { ttl: Duration::from_secs(300) };
+        let slow = Arc::new(SlowLog::new(Duration::MAX, Duration::MAX));
+        let state = ShardState {
+            scrubs: Arc::default(),
+            identity: MemberIdentity { cluster: ClusterId(1), member },
+            limits,
+            started: BEGIN,
+            origins: Origins::default(),
+            migration: Arc::new(Migration::new(None)),
+            authenticator: Authenticator::new(Arc::new(tokens), PASSWORD_COST),
+            slow_calls: Rc::new(SlowCalls::new(slow)),
+            sampler: None,
+            large_responses: Cell::new(0),
+            watchers: RefCell::new(hub),
+            v2_watchers: RefCell::default(),
+            v2_logins: Logins::with_cost(PASSWORD_COST),
+            v2_tally: Arc::default(),
+            turns: Turns::default(),
+        };
+        let host = SteppedHost {
+            executor: Rc::new(SteppedExecutor::new(now)),
+            requests: RefCell::default(),
+            unix: Cell::new(BEGIN),
+            publication,
+            watching: WatcherProgress::default(),
+            request_timeout,
+            tick,
+        };
+        let shard = Shard::new(host, state, member.0);
+        shard.start();
+        Self(shard)
+    }
+
+    /// Runs the tasks, and grants the turns of large reads, until all wait for an event.
+    pub(crate) fn run(&self) {
+        for _ in 0..POLLS_MAX {
+            if !self.host().executor.poll() && !self.state().turns.grant() {
+                return;
+            }
+        }
+    }
+
+    /// Drops all tasks and waiting calls. They hold the shard, which holds them.
+    pub(crate) fn end(&self) {
+        self.host().executor.drop_tasks();
+        self.abandon();
+    }
+}
+
+impl Deref for HostedShard {
+    type Target = Rc<Shard<SteppedHost>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl Drop for HostedShard {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+impl ShardHost for SteppedHost {
+    fn now(&self) -> Instant {
+        self.executor.now()
+    }
+
+    fn unix_nanoseconds(&self) -> i64 {
+        self.unix.get()
+    }
+
+    fn request_timeout(&self) -> Duration {
+        self.request_timeout
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        self.executor.spawn(Box::pin(task));
+    }
+
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
+        Rc::clone(&self.executor).sleep(duration)
+    }
+
+    fn pause(&self) -> impl Future<Output = ()> {
+        yield_now()
+    }
+
+    async fn tick(&self) -> Instant {
+        self.sleep(self.tick).await;
+        self.now()
+    }
+
+    /// Other tasks run first, as they would while another thread reads.
+    fn aside<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> + 'static {
+        let is_aside = self.publication.reads_aside();
+        async move {
+            if is_aside {
+                yield_now().await;
+            }
+            read()
+        }
+    }
+
+    fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> + 'static {
+        std::future::ready(work())
+    }
+
+    fn post(&self, request: ShardRequest) {
+        self.requests.borrow_mut().push_back(request);
+    }
+
+    fn publication(&self) -> &Publication {
+        &self.publication
+    }
+
+    fn watching(&self) -> &WatcherProgress {
+        &self.watching
+    }
+}
+
+impl HostUpkeep for SteppedHost {}

@@ -1,0 +1,249 @@
+//! The connection of one call: it carries the client's requests to a service, and records the service's responses.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+use urd_api::node::StateAccess;
+use urd_api::shard::{Shard, ShardHost};
+use urd_base::ids::Index;
+use urd_rpc::waker::WakerSlot;
+use urd_rpc::{
+    Call, CallEvent, Cancelled, ClientInfo, Credentials, Encoded, Method, Proven, Reply,
+    ReplyStream, Respond, Status,
+};
+use urd_store::auth::Caller;
+
+use crate::host::SteppedHost;
+
+/// The part of a large message that fits into a connection at once.
+const PART_BYTES: usize = 16 << 10;
+
+/// How a call has ended.
+#[derive(Clone, Debug)]
+pub(super) enum CallStatus {
+    /// The service has sent a status, while the entry with this index was the newest published one.
+    Sent(Status, Index),
+    /// The service has dropped the call without a status.
+    Dropped,
+}
+
+/// What a client and a service share of a call.
+#[derive(Debug, Default)]
+struct Wire {
+    requests: VecDeque<Bytes>,
+    /// The client has closed its sending side.
+    has_sent_all: bool,
+    /// Complete responses, each with the index of the newest published entry at the time at which it began.
+    responses: VecDeque<(Bytes, Index)>,
+    status: Option<CallStatus>,
+    /// The client does not read, so that the service cannot send.
+    is_stalled: bool,
+    is_cancelled: bool,
+    service: WakerSlot,
+}
+
+/// The client's end of a call.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ClientEnd(Rc<RefCell<Wire>>);
+
+impl ClientEnd {
+    /// Begins a call of `user`, whom a certificate names. If the method streams its requests, `message` is the first.
+    pub(super) fn call(
+        shard: &Rc<Shard<SteppedHost>>,
+        user: &str,
+        method: Method,
+        mut message: Bytes,
+    ) -> Self {
+        let client = Self::default();
+        if method.streams_requests() {
+            client.send(std::mem::take(&mut message));
+        }
+        let info = ClientInfo { common_name: Some(Arc::from(user)), ..ClientInfo::default() };
+        let credentials = Credentials { token: None, client: Rc::new(info) };
+        let reply = client.reply(shard, None);
+        shard.call(Call { method, needs_leader: false, credentials, parent: None, message, reply });
+        client
+    }
+
+    /// The service's end of this call. `caller` is a user who needs no admission.
+    pub(super) fn reply(
+        &self,
+        shard: &Rc<Shard<SteppedHost>>,
+        caller: Option<Caller>,
+    ) -> Box<dyn Reply> {
+        Box::new(ServiceEnd {
+            wire: Rc::clone(&self.0),
+            shard: Rc::clone(shard),
+            proven: caller.map(|caller| Proven { caller, is_at_revision: false }),
+            deadline: shard.host().now() + shard.host().request_timeout(),
+            begun: None,
+        })
+    }
+
+    /// Sends a request on a stream.
+    pub(super) fn send(&self, message: Bytes) {
+        self.change(|wire| wire.requests.push_back(message));
+    }
+
+    pub(super) fn close_sending(&self) {
+        self.change(|wire| wire.has_sent_all = true);
+    }
+
+    /// Stops reading responses, or reads on.
+    pub(super) fn stall(&self, is_stalled: bool) {
+        if self.0.borrow().is_stalled != is_stalled {
+            self.change(|wire| wire.is_stalled = is_stalled);
+        }
+    }
+
+    pub(super) fn cancel(&self) {
+        self.change(|wire| {
+            wire.is_cancelled = true;
+            wire.has_sent_all = true;
+        });
+    }
+
+    /// Takes the next response, with the index of the newest published entry at the time at which it was sent.
+    pub(super) fn receive(&self) -> Option<(Bytes, Index)> {
+        self.0.borrow_mut().responses.pop_front()
+    }
+
+    /// `None` while the call is under way.
+    pub(super) fn status(&self) -> Option<CallStatus> {
+        self.0.borrow().status.clone()
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Wire)) {
+        let mut wire = self.0.borrow_mut();
+        change(&mut wire);
+        wire.service.wake();
+    }
+}
+
+/// A response that is sent in parts.
+struct BegunMessage {
+    bytes: usize,
+    parts: BytesMut,
+    index: Index,
+}
+
+struct ServiceEnd {
+    wire: Rc<RefCell<Wire>>,
+    shard: Rc<Shard<SteppedHost>>,
+    proven: Option<Proven>,
+    /// The client of a unary call stops waiting then.
+    deadline: Instant,
+    begun: Option<BegunMessage>,
+}
+
+impl ServiceEnd {
+    fn index(&self) -> Index {
+        self.shard.published().view.applied()
+    }
+}
+
+impl Drop for ServiceEnd {
+    fn drop(&mut self) {
+        self.wire.borrow_mut().status.get_or_insert(CallStatus::Dropped);
+    }
+}
+
+impl Respond for ServiceEnd {
+    fn under_way(&self) -> usize {
+        1
+    }
+
+    fn unary(mut self: Box<Self>, message: Encoded) {
+        self.send(message);
+        self.finish(Status::OK);
+    }
+
+    fn fail(self: Box<Self>, status: Status) {
+        self.finish(status);
+    }
+
+    fn proven(&self) -> Option<&Proven> {
+        self.proven.as_ref()
+    }
+
+    fn record(&mut self, _: CallEvent<'_>) {}
+}
+
+impl Reply for ServiceEnd {
+    fn connection(&self) -> u64 {
+        0
+    }
+
+    fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
+        self
+    }
+
+    fn cancelled(&self) -> bool {
+        self.shard.host().now() > self.deadline
+    }
+
+    fn poll_cancelled(&self, _: &mut Context<'_>) -> Poll<()> {
+        Poll::Pending
+    }
+
+    fn congested(&self) -> bool {
+        false
+    }
+}
+
+impl ReplyStream for ServiceEnd {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
+        if ReplyStream::poll_cancelled(self, context).is_ready() {
+            return Poll::Ready(Err(Cancelled));
+        }
+        if self.wire.borrow().is_stalled { Poll::Pending } else { Poll::Ready(Ok(())) }
+    }
+
+    fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let mut wire = self.wire.borrow_mut();
+        wire.service.register(context.waker());
+        if wire.is_cancelled { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+        let mut wire = self.wire.borrow_mut();
+        wire.service.register(context.waker());
+        match wire.requests.pop_front() {
+            None if !wire.has_sent_all => Poll::Pending,
+            request => Poll::Ready(request.map(Ok)),
+        }
+    }
+
+    fn send(&mut self, message: Encoded) {
+        assert!(self.begun.is_none(), "a message ends before the next one begins");
+        self.wire.borrow_mut().responses.push_back((message.into_payload(), self.index()));
+    }
+
+    fn begin_message(&mut self, bytes: u32) {
+        assert!(self.begun.is_none(), "a message ends before the next one begins");
+        let bytes = bytes as usize;
+        self.begun = Some(BegunMessage { bytes, parts: BytesMut::new(), index: self.index() });
+    }
+
+    fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
+        self.poll_ready(context).map_ok(|()| PART_BYTES)
+    }
+
+    fn send_part(&mut self, part: Bytes) {
+        let begun = self.begun.as_mut().expect("a part belongs to a message");
+        begun.parts.extend_from_slice(&part);
+        assert!(begun.parts.len() <= begun.bytes, "a message has the length that was announced");
+        if let Some(whole) = self.begun.take_if(|begun| begun.parts.len() == begun.bytes) {
+            self.wire.borrow_mut().responses.push_back((whole.parts.freeze(), whole.index));
+        }
+    }
+
+    fn finish(self: Box<Self>, status: Status) {
+        self.wire.borrow_mut().status = Some(CallStatus::Sent(status, self.index()));
+    }
+}
