@@ -1,5 +1,5 @@
-//! The host of the product's [`Shard`] in the simulator and the fuzzers. It has no thread and no real clock, and its channel to the
-//! log shard is a queue.
+//! The host of the product's [`Shard`] in the simulator and the fuzzers. It has no thread and no real clock, and its channel to
+//! the log shard is a queue.
 
 mod executor;
 

@@ -56,8 +56,8 @@ impl ClientCall {
         }
     }
 
-    /// What the client concludes from the call's status and response. It trusts an error: unless that leaves the outcome open, the
-    /// checkers accept no trace of the request.
+    /// What the client concludes from the call's status and response. It trusts an error: unless that leaves the outcome open,
+    /// the checkers accept no trace of the request.
     pub(super) fn reply(&self, status: &Status, message: Option<Bytes>) -> ClientReply {
         if *status == Status::OK {
             let message = message.expect("a call that succeeds has a response");

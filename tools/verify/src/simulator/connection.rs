@@ -52,7 +52,7 @@ struct Wire {
 pub(super) struct ClientEnd(Rc<RefCell<Wire>>);
 
 impl ClientEnd {
-    /// Begins a call of `user`, whom a certificate names. If the method streams its requests, `message` is the first.
+    /// Begins a call with a certificate of `user`. If the method streams its requests, `message` is the first.
     pub(super) fn call(
         shard: &Rc<Shard<SteppedHost>>,
         user: &str,

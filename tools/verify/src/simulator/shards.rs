@@ -360,7 +360,7 @@ impl Shards {
         }
     }
 
-    /// The member stops: each shard ends its streams, and reports once it has responded to its calls, or with `is_late` in any case.
+    /// The member stops: each shard ends its streams, and reports once its calls have ended, or with `is_late` in any case.
     pub(super) fn drain(&mut self, is_late: bool) {
         for linked in self.shards.iter_mut().filter(|linked| !linked.has_drained) {
             if !linked.shard.is_draining() {
