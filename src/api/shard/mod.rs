@@ -143,7 +143,7 @@ impl<H: ShardHost> Shard<H> {
     /// Ends long-lived streams, such as watches, for a shutdown.
     pub fn drain(&self) {
         let was_draining = self.draining.send_replace(true);
-        assert!(!was_draining, "invariant: a shard is asked to drain once");
+        debug_assert!(!was_draining, "invariant: a shard is asked to drain once");
         self.state.watchers.borrow_mut().wake_all();
         self.state.v2_watchers.borrow_mut().wake_all();
     }
