@@ -17,6 +17,7 @@ use crate::engine::Engine;
 use crate::history::{HistoryChange, HistoryPart};
 use crate::output::FileRole;
 use crate::reader::EngineReader;
+use crate::sizes::EngineSizes;
 use crate::staging::StagedStore;
 
 /// Intact copies of damaged records from other members, as [`EngineReader::record`] returns them.
@@ -89,9 +90,10 @@ impl StoreSalvage {
         &self,
         disk: &D,
         replacements: Replacements,
+        sizes: EngineSizes,
     ) -> Result<StagedStore<D>, EngineError> {
         StagedStore::build(disk, async |engine| {
-            self.copy(disk, Arc::new(replacements), engine).await
+            self.copy(disk, Arc::new(replacements), engine.with_sizes(sizes)).await
         })
         .await
     }

@@ -16,9 +16,6 @@ use crate::plan::Defragmentation;
 use crate::reader::EngineReader;
 use crate::run::{Merge, Run, total_bytes, total_entries};
 
-/// Bytes of changes in memory at which a bulk load writes a checkpoint.
-const LOAD_BYTES: u64 = 96 << 20;
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JobStatistics {
     /// The number of changes that a compaction has removed.
@@ -269,7 +266,7 @@ impl Engine {
 
     /// Whether so many changes are in memory that a bulk load should write a checkpoint with [`Engine::relieve`].
     pub fn is_full(&self) -> bool {
-        self.plan.unwritten_bytes >= LOAD_BYTES
+        self.plan.unwritten_bytes >= self.data.sizes.load_bytes
     }
 
     /// Writes a checkpoint if many changes are in memory. For bulk loads into a directory that is not used before it is complete.

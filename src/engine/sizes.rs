@@ -34,6 +34,8 @@ pub struct EngineSizes {
     pub write_bytes: usize,
     /// Steps of writing a file between two checks whether its job was canceled. A step reads about 64 KiB at most. At least 1.
     pub steps_per_cancel_check: usize,
+    /// Bytes of changes in memory at which a bulk load, such as a salvage, writes a checkpoint. At least 1.
+    pub load_bytes: u64,
 }
 
 impl EngineSizes {
@@ -48,6 +50,7 @@ impl EngineSizes {
         // A huge page: the page cache can keep each write as one, which reduces TLB misses when the file is read.
         write_bytes: 2 << 20,
         steps_per_cancel_check: 512,
+        load_bytes: 96 << 20,
     };
 
     /// Sizes for tests, which some hundred changes exceed.
@@ -60,6 +63,7 @@ impl EngineSizes {
         compaction_changes: 40,
         write_bytes: PAGE_BYTES,
         steps_per_cancel_check: 2,
+        ..Self::PRODUCTION
     };
 
     /// Panics if a size is outside the bounds that its field documents.
@@ -83,6 +87,7 @@ impl EngineSizes {
             self.steps_per_cancel_check >= 1,
             "invariant: writing a file makes progress: {self:?}"
         );
+        assert!(self.load_bytes >= 1, "invariant: a bulk load makes progress: {self:?}");
     }
 }
 

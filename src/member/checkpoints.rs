@@ -14,29 +14,23 @@ use urd_base::random::SplitMix64;
 use urd_store::EngineStatistics;
 
 use super::raft::LogSize;
+use super::settings::WorkBounds;
 
 /// Time after which a checkpoint begins even if it is small.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
-/// Log bytes after which a checkpoint begins. A restart replays up to this much, plus the log of an unfinished checkpoint.
-const CHECKPOINT_LOG_BYTES: usize = 24 << 20;
-/// Only a checkpoint deletes the files that merges have replaced. From this many bytes of such files on, the next checkpoint is
-/// due [`OBSOLETE_INTERVAL`] after the previous one.
-const OBSOLETE_BYTES: u64 = 1 << 20;
+/// Interval of checkpoints while the files that merges have replaced take [`WorkBounds::obsolete_bytes`].
 const OBSOLETE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval of checkpoints while the disk is full, and they may free space.
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(2);
 /// Proposals are throttled when the changes in memory exceed this multiple of the size that triggers a checkpoint.
 const CHECKPOINTS_IN_MEMORY: f64 = 2.5;
-/// Proposals are throttled when an index of the engine has more runs on disk than this, so that merges can catch up.
-const RUNS: f64 = 32.0;
 /// The longest pause between throttled proposals, reached when unwritten changes or sorted runs are at twice their limit.
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) struct Checkpoints {
     /// Number of log entries after which a checkpoint begins (`--snapshot-count`).
     entries: u64,
-    /// Memory of unwritten changes after which a checkpoint begins.
-    heap_bytes: u64,
+    bounds: WorkBounds,
     /// Log bytes after which the next checkpoint begins.
     log_bytes: usize,
     /// Whether the log has reached `log_bytes`.
@@ -47,19 +41,19 @@ pub(super) struct Checkpoints {
     not_before: Option<Instant>,
 }
 
-/// Draws a size between half of [`CHECKPOINT_LOG_BYTES`] and all of it.
-fn first_log_bytes(random: &mut SplitMix64) -> usize {
-    let half = CHECKPOINT_LOG_BYTES / 2;
+/// Draws a size between half of [`WorkBounds::log_bytes`] and all of it.
+fn first_log_bytes(bounds: &WorkBounds, random: &mut SplitMix64) -> usize {
+    let half = (bounds.log_bytes / 2).max(1);
     half + (random.draw() % half as u64) as usize
 }
 
 impl Checkpoints {
-    pub(super) fn new(entries: u64, heap_bytes: u64, seed: u64) -> Self {
+    pub(super) fn new(entries: u64, bounds: WorkBounds, seed: u64) -> Self {
         let mut random = SplitMix64::new(seed);
         Self {
             entries,
-            heap_bytes: heap_bytes.max(1),
-            log_bytes: first_log_bytes(&mut random),
+            bounds: WorkBounds { heap_bytes: bounds.heap_bytes.max(1), ..bounds },
+            log_bytes: first_log_bytes(&bounds, &mut random),
             is_log_full: false,
             random,
             begun: None,
@@ -79,16 +73,16 @@ impl Checkpoints {
         self.is_log_full = since.bytes >= self.log_bytes;
         let is_due = self.is_log_full
             || since.entries >= self.entries
-            || sizes.unwritten_bytes >= self.heap_bytes
+            || sizes.unwritten_bytes >= self.bounds.heap_bytes
             || since.bytes >= limits::LAST_CHECKPOINT_LOG_BYTES && elapsed >= CHECKPOINT_INTERVAL
             || may_free_space && elapsed >= FULL_DISK_INTERVAL
-            || sizes.obsolete_bytes >= OBSOLETE_BYTES && elapsed >= OBSOLETE_INTERVAL;
+            || sizes.obsolete_bytes >= self.bounds.obsolete_bytes && elapsed >= OBSOLETE_INTERVAL;
         self.not_before.map_or(is_due, |not_before| now >= not_before)
     }
 
     /// The pause between two proposals that keeps unwritten changes and the engine's sorted runs bounded. `None` if not needed.
     pub(super) fn pause(&self, sizes: &EngineStatistics) -> Option<Duration> {
-        let excess = self.memory_use(sizes).max(sizes.runs as f64 / RUNS) - 1.0;
+        let excess = self.memory_use(sizes).max(sizes.runs as f64 / self.bounds.runs as f64) - 1.0;
         if excess > 0.0 { Some(PAUSE.mul_f64(excess.min(1.0))) } else { None }
     }
 
@@ -100,7 +94,7 @@ impl Checkpoints {
     /// The memory of unwritten changes, as a multiple of that at which proposals are throttled.
     fn memory_use(&self, sizes: &EngineStatistics) -> f64 {
         let bytes = (sizes.unwritten_bytes + sizes.flushing_bytes) as f64;
-        bytes / self.heap_bytes as f64 / CHECKPOINTS_IN_MEMORY
+        bytes / self.bounds.heap_bytes as f64 / CHECKPOINTS_IN_MEMORY
     }
 
     pub(super) fn begin(&mut self, now: Instant) {
@@ -108,8 +102,8 @@ impl Checkpoints {
         self.not_before = None;
         // Other causes, such as the number of entries, are the same on all members.
         self.log_bytes = match self.is_log_full {
-            true => CHECKPOINT_LOG_BYTES,
-            false => first_log_bytes(&mut self.random),
+            true => self.bounds.log_bytes,
+            false => first_log_bytes(&self.bounds, &mut self.random),
         };
     }
 
@@ -148,7 +142,7 @@ mod tests {
         };
         let mut firsts = std::collections::BTreeSet::new();
         for seed in 0..20 {
-            let mut checkpoints = Checkpoints::new(u64::MAX, u64::MAX, seed);
+            let mut checkpoints = Checkpoints::new(u64::MAX, WorkBounds::default(), seed);
             firsts.insert(mebibytes_until_next(&mut checkpoints));
             assert_eq!(mebibytes_until_next(&mut checkpoints), 24);
         }

@@ -153,11 +153,8 @@ impl<W: World> Member<W> {
         driver.campaign_if_alone()?;
         world.require_version(driver.required_version());
         let now = world.now();
-        let checkpoints = Checkpoints::new(
-            settings.checkpoint_entries,
-            settings.bounds.heap_bytes,
-            settings.random,
-        );
+        let checkpoints =
+            Checkpoints::new(settings.checkpoint_entries, settings.bounds, settings.random);
         let mut member = Self {
             peers: PeerEvents::default(),
             health: Health::default(),

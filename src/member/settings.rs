@@ -53,7 +53,7 @@ pub struct FailoverSettings {
     pub campaigns_at_start: bool,
 }
 
-/// Limits of the size of entries, of the work in a pass, and of the memory for changes that no checkpoint has yet.
+/// Limits of the size of entries, of the work in a pass, and of what may pile up until a checkpoint or a merge.
 #[derive(Clone, Copy, Debug)]
 pub struct WorkBounds {
     pub entry_bytes: usize,
@@ -64,6 +64,12 @@ pub struct WorkBounds {
     pub heap_bytes: u64,
     /// For a raft entry of at least this size, another thread [decodes it and looks up its keys](crate::prefetch) in advance.
     pub prepared_bytes: usize,
+    /// Log bytes after which a checkpoint begins. A restart replays up to this much, plus the log of an unfinished checkpoint.
+    pub log_bytes: usize,
+    /// Only a checkpoint deletes the files that merges have replaced. From this many bytes of such files on, one is due soon.
+    pub obsolete_bytes: u64,
+    /// Proposals are throttled while an index of the engine has more runs on disk, so that merges can catch up. At least 1.
+    pub runs: u64,
 }
 
 impl Default for WorkBounds {
@@ -74,6 +80,9 @@ impl Default for WorkBounds {
             apply_work: limits::APPLY_WORK_PER_PASS,
             heap_bytes: limits::CHECKPOINT_HEAP_BYTES,
             prepared_bytes: 8 << 10,
+            log_bytes: 24 << 20,
+            obsolete_bytes: 1 << 20,
+            runs: 32,
         }
     }
 }

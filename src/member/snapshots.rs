@@ -110,6 +110,7 @@ impl<D: Disk> Snapshots<D> {
     ) -> Result<(), MemberFailure> {
         assert!(self.is_installing, "invariant: raft has agreed to the installed snapshot");
         let Installed { message, engine } = installed;
+        let engine = engine.with_sizes(driver.store().engine().sizes());
         let store =
             Store::open(engine).map_err(|fault| MemberFailure::Install(fault.to_string()))?;
         driver.install_snapshot(message, store)?;

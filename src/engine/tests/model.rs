@@ -293,6 +293,7 @@ fn the_data_do_not_depend_on_the_sizes() {
         compaction_changes: 1,
         write_bytes: 4096,
         steps_per_cancel_check: 1,
+        load_bytes: 1,
     };
     run(1, &[smallest, EngineSizes::PRODUCTION, EngineSizes::SMALL]);
     run(2, &[EngineSizes::PRODUCTION, smallest]);

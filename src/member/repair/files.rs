@@ -1,7 +1,7 @@
 //! The files that a repair works on, and its failures.
 
 use urd_base::ids::Index;
-use urd_engine::EngineError;
+use urd_engine::{EngineError, EngineSizes};
 use urd_wal::LogPosition;
 
 /// The directories of the store and the log that a repair works on, and what is known about that log.
@@ -9,6 +9,8 @@ pub struct RepairFiles<D> {
     pub store: D,
     pub log: D,
     pub log_options: urd_wal::LogOptions,
+    /// The thresholds of the engine that builds the store anew.
+    pub engine_sizes: EngineSizes,
     /// A position up to which the log is known to have been durable. A log that ends before it has lost writes.
     pub known_end: LogPosition,
     /// The index before the member's first log entry: 1 for a founding member, whose store starts there, 0 for one that joined.

@@ -208,7 +208,10 @@ impl<D: Disk> Repair<D> {
             records_of_peers = missing.len(),
             "building the store anew from its history"
         );
-        match salvage.rebuild(&self.files.store, self.replacements.clone()).await {
+        match salvage
+            .rebuild(&self.files.store, self.replacements.clone(), self.files.engine_sizes)
+            .await
+        {
             Ok(incoming) => self.replace_store(incoming).await,
             Err(EngineError::Damaged(damage)) => {
                 self.missing = Some(Err(damage.to_string()));

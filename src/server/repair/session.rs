@@ -240,7 +240,8 @@ impl Session {
         let salt = self.options.seed;
         let log_options = urd_wal::LogOptions { segment_bytes: limits::SEGMENT_BYTES, salt };
         let known_end = log_end::read(&self.config.state_dir()).unwrap_or_default().position;
-        Ok(RepairFiles { store, log, log_options, known_end, first: self.first })
+        let engine_sizes = urd_engine::EngineSizes::PRODUCTION;
+        Ok(RepairFiles { store, log, log_options, engine_sizes, known_end, first: self.first })
     }
 
     /// The error for a failed repair of a member without peers. If data are lost, it names the backup to restore.

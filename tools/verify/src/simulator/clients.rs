@@ -16,7 +16,8 @@ use urd_store::CommandResponse as Applied;
 use urd_store::command::Command;
 
 use super::calls::{CallId, ClientCall, ClientReply};
-use super::settings::{SECOND, Time};
+use super::load::BackgroundLoad;
+use super::settings::{SECOND, Settings, Time};
 use crate::checkers::history::{ClientOperation, ClientOutcome, ClientRequest, ClientResponse};
 
 /// The client number of the operator, who frees space when the quota is used up.
@@ -65,6 +66,9 @@ pub(super) struct Clients {
     keys: u32,
     /// Upper bound of the padding of values, in bytes.
     padding: usize,
+    load: Option<BackgroundLoad>,
+    /// The last call of the load.
+    load_call: CallId,
     /// Requests and responses.
     pub(super) history: Vec<ClientOperation>,
     pub(super) under_way: BTreeMap<CallId, UnderWay>,
@@ -81,10 +85,12 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub(super) fn new(keys: u32, padding: usize) -> Self {
+    pub(super) fn new(settings: &Settings) -> Self {
         Self {
-            keys,
-            padding,
+            keys: settings.keys,
+            padding: settings.space.padding,
+            load: settings.scale.load.map(|shape| BackgroundLoad::new(shape, settings.seed)),
+            load_call: 0,
             history: Vec::new(),
             under_way: BTreeMap::new(),
             next: 1,
@@ -99,6 +105,10 @@ impl Clients {
 
     /// The next request of a client.
     pub(super) fn ask(&mut self, client: u32, now: Time, rng: &mut Rng) -> (CallId, ClientCall) {
+        if let Some(request) = self.request_of_load() {
+            self.load_call = self.next;
+            return self.operate(client, request, now);
+        }
         let id = self.next;
         self.next += 1;
         let keep_alive = rng.u32(0..20) == 0;
@@ -115,19 +125,31 @@ impl Clients {
         (id, call)
     }
 
+    /// The load has one request under way at most: a batch with several might not fit into a segment of the log.
+    fn request_of_load(&mut self) -> Option<ClientRequest> {
+        if self.under_way.contains_key(&self.load_call) {
+            return None;
+        }
+        self.load.as_mut()?.next_request(self.newest)
+    }
+
     /// The operator deletes all keys.
     pub(super) fn delete_all(&mut self, now: Time) -> (CallId, ClientCall) {
         let key = ALL.0.into();
         let range_end = ALL.1.into();
         let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
-        self.operate(ClientRequest::DeleteRange(delete), now)
+        self.operate(OPERATOR, ClientRequest::DeleteRange(delete), now)
     }
 
     /// The operator compacts all revisions that clients know.
     pub(super) fn compact_all(&mut self, now: Time) -> (CallId, ClientCall) {
         let revision = self.newest;
         self.compacted = self.compacted.max(revision);
-        self.operate(ClientRequest::Compaction(CompactionRequest { revision, physical: true }), now)
+        self.operate(
+            OPERATOR,
+            ClientRequest::Compaction(CompactionRequest { revision, physical: true }),
+            now,
+        )
     }
 
     /// The operator tries a put.
@@ -137,15 +159,15 @@ impl Clients {
             value: self.value(),
             ..PutRequest::default()
         };
-        self.operate(ClientRequest::Put(put), now)
+        self.operate(OPERATOR, ClientRequest::Put(put), now)
     }
 
-    fn operate(&mut self, request: ClientRequest, now: Time) -> (CallId, ClientCall) {
+    fn operate(&mut self, client: u32, request: ClientRequest, now: Time) -> (CallId, ClientCall) {
         let id = self.next;
         let call = call_of(&request);
         self.next += 1;
         let what = What::Operation(request);
-        self.under_way.insert(id, UnderWay { client: OPERATOR, begun: now, what });
+        self.under_way.insert(id, UnderWay { client, begun: now, what });
         (id, call)
     }
 

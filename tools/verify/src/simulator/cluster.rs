@@ -91,7 +91,7 @@ impl SimulatedCluster {
             happened: 0,
             members: BTreeMap::new(),
             network: SimulatedNetwork::new(settings.links.clone()),
-            clients: Clients::new(settings.keys, settings.space.padding),
+            clients: Clients::new(&settings),
             watchers: Watchers::new(settings.watchers, splits, &mut rng),
             truth: ObservedHistory::default(),
             judge: Judge::new(),

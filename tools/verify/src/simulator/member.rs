@@ -300,6 +300,7 @@ impl Opening<'_> {
         rng: &mut Rng,
     ) -> Result<(MemberDriver, AppliedEntries), String> {
         let mut engine = storage::open(disk, u64::MAX).await.map_err(|error| error.to_string())?;
+        engine.set_sizes(self.settings.scale.engine);
         let has_checkpoint = engine.statistics().checkpoint > 0;
         if self.settings.canary == Some(Canary::ApplyTwice) && has_checkpoint {
             forget_last(&mut engine);

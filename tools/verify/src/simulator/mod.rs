@@ -19,6 +19,9 @@
 //! operator frees space (`cluster/operator`). In the end a put must succeed, as in every run. Half of the seeds draw [`sites`],
 //! where rare decisions of the product become frequent. A report counts both.
 //!
+//! Most seeds shrink the thresholds of engine and member, and some have a load of hundreds of keys ([`Scale`]). So little data
+//! reach the code that only large stores reach in production.
+//!
 //! The simulator leaves out connections (except for their frames and refusals) and the shards' sockets; `torture` has those.
 //! Disks do not write durable data to a wrong place.
 
@@ -32,11 +35,13 @@ mod damage;
 pub mod disasters;
 mod faults;
 mod job;
+mod load;
 mod member;
 mod network;
 mod process;
 mod repair;
 mod report;
+mod scale;
 pub mod scenarios;
 mod settings;
 mod shards;
@@ -51,6 +56,7 @@ mod world;
 
 pub use self::faults::{Fault, FaultCounts};
 pub use self::report::{SimulationFailure, SimulationReport};
+pub use self::scale::{LoadShape, Scale};
 pub use self::settings::{Canary, Faults, Links, Outage, Settings, Space, Time};
 pub use self::sites::Site;
 

@@ -490,6 +490,7 @@ fn member_settings(
             // Entries that other threads prepare alternate with smaller ones.
             prepared_bytes: 48,
             heap_bytes: settings.heap_bytes(),
+            ..settings.scale.bounds
         },
     }
 }

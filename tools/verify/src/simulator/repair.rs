@@ -75,14 +75,19 @@ pub(super) struct Repairing {
 }
 
 impl Repairing {
-    pub(super) fn new(mailbox: Mailbox, log_options: urd_wal::LogOptions, first: Index) -> Self {
+    pub(super) fn new(
+        mailbox: Mailbox,
+        log_options: urd_wal::LogOptions,
+        engine_sizes: urd_engine::EngineSizes,
+        first: Index,
+    ) -> Self {
         let mailbox = Rc::new(mailbox);
         let around = Rc::clone(&mailbox);
         let store = around.disk.clone();
         let log = around.disk.clone();
         let known_end = around.known_end.get();
         let future = Box::pin(async move {
-            let files = RepairFiles { store, log, log_options, known_end, first };
+            let files = RepairFiles { store, log, log_options, engine_sizes, known_end, first };
             let mut repair = Repair::begin(files).await.map_err(|it| it.to_string())?;
             around.state.borrow_mut().pieces = repair.pieces();
             loop {

@@ -3,6 +3,9 @@
 //! The names of etcd's bugs begin with the number of the report. Two of them, 18055 and 20271, replaced a file during another
 //! replacement or a defragmentation. Urd does one of these at a time, and runs the scenarios all the same.
 
+use urd_engine::EngineSizes;
+
+use super::scale::{LoadShape, Scale};
 use super::settings::{Faults, Links, MILLISECOND, Outage, Settings, Space};
 use super::sites;
 
@@ -32,6 +35,7 @@ impl Scenario {
         settings.faults = Faults { interval: 5 * settings.tick, ..Faults::default() };
         settings.members = 3;
         settings.space = Space::default();
+        settings.scale = Scale::default();
         settings.sites = sites::Odds::new();
         settings.users = false;
         (self.shape)(&mut settings);
@@ -237,6 +241,19 @@ pub const ALL: &[Scenario] = &[
         settings.faults.transfer = 3;
         settings.duration = 300 * settings.tick;
         settings.window_entries = 1;
+    }),
+    Scenario::new("a-store-outgrows-small-sizes", |settings| {
+        settings.scale.engine = EngineSizes::SMALL;
+        settings.scale.load =
+            Some(LoadShape { keys: 300, prefix_bytes: 1000, requests: 80, one_in: 2 });
+        settings.tick = 10 * MILLISECOND;
+        settings.patience = 40 * settings.tick;
+        settings.duration = 200 * settings.tick;
+        settings.think = 10 * MILLISECOND;
+        settings.checkpoint_entries = 40;
+        settings.faults.interval = 40 * settings.tick;
+        settings.faults.kill = 3;
+        settings.faults.defragment = 3;
     }),
     Scenario::new("what-is-rare-happens-all-the-time", |settings| {
         busy(settings);

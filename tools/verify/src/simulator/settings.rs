@@ -2,6 +2,7 @@
 
 use fastrand::Rng;
 
+use super::scale::Scale;
 use super::sites;
 use super::v2::HISTORY;
 
@@ -177,6 +178,7 @@ pub struct Settings {
     pub faults: Faults,
     pub canary: Option<Canary>,
     pub space: Space,
+    pub scale: Scale,
     pub sites: sites::Odds,
     /// Whether clients are users whose roles change. Then all members run the newest program.
     pub users: bool,
@@ -277,6 +279,7 @@ impl Settings {
             faults: Faults::of(&mut rng, tick),
             canary,
             space: Space::default(),
+            scale: Scale::default(),
             sites: sites::Odds::new(),
             users: canary == Some(Canary::ReadWithoutPermission),
         };
@@ -286,6 +289,11 @@ impl Settings {
             settings.space = Space::of(&mut rng);
             settings.sites = sites::draw(&mut rng);
             settings.users = rng.u32(0..3) == 0;
+            settings.scale = Scale::of(seed);
+        }
+        // The operator frees space by deleting the clients' keys only.
+        if settings.space.is_bounded() {
+            settings.scale.load = None;
         }
         settings.faults.stall_leader = Rng::with_seed(!seed).u32(0..4);
         settings.faults.suspect = if canary.is_none() { (seed % 7) as u32 } else { 0 };

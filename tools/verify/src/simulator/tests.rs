@@ -3,7 +3,7 @@
 use std::panic::catch_unwind;
 
 use super::settings::SECOND;
-use super::{Canary, Fault, Settings, run, scenarios};
+use super::{Canary, Fault, Scale, Settings, run, scenarios};
 
 /// Seeds that may be needed to find a planted bug.
 const SEEDS: u64 = 200;
@@ -28,7 +28,7 @@ fn nothing_is_violated_by_the_first_seeds() {
 /// The end of the damaged log was never committed, and begins after the end of all other logs.
 #[test]
 fn a_repair_ends_in_an_idle_cluster() {
-    if let Err(violation) = run(Settings::of(626, None)) {
+    if let Err(violation) = run(Settings { scale: Scale::default(), ..Settings::of(626, None) }) {
         panic!("{violation}");
     }
 }

@@ -93,7 +93,8 @@ impl SimulatedCluster {
             salt: self.rng.u64(..),
         };
         let first = Index((id <= self.settings.members).into());
-        member.damage.repair = Some(Repairing::new(mailbox, options, first));
+        member.damage.repair =
+            Some(Repairing::new(mailbox, options, self.settings.scale.engine, first));
         let life = member.life;
         self.poll_repair(id, life)
     }

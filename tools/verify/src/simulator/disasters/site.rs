@@ -20,6 +20,7 @@ use super::network::MachineLinks;
 use crate::simulator::calls::CallId;
 use crate::simulator::job::SimulatedJob;
 use crate::simulator::process::Process;
+use crate::simulator::scale::Scale;
 use crate::simulator::settings::{Faults, MILLISECOND, Settings, Space};
 use crate::simulator::sites::{Odds, Sites};
 use crate::simulator::world;
@@ -167,6 +168,7 @@ impl DisasterSite {
             users: false,
             faults: Faults::default(),
             space: Space::default(),
+            scale: Scale::default(),
             ..Settings::of(seed, None)
         };
         let count = if bug.is_some() { 3 } else { [1, 2, 3, 3, 3, 3, 5, 5][rng.usize(..8)] };

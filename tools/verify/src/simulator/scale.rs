@@ -1,0 +1,86 @@
+//! The thresholds of engine and member in a run, and the data that it has besides the clients' few keys.
+
+use fastrand::Rng;
+use urd_engine::EngineSizes;
+use urd_member::WorkBounds;
+
+const PAGE_BYTES: usize = 4096;
+/// A merge takes four runs. With a lower bound, proposals would be throttled for ever.
+const RUNS_MIN: usize = 4;
+
+/// Thresholds and background load. The default has the thresholds of production, and no load.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Scale {
+    pub engine: EngineSizes,
+    /// The member's bounds, unless another setting of the run replaces them.
+    pub bounds: WorkBounds,
+    pub load: Option<LoadShape>,
+}
+
+/// The size of a background load.
+#[derive(Clone, Copy, Debug)]
+pub struct LoadShape {
+    pub keys: u32,
+    /// Length of the prefix that all keys share. With 1,000 bytes, 100 keys make three levels of branches in a run.
+    pub prefix_bytes: usize,
+    /// The load ends after so many requests.
+    pub requests: u32,
+    /// Until then, about one in so many requests of the clients belongs to the load.
+    pub one_in: u32,
+}
+
+impl Scale {
+    /// The scale of `seed`. It has a separate random sequence, so that it changes no other setting.
+    pub(super) fn of(seed: u64) -> Self {
+        let mut rng = Rng::with_seed(seed ^ 0x5ca1_e000);
+        let mut scale = Self::default();
+        if rng.u32(0..4) == 0 {
+            scale.load = Some(draw_load(&mut rng));
+        }
+        if rng.u32(0..4) > 0 {
+            scale.engine = draw_engine(&mut rng);
+            scale.bounds = draw_bounds(&mut rng);
+        }
+        scale
+    }
+}
+
+fn draw_load(rng: &mut Rng) -> LoadShape {
+    LoadShape {
+        keys: rng.u32(100..400),
+        prefix_bytes: if rng.bool() { 1000 } else { rng.usize(0..200) },
+        requests: rng.u32(30..90),
+        one_in: rng.u32(1..5),
+    }
+}
+
+fn draw_engine(rng: &mut Rng) -> EngineSizes {
+    let most = EngineSizes::PRODUCTION;
+    EngineSizes {
+        buffer_entries: draw(rng, 1, most.buffer_entries),
+        merge_at_once_bytes: draw(rng, 1, most.merge_at_once_bytes as usize) as u64,
+        merge_step_bytes: draw(rng, 1, most.merge_step_bytes),
+        memory_segment_bytes: draw(rng, 1, most.memory_segment_bytes),
+        file_segment_bytes: draw(rng, 1, most.file_segment_bytes as usize) as u64,
+        compaction_changes: draw(rng, 1, most.compaction_changes),
+        write_bytes: PAGE_BYTES * draw(rng, 1, most.write_bytes / PAGE_BYTES),
+        steps_per_cancel_check: draw(rng, 1, most.steps_per_cancel_check),
+        load_bytes: draw(rng, 1, most.load_bytes as usize) as u64,
+    }
+}
+
+fn draw_bounds(rng: &mut Rng) -> WorkBounds {
+    let most = WorkBounds::default();
+    WorkBounds {
+        log_bytes: draw(rng, 1 << 10, most.log_bytes),
+        obsolete_bytes: draw(rng, 1, most.obsolete_bytes as usize) as u64,
+        runs: draw(rng, RUNS_MIN, most.runs as usize) as u64,
+        ..most
+    }
+}
+
+/// A number from `least` to `most`. Each power of two is equally likely, since a run's little data exceed only small thresholds.
+fn draw(rng: &mut Rng, least: usize, most: usize) -> usize {
+    let low = 1 << rng.u32(least.ilog2()..=most.ilog2());
+    rng.usize(low..2 * low).clamp(least, most)
+}
