@@ -12,6 +12,7 @@
 //! | [`output`] | standard output and standard error, with a reader that may close its pipe |
 //! | [`pem`] | the blocks of PEM files, and the system's trusted CAs |
 //! | [`thread`], [`queue`] | threads with names, and the bounded queue for a thread that writes |
+//! | [`coverage`] | marks on rare paths, which the simulator must reach |
 //! | [`durations`], [`traffic`], [`random`], [`scripts`] | histograms, peers' counters, random numbers, the scripts of tests |
 //!
 //! # What it may know
@@ -20,10 +21,12 @@
 //!
 //! # What always holds
 //!
-//! - Nothing here opens a socket or keeps global state. Only `thread` and `queue` start threads.
+//! - Nothing here opens a socket or keeps global state, except for the counts of `coverage`.
+//! - Only `thread` and `queue` start threads.
 //! - The relations between limits are checked at compile time.
 
 pub mod command_line;
+pub mod coverage;
 pub mod durations;
 pub mod error;
 pub mod go;

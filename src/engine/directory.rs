@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use thiserror::Error;
+use urd_base::coverage::RarePath;
 use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
@@ -194,6 +195,7 @@ async fn fill<D: Disk>(
     let lock = || shared.lock().unwrap_or_else(PoisonError::into_inner);
     while lock().as_ref().is_ok_and(|output| output.file().is_none()) {
         if is_canceled.load(Relaxed) {
+            RarePath::CanceledJob.mark();
             return Err(EngineError::Canceled);
         }
         let shared = Arc::clone(&shared);

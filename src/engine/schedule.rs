@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use urd_base::coverage::RarePath;
 use urd_wal::disk::Disk;
 
 use crate::blob::{Blob, Checked};
@@ -32,6 +33,7 @@ impl EngineReader {
         while !rest.is_empty() {
             let (fitting, later) = rest.split_at(Rewrite::fitting(rest, &self.sizes));
             outputs.push(OutputFile::of_parts(number(), fitting));
+            RarePath::SplitFlush.mark_if(!later.is_empty());
             rest = later;
         }
         for role in [FileRole::Keys, FileRole::Tables] {
@@ -69,15 +71,18 @@ impl Engine {
             NextJob::Compaction { until } => Some(self.begin_compaction(until)),
             NextJob::Checkpoint => Some(self.begin_checkpoint()),
             NextJob::Merge { role, runs } => {
+                RarePath::MergeOfFiles.mark();
                 let output = self.data.merge(role, runs, self.plan.file_number());
                 Some(self.plan.begin(JobKind::Merge, JobWork::Output(output), self.data.sizes))
             }
             NextJob::Rewrite { segments } => {
+                RarePath::Rewrite.mark();
                 let parts = &self.data.history.sealed[segments];
                 let output = OutputFile::of_parts(self.plan.file_number(), parts);
                 Some(self.plan.begin(JobKind::Rewrite, JobWork::Output(output), self.data.sizes))
             }
             NextJob::CommitDefragmentation => {
+                RarePath::DefragmentationCommit.mark();
                 self.plan.is_idle = true;
                 self.plan.defragmentation = Some(Defragmentation::Commit { after: self.plan.jobs });
                 Some(self.begin_checkpoint())
@@ -142,6 +147,7 @@ impl Engine {
         self.plan.is_idle = false;
         for (output, blob) in files {
             if result.is_err() || job.is_stale && output.role != FileRole::Tables {
+                RarePath::FilesOfFailedJob.mark_if(result.is_err());
                 self.plan.retire(output.role, &blob);
             } else {
                 self.install(&output, blob)?;
@@ -202,6 +208,7 @@ impl Engine {
             FileSource::Merge(merge) => {
                 let run = Run::open(blob)?;
                 if run.is_empty() {
+                    RarePath::EmptyMerge.mark();
                     plan.retire(role, &run.blob);
                 }
                 let index = if role == FileRole::Keys { &mut data.keys } else { &mut data.tables };

@@ -4,6 +4,7 @@
 //! has another name until [`StagedStore::install`]. [`open`](crate::open()) deletes what a crash leaves. Only one staging may use
 //! a directory at a time.
 
+use urd_base::coverage::RarePath;
 use urd_wal::disk::Disk;
 
 use crate::choice::AllowedJobs;
@@ -59,6 +60,7 @@ impl<D: Disk> Staging<D> {
 
     /// Removes the staged files. Errors do not matter, because the next start removes what is left.
     pub(crate) async fn discard(self) {
+        RarePath::DiscardedStaging.mark();
         let is_own = |name: &str| {
             name.starts_with(INCOMING_FILE) || file_number(name).is_some_and(|it| it >= self.first)
         };

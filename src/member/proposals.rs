@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use urd_base::coverage::RarePath;
 use urd_base::error::Unavailable;
 use urd_base::limits;
 use urd_store::command::BatchBuilder;
@@ -169,6 +170,7 @@ impl Proposals {
             return Ok(false);
         }
         let is_memory_full = upkeep.is_memory_full(driver);
+        RarePath::MemoryFull.mark_if(is_memory_full);
         if is_memory_full && !upkeep.space.is_full() {
             return Ok(false);
         }
@@ -182,6 +184,7 @@ impl Proposals {
         let needs_space = driver.node().leads() || is_log_full;
         if needs_space && !driver.writer().has_space(1, queued.batch.byte_len()) {
             if is_log_full {
+                RarePath::RefusedOnFullLog.mark();
                 return Err((Unavailable::DiskFull, queued.parts));
             }
             // The log has no space until its next segment is prepared: requeue the batch, to be proposed then.
@@ -211,6 +214,7 @@ impl Proposals {
             match origin {
                 Some(ProposalOrigin { queued: since, entry, .. }) if is_of_clients => {
                     let requests = parts.iter().map(|part| part.requests).sum();
+                    RarePath::RepeatedProposal.mark();
                     let batch = BatchBuilder::of_entry(&entry, requests);
                     self.put_back(Queued { since, parts, batch });
                 }
@@ -232,6 +236,7 @@ impl Proposals {
         }
         // If checkpoints lag, throttle writes: let this entry through, and start a pause that delays the next one.
         let pause = upkeep.checkpoints.pause(&driver.statistics());
+        RarePath::Throttled.mark_if(pause.is_some());
         self.paused_until = pause.map(|pause| now + pause);
         false
     }

@@ -13,6 +13,7 @@
 
 use std::time::{Duration, Instant};
 
+use urd_base::coverage::RarePath;
 use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
@@ -127,6 +128,7 @@ impl QuotaWatch {
                 alarm,
             }));
         }
+        RarePath::AutoDisarm.mark();
         self.is_disarming = true;
         Some(batch)
     }

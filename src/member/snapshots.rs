@@ -18,6 +18,7 @@
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
+use urd_base::coverage::RarePath;
 use urd_base::ids::MemberId;
 use urd_store::Store;
 use urd_store::storage::SnapshotImport;
@@ -77,6 +78,7 @@ impl<D: Disk> Snapshots<D> {
         let Some(arrived) = self.arrived.take() else { return Ok(()) };
         let ArrivedSnapshot { message, incoming } = *arrived;
         if !driver.node().wants_snapshot(&message) {
+            RarePath::UnwantedSnapshot.mark();
             // raft will not install this snapshot, but must see the message to respond to the leader. A message with `reject` set
             // belongs to a repair, not to raft, and is dropped.
             if !message.reject {
@@ -114,6 +116,7 @@ impl<D: Disk> Snapshots<D> {
         let store =
             Store::open(engine).map_err(|fault| MemberFailure::Install(fault.to_string()))?;
         driver.install_snapshot(message, store)?;
+        RarePath::InstalledSnapshot.mark();
         self.is_installing = false;
         world.measure(Measurement::Installing(false));
         world.end_snapshot(Ok(()));

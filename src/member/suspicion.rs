@@ -11,6 +11,7 @@ use std::cmp::Ordering;
 use std::time::{Duration, Instant};
 
 use raft::eraftpb::Message;
+use urd_base::coverage::RarePath;
 use urd_base::ids::{MemberId, Term};
 use urd_wal::disk::Disk;
 
@@ -181,6 +182,7 @@ impl Suspicion {
         search.wait_for_turn(now + search.election);
         // If two members ask at once, each grants the other's request. Exactly one of them withdraws.
         if log == Ordering::Greater || search.earlier.contains(&MemberId(request.from)) {
+            RarePath::WithdrawnCampaign.mark();
             driver.withdraw();
         }
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use urd_base::coverage::RarePath;
 use urd_base::limits;
 use urd_engine::{AllowedJobs, JobKind, JobResult};
 use urd_store::{EngineStatistics, storage};
@@ -82,6 +83,7 @@ impl<D: Disk> Upkeep<D> {
             };
             let Some(job) = driver.next_job(wanted) else {
                 let waits_for_watchers = pending != compacted;
+                RarePath::CompactionWaitsForWatchers.mark_if(waits_for_watchers);
                 return if waits_for_watchers { Some(now + WATCHERS_PATIENCE) } else { None };
             };
             let disk = self.disk.clone();
@@ -151,10 +153,12 @@ impl<D: Disk> Upkeep<D> {
                 if kind == JobKind::Checkpoint {
                     // The first failure has released the reserve, so another attempt follows at once.
                     let is_first = !self.space.is_checkpoint_full();
+                    RarePath::CheckpointOnFullDisk.mark();
                     self.space.record_checkpoint(Some(&full));
                     self.checkpoints.failed(now, is_first);
                 } else {
                     tracing::warn!("no space for a merge of files, trying again later: {full}");
+                    RarePath::MergeOnFullDisk.mark();
                     self.merges_from = Some(now + limits::CHECKPOINT_RETRY);
                 }
                 self.defragmentation.end(world, driver, DefragmentationStatus::DiskFull);

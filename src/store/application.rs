@@ -6,6 +6,7 @@
 
 use std::task::{Poll, ready};
 
+use urd_base::coverage::RarePath;
 use urd_base::ids::Index;
 
 use super::apply::{Applier, RequestProgress};
@@ -41,6 +42,7 @@ impl EntryProgress {
         for (command, caller) in batch.requests().skip(self.outcomes.len()) {
             applier.look_up(batch, self.outcomes.len());
             if *work == 0 {
+                RarePath::PausedBetweenRequests.mark();
                 return Poll::Pending;
             }
             let outcome = ready!(applier.apply(command, caller, &mut self.progress, work));

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use urd_base::coverage::RarePath;
 use urd_engine::{CountProgress, EngineReader};
 
 use super::change_id::ChangeId;
@@ -91,6 +92,7 @@ impl Counter {
     /// Prepares to count the keys that the range `bounds` had at an older revision, just after the change `until`.
     pub(super) fn old(recent: &Arc<RecentCounts>, bounds: &KeyBounds, until: ChangeId) -> Self {
         let larger = recent.find(bounds, until);
+        RarePath::CountFromCache.mark_if(larger.is_some());
         let recent = Arc::clone(recent);
         let old = OldCount {
             recent,

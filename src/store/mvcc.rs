@@ -9,6 +9,7 @@
 use std::ops::ControlFlow;
 use std::task::Poll;
 
+use urd_base::coverage::RarePath;
 use urd_base::error::Rejected;
 use urd_base::ids::{LeaseId, Revision};
 use urd_engine::{Engine, EngineReader, InsertionPoint};
@@ -165,6 +166,7 @@ impl<'a> KeyWriter<'a> {
         self.delete_rounds(work, |engine, victims, work| {
             for user_key in lease::attached(engine, id, &[]) {
                 if *work == 0 && !victims.is_empty() {
+                    RarePath::PausedRevocation.mark();
                     return Poll::Pending;
                 }
                 let units = newest(engine, user_key).map(|live| victims.push(&live));
@@ -188,6 +190,7 @@ impl<'a> KeyWriter<'a> {
             self.delete_all(&victims);
             spend(work, given - left);
             if progress.is_ready() || *work == 0 {
+                RarePath::PausedDeletion.mark_if(progress.is_pending());
                 return progress;
             }
         }

@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 use std::task::{Poll, ready};
 
 use bytes::Bytes;
+use urd_base::coverage::RarePath;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_engine::EngineReader;
@@ -202,6 +203,7 @@ impl TxnProgress {
             && let Some(op) = chosen(request, *succeeded).get(responses.len())
         {
             if *work == 0 {
+                RarePath::PausedTransaction.mark();
                 return Poll::Pending;
             }
             let response = match &op.request {

@@ -6,6 +6,7 @@
 //! | the APIs v2 and v3 do not know each other | each can be read alone |
 //! | `engine` and `store` name no clock, socket, randomness or hash map | all members must have the same data |
 //! | `unsafe` only in a few files | these files can be reviewed again |
+//! | each coverage mark stands in the crate under which it is listed | the simulator counts the path that is meant |
 //! | no tests in programs with `test = false` | they would not run |
 //! | files and functions are short, and structs have few fields | large ones do several things |
 //! | statements are plain | a reader need not count positions, or look for a hidden condition |
@@ -102,6 +103,38 @@ fn pages_are_plain() {
         }
     }
     assert!(complaints.is_empty(), "{}", complaints.join("\n"));
+}
+
+#[test]
+fn each_coverage_mark_stands_once_in_its_crate() {
+    let mut sources = Vec::new();
+    for path in
+        [files_below(Path::new("src"), ".rs"), files_below(Path::new("wal"), ".rs")].concat()
+    {
+        let text = read(&path);
+        if text.contains("RarePath::") {
+            let lines = Source::parse(&path, &text).product_lines();
+            sources.push((path, text.lines().take(lines).collect::<String>()));
+        }
+    }
+    let list = read("src/base/coverage.rs");
+    let (_, list) = list.split_once("\nrare_paths! {\n").expect("the list begins");
+    let mut folder = "";
+    let mut marks = 0;
+    for line in list.lines().take_while(|line| *line != "}").map(str::trim) {
+        if let Some((name, _)) = line.split_once(": ") {
+            let call = format!("RarePath::{name}.mark");
+            let places =
+                sources.iter().flat_map(|(path, text)| text.matches(&call).map(move |_| path));
+            let places: Vec<&String> = places.collect();
+            let is_right = matches!(places[..], [path] if Path::new(path).starts_with(folder));
+            assert!(is_right, "{name} must stand once in {folder}, and stands in {places:?}");
+            marks += 1;
+        } else {
+            folder = line.trim_matches(['"', ' ', '{']);
+        }
+    }
+    assert!(marks > 20, "only {marks} marks found");
 }
 
 #[test]

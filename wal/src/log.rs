@@ -20,6 +20,8 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::rc::Rc;
 
+use urd_base::coverage::RarePath;
+
 use self::space::SpaceWaiters;
 use crate::disk::{Disk, File};
 use crate::error::{AppendError, CloseError, FileError, OpenError, WriteError};
@@ -439,6 +441,7 @@ impl<D: Disk> Log<D> {
     /// (`FORMAT.md`, scenario 12).
     pub fn restart(&mut self, index: u64) {
         self.index.restart(index);
+        RarePath::LogRestart.mark();
         self.restart_pending = true;
     }
 
@@ -573,6 +576,7 @@ impl<D: Disk> Log<D> {
             self.index.first(),
             self.index.last(),
         );
+        RarePath::ReplacedEntries.mark_if(first.index <= self.index.last());
         let consecutive = entries.windows(2).all(|pair| pair[1].index == pair[0].index + 1);
         assert!(consecutive, "invariant: the entries of an append are consecutive");
     }
@@ -597,6 +601,8 @@ impl<D: Disk> Log<D> {
             return Ok(Target::Tail);
         }
         self.files.is_awaited.set(true);
+        RarePath::LogFull.mark_if(self.files.full);
+        RarePath::SegmentNotReady.mark_if(!self.files.full);
         Err(if self.files.full { AppendError::Full } else { AppendError::NotReady })
     }
 

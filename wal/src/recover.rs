@@ -20,6 +20,7 @@
 //! The bytes are untrusted: no slice is indexed here.
 #![deny(clippy::indexing_slicing)]
 
+use urd_base::coverage::RarePath;
 use urd_base::limits::NUMBER_MAX;
 
 use crate::disk::{DirectoryEntry, Disk, File, ReadDisk};
@@ -363,6 +364,8 @@ pub(crate) async fn examine<D: ReadDisk>(
         RecoveryVerdict::Continue | RecoveryVerdict::End => {}
         RecoveryVerdict::Cut => {
             let Damage { file, offset, found, .. } = damage(disk, &scan, None);
+            RarePath::TornTail.mark_if(case.place == RunEnd::Torn);
+            RarePath::WriteAfterLostWrite.mark_if(case.later == Later::Within);
             let why = case.row().why;
             warnings.push(format!("{file}: cut at offset {offset}: found {found}: {why}"));
         }
@@ -371,7 +374,10 @@ pub(crate) async fn examine<D: ReadDisk>(
         {
             warnings.push(copy_warning(disk, &scan));
         }
-        RecoveryVerdict::Damaged => return Err(damage(disk, &scan, marker).into()),
+        RecoveryVerdict::Damaged => {
+            RarePath::DamagedLog.mark();
+            return Err(damage(disk, &scan, marker).into());
+        }
         RecoveryVerdict::Contradiction | RecoveryVerdict::Impossible => {
             return Err(damage(disk, &scan, None).into());
         }
@@ -419,6 +425,7 @@ pub(crate) fn check_end<D: ReadDisk>(
     if scan.end() >= known {
         return Ok(());
     }
+    RarePath::LostLogEnd.mark();
     let file = disk.path(&segment::segment_name(known.segment));
     Err(LostEnd { file, known, found: scan.end(), last: scan.index.last() })
 }

@@ -29,6 +29,8 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
+use urd_base::coverage::RarePath;
+
 use crate::disk::{Disk, File};
 use crate::error::{FileError, failed};
 use crate::format::{self, SegmentHeader, SegmentId};
@@ -141,6 +143,7 @@ async fn removing_on_error<T>(
 ) -> Step<T> {
     let result = step.await;
     if result.is_err() {
+        RarePath::FailedSegment.mark();
         disk.remove(name).await.ok();
         disk.remove(&segment_name(id)).await.ok();
     }
@@ -321,6 +324,7 @@ impl<D: Disk> PrepareSegment<D> {
         match next {
             NextSegment::Planned(header) => {
                 if let Some(spare) = self.spares.pop() {
+                    RarePath::ReusedSegment.mark();
                     let name = spare_name(spare);
                     let begun = begin(disk, &name, header);
                     return removing_on_error(disk, header.id, &name, begun)

@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use urd_base::coverage::RarePath;
+
 use super::segment::{SLOT_BYTES, cost};
 use super::{DeadRecords, History, HistoryPart};
 use crate::blob::Checked;
@@ -47,6 +49,7 @@ impl Compaction {
     pub(crate) fn run(&self) -> Checked<CompactionResult> {
         let history = &self.history;
         let target = self.end()?;
+        RarePath::CompactionCutShort.mark_if(target < self.target);
         let dead = vec![None; history.sealed.len()];
         let mut compacted = CompactionResult {
             dead,
@@ -80,6 +83,7 @@ impl Compaction {
                     replaced.push((previous, change.key.len()));
                 }
                 if replaced.len() == self.changes_max {
+                    RarePath::CompactionInParts.mark();
                     compacted.mark_all(history, &mut replaced)?;
                 }
             }

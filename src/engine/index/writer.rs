@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use urd_base::coverage::RarePath;
+
 use super::Index;
 use crate::blob::Blob;
 use crate::change::ChangeId;
@@ -46,6 +48,7 @@ impl MemoryMerges {
     /// Reserves the current runs of `index` for a checkpoint: drops their unfinished merges, and starts no new ones.
     pub(crate) fn freeze(&mut self, index: &Index) {
         debug_assert!(index.slots.is_empty(), "invariant: a checkpoint leaves out no entry");
+        RarePath::MergeDropped.mark_if(!self.merges.is_empty());
         *self = Self { merges: Vec::new(), frozen: index.runs.last().cloned() };
     }
 
@@ -90,6 +93,7 @@ impl Index {
         merges.merges.retain_mut(|(merge, out)| {
             let is_complete = insist(merge.step(budget, out));
             if is_complete {
+                RarePath::MergeInSteps.mark();
                 self.replace(&merge.inputs, in_memory(std::mem::take(out)));
             }
             !is_complete

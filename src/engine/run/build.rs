@@ -1,5 +1,7 @@
 //! Builds a run from sorted entries. The same entries give the same bytes.
 
+use urd_base::coverage::RarePath;
+
 use super::filter::{self, KeyHash};
 use super::node::{BRANCH_BYTES, NodeBuilder, common_bytes};
 use super::{Child, Footer, IndexEntry};
@@ -122,6 +124,7 @@ impl RunBuilder {
         self.footer.end += own.node.bytes() as u64;
         own.node.finish(level > 0, out);
         if parent.node.bytes() >= BRANCH_BYTES && parent.node.len() >= 2 {
+            RarePath::FullBranch.mark();
             self.end_node(level + 1, out);
         }
     }
@@ -135,6 +138,7 @@ impl RunBuilder {
                 self.footer.root =
                     ByteReader(node.entry(0).payload).u64().expect("it was encoded here");
                 self.footer.height = level as u64 - 1;
+                RarePath::TallRun.mark_if(self.footer.height >= 3);
                 break;
             }
             if node.len() > 0 {

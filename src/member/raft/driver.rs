@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use raft::RawNode;
 use raft::eraftpb::Message;
+use urd_base::coverage::RarePath;
 use urd_wal::disk::Disk;
 use urd_wal::{CloseError, CompletedWrite, Log, LogEntries, Recovered};
 
@@ -134,6 +135,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         if !replay::follows(&entries, &store)? {
             // The member crashed just after it installed a snapshot, so its log is older than its store. Restart the log after
             // the snapshot's index. The next log write makes that restart durable.
+            RarePath::LogOlderThanSnapshot.mark_if(recovered.last > 0);
             log.restart(checkpoint.0);
         }
         let entries = log.entries();

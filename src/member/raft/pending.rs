@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use urd_base::coverage::RarePath;
 use urd_base::error::Unavailable;
 use urd_base::ids::{MemberId, Term};
 
@@ -150,6 +151,7 @@ impl<P> PendingProposals<P> {
             && first.get().term < term
         {
             let Waiting { is_bound, proposal, .. } = first.remove();
+            RarePath::UnknownOutcome.mark_if(!is_bound);
             match is_bound {
                 true => former.not_applied.push(proposal),
                 false => former.unknown.push((Unavailable::LeaderFailed, proposal)),

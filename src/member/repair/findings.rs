@@ -1,6 +1,7 @@
 //! Finds out which of a member's files are damaged.
 
 use raft::eraftpb::HardState;
+use urd_base::coverage::RarePath;
 use urd_base::ids::{Index, Term};
 use urd_engine::{EngineError, StoreSalvage};
 use urd_store::storage;
@@ -120,6 +121,7 @@ pub(super) async fn examine<D: Disk>(
     if Marker::find(&files.store).await? == Some(Marker::Replace) {
         let damage =
             "this member's data are marked to be replaced (the file repair.replace)".to_owned();
+        RarePath::RepairResumed.mark();
         let store = Err(damage.clone());
         let log = LogState::Lost { damage };
         return Ok((Findings { store, log, lost_revision: None }, Pieces::default()));

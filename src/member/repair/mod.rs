@@ -32,6 +32,7 @@ mod serving;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use urd_base::coverage::RarePath;
 use urd_engine::{EngineError, Replacements};
 use urd_wal::disk::Disk;
 
@@ -150,6 +151,7 @@ impl<D: Disk> Repair<D> {
             if !found.is_some_and(|payload| tail.prepend(payload)) {
                 return;
             }
+            RarePath::RepairByEntries.mark();
         }
     }
 
@@ -173,7 +175,9 @@ impl<D: Disk> Repair<D> {
                 continue;
             };
             self.replace_store(incoming).await?;
+            RarePath::RepairBySnapshot.mark_if(wanted != WantedPiece::FreshSnapshot);
             if wanted == WantedPiece::FreshSnapshot {
+                RarePath::RepairByFreshSnapshot.mark();
                 self.findings.log = LogState::Renewed;
             }
             return Ok(true);
@@ -200,10 +204,12 @@ impl<D: Disk> Repair<D> {
                     self.findings.lost_revision = Some(id.revision);
                     return Ok(());
                 };
+                RarePath::RepairByRecords.mark();
                 self.replacements.insert(*id, record.into());
             }
         }
         self.findings.lost_revision = None;
+        RarePath::RepairByRebuild.mark();
         tracing::info!(
             records_of_peers = missing.len(),
             "building the store anew from its history"

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use raft::eraftpb::Entry;
+use urd_base::coverage::RarePath;
 use urd_base::ids::{Index, MemberId, Term};
 use urd_store::CommandOutcome;
 use urd_store::members::Members;
@@ -168,6 +169,7 @@ impl ApplyQueue {
             usize::MAX
         } else {
             self.first = Some(prepared);
+            RarePath::LongEntryWaits.mark();
             self.work = 0;
             return Ok(Poll::Pending);
         };
@@ -210,6 +212,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let entries: Vec<Entry> =
             indexes.map_while(|index| self.node.raw.store().get(Index(index)).cloned()).collect();
         let has_entries = !entries.is_empty();
+        RarePath::AppliedAheadOfDisk.mark_if(has_entries);
         self.queue.extend(entries, applied);
         has_entries
     }
@@ -283,6 +286,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             return Ok(());
         }
         if self.members().get(MemberId(self.node.raw.raft.id)).is_none() {
+            RarePath::OwnRemoval.mark();
             self.node.stage = MembershipStage::Removed(self.applied());
             output.unknown_outcomes.extend(self.pending.fail_all());
             output.failed_reads.extend(self.reads.take_unconfirmed());

@@ -2,6 +2,7 @@
 
 use raft::eraftpb::ConfState;
 use raft::{Progress, StateRole};
+use urd_base::coverage::RarePath;
 use urd_base::ids::{Index, MemberId, Term};
 use urd_store::Store;
 
@@ -58,6 +59,7 @@ impl Removal {
             return false;
         }
         if let Some(successor) = successor {
+            RarePath::TransferBeforeRemoval.mark();
             self.transferred_in = node.term();
             node.raw.transfer_leader(successor.0);
         }

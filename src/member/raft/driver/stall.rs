@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use raft::eraftpb::Entry;
 use raft::{Progress, StateRole};
+use urd_base::coverage::RarePath;
 use urd_base::ids::{Index, MemberId};
 use urd_wal::WriteNumber;
 use urd_wal::disk::Disk;
@@ -138,6 +139,7 @@ impl Disks {
         *ticks += 1;
         if stuck_at.is_none() && 2 * *ticks >= node.raw.raft.election_timeout() as u64 {
             *stuck_at = Some(node.last_index());
+            RarePath::StuckDisk.mark();
             test_other_disks(node, writer);
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
+use urd_base::coverage::RarePath;
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::limits;
 use urd_wal::disk::Disk;
@@ -172,6 +173,7 @@ impl<D: Disk> LogWriter<D> {
 
     /// Holds back a raft message until the log write `write`, which must be in flight, is durable.
     pub(super) fn hold(&mut self, write: WriteNumber, message: Message) {
+        RarePath::HeldMessage.mark();
         let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
         assert!(
             !is_snapshot,

@@ -20,7 +20,7 @@
 //! where rare decisions of the product become frequent. A report counts both.
 //!
 //! Most seeds shrink the thresholds of engine and member, and some have a load of hundreds of keys ([`Scale`]). So little data
-//! reach the code that only large stores reach in production.
+//! reach the code that only large stores reach in production. A report counts the marked rare paths ([`PathCoverage`]).
 //!
 //! The simulator leaves out connections (except for their frames and refusals) and the shards' sockets; `torture` has those.
 //! Disks do not write durable data to a wrong place.
@@ -31,6 +31,7 @@ pub mod bucket;
 mod calls;
 mod clients;
 mod cluster;
+mod coverage;
 mod damage;
 pub mod disasters;
 mod faults;
@@ -54,6 +55,7 @@ mod versions;
 mod watchers;
 mod world;
 
+pub use self::coverage::{PathCount, PathCoverage};
 pub use self::faults::{Fault, FaultCounts};
 pub use self::report::{SimulationFailure, SimulationReport};
 pub use self::scale::{LoadShape, Scale};
@@ -65,6 +67,8 @@ pub use self::sites::Site;
 /// # Errors
 /// The first violation.
 pub fn run(settings: Settings) -> Result<SimulationReport, Box<SimulationFailure>> {
+    // Forget the paths of an earlier run that has failed.
+    PathCoverage::take();
     let mut cluster = cluster::SimulatedCluster::new(settings);
     cluster.run().map_err(|violation| Box::new(cluster.failure(violation)))
 }

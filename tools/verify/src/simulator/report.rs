@@ -5,6 +5,7 @@ use std::ops::AddAssign;
 
 use urd_proto::mvccpb::Event;
 
+use super::coverage::PathCoverage;
 use super::faults::FaultCounts;
 use super::settings::Time;
 use super::sites;
@@ -31,6 +32,8 @@ pub struct SimulationReport {
     pub faults: FaultCounts,
     /// How often each site acted.
     pub sites: sites::SiteCounts,
+    /// How often the product took each rare path.
+    pub paths: PathCoverage,
     /// Requests refused because of the quota, alarms that members raised, and how often all alarms were disarmed afterwards.
     pub space: [u64; 3],
     /// Messages lost, duplicated and delayed.
@@ -60,6 +63,7 @@ impl AddAssign<&SimulationReport> for SimulationReport {
         for (site, count) in &other.sites {
             *self.sites.entry(*site).or_default() += count;
         }
+        self.paths += &other.paths;
         for (sum, count) in self.space.iter_mut().zip(other.space) {
             *sum += count;
         }

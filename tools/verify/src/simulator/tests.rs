@@ -2,6 +2,8 @@
 
 use std::panic::catch_unwind;
 
+use urd_base::coverage::RarePath;
+
 use super::settings::SECOND;
 use super::{Canary, Fault, Scale, Settings, run, scenarios};
 
@@ -92,6 +94,22 @@ fn members_have_another_leader_soon_after_an_outage() {
             let outages = report.faults[&Fault::Outage];
             assert!(outages > 1 && report.leaders <= outages + 2, "{name}: {report:?}");
         }
+    }
+}
+
+#[test]
+fn small_sizes_and_a_load_reach_the_paths_of_large_stores() {
+    let scenario = scenarios::Scenario::find("a-store-outgrows-small-sizes").expect("it is there");
+    let mut sum = super::SimulationReport::default();
+    (0..2).for_each(|seed| sum += &run(scenario.settings(seed)).expect("nothing is violated"));
+    for path in [
+        RarePath::MergeInSteps,
+        RarePath::TallRun,
+        RarePath::CompactionCutShort,
+        RarePath::SplitFlush,
+        RarePath::Rewrite,
+    ] {
+        assert!(sum.paths.count(path).runs > 0, "no {path:?} in {:?}", sum.paths);
     }
 }
 

@@ -17,9 +17,16 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use urd_verify::simulator::disasters::Bug;
 use urd_verify::simulator::scenarios::{self, Scenario};
-use urd_verify::simulator::{Canary, Settings, SimulationFailure, SimulationReport, run};
+use urd_verify::simulator::{
+    Canary, PathCount, Settings, SimulationFailure, SimulationReport, run,
+};
 
 use self::seed::SEED;
+
+/// From so many seeds on, a run must take each rare path.
+const SEEDS_FOR_ALL_PATHS: u64 = 1000;
+/// Number of rare paths that are printed, unless more were missed.
+const PATHS_PRINTED: usize = 12;
 
 /// Runs simulated clusters with faults, and judges what their clients and watchers saw.
 ///
@@ -186,6 +193,12 @@ fn run_clusters(arguments: &Arguments, plan: Plan) -> ExitCode {
         (None, Some(canary)) => println!("{canary:?} was not found"),
         (None, None) => println!("nothing was violated"),
     }
+    let missed = report.paths.missed();
+    let is_plain = matches!(plan, Plan::Drawn(None));
+    if is_plain && seeds >= SEEDS_FOR_ALL_PATHS && !missed.is_empty() {
+        println!("but {seeds} seeds have missed rare paths: {missed:?}");
+        return ExitCode::FAILURE;
+    }
     if found.is_some() == arguments.canary.is_some() {
         ExitCode::SUCCESS
     } else {
@@ -257,6 +270,12 @@ fn print(seeds: u64, report: &SimulationReport, took: Duration) {
     println!("done at sites:");
     for (site, count) in &report.sites {
         println!("{count:>9} {site:?}");
+    }
+    println!("rare paths that the fewest seeds took (seeds, times):");
+    let printed = PATHS_PRINTED.max(report.paths.missed().len());
+    for path in report.paths.rarest_first().into_iter().take(printed) {
+        let PathCount { runs, times } = report.paths.count(path);
+        println!("{runs:>9} {times:>9} {path:?}: {}", path.sentence());
     }
 }
 

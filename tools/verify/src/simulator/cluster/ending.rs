@@ -6,7 +6,7 @@ use urd_base::ids::{Index, Revision};
 use urd_proto::etcdserverpb::AlarmType;
 
 use super::super::settings::{MILLISECOND, SECOND, Time};
-use super::super::{SimulationFailure, SimulationReport, member::Loss, v2};
+use super::super::{PathCoverage, SimulationFailure, SimulationReport, member::Loss, v2};
 use super::SimulatedCluster;
 use crate::checkers::history::EventTimeline;
 use crate::checkers::{linearizability, watching};
@@ -198,6 +198,7 @@ impl SimulatedCluster {
             events_watched,
             faults: self.counts.clone(),
             sites: self.sites.counts(),
+            paths: PathCoverage::take(),
             space: [self.clients.refused_for_space, self.operator.alarms, self.operator.made],
             messages: [lost, doubled, late],
             starts: self.starts,
