@@ -47,7 +47,6 @@ rare_paths! {
         MergeDropped: "A checkpoint drops an unfinished merge in memory.",
         FullBranch: "A branch of a run is full, and the next one begins.",
         TallRun: "A run has three levels of branches.",
-        SkippedDeletions: "A scan skips many deleted keys by counting.",
         CompactionCutShort: "A compaction job ends before the requested revision.",
         CompactionInParts: "A compaction job marks its replaced versions in several parts.",
         SplitFlush: "A checkpoint writes the history to several files.",

@@ -2,8 +2,6 @@
 
 use std::cmp::Ordering;
 
-use urd_base::coverage::RarePath;
-
 use super::Index;
 use crate::change::ChangeId;
 use crate::run::{IndexEntry, Run, RunCursor};
@@ -108,7 +106,6 @@ impl<'a> KeyCursor<'a> {
                 && let Some(last) = self.last_run.and_then(|run| self.index.last_dead(run, key))
                 && last > key
             {
-                RarePath::SkippedDeletions.mark();
                 self.seek(last);
             }
         }

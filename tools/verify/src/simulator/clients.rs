@@ -16,8 +16,9 @@ use urd_store::CommandResponse as Applied;
 use urd_store::command::Command;
 
 use super::calls::{CallId, ClientCall, ClientReply};
-use super::load::BackgroundLoad;
+use super::load::{self, BackgroundLoad};
 use super::settings::{SECOND, Settings, Time};
+use super::violation::{ClusterChecker, ClusterViolation};
 use crate::checkers::history::{ClientOperation, ClientOutcome, ClientRequest, ClientResponse};
 
 /// The client number of the operator, who frees space when the quota is used up.
@@ -133,10 +134,10 @@ impl Clients {
         self.load.as_mut()?.next_request(self.newest)
     }
 
-    /// The operator deletes all keys.
+    /// The operator deletes all keys, also those of the load.
     pub(super) fn delete_all(&mut self, now: Time) -> (CallId, ClientCall) {
         let key = ALL.0.into();
-        let range_end = ALL.1.into();
+        let range_end = load::KEYS_END.into();
         let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
         self.operate(OPERATOR, ClientRequest::DeleteRange(delete), now)
     }
@@ -177,7 +178,7 @@ impl Clients {
         id: CallId,
         now: Time,
         reply: Option<ClientReply>,
-    ) -> Result<Option<CallEnd>, String> {
+    ) -> Result<Option<CallEnd>, ClusterViolation> {
         let Some(UnderWay { client, begun, what }) = self.under_way.remove(&id) else {
             return Ok(None);
         };
@@ -185,15 +186,15 @@ impl Clients {
         match what {
             What::KeepAlive(lease) => {
                 if let Some(ClientReply::KeptAlive(Some(_))) = reply {
-                    self.record_renewal(lease, begun)?;
+                    ClusterChecker::Leases.check(self.record_renewal(lease, begun))?;
                 }
             }
             What::Operation(request) => {
-                let answer = answer_of(reply)?;
+                let answer = ClusterChecker::Responses.check(answer_of(reply))?;
                 if let (ClientOutcome::Done(_), ClientRequest::LeaseGrant(grant)) =
                     (&answer, &request)
                 {
-                    self.record_renewal(grant.id, begun)?;
+                    ClusterChecker::Leases.check(self.record_renewal(grant.id, begun))?;
                 }
                 if answer.is_refused_for_space() {
                     self.refused_for_space += 1;

@@ -39,6 +39,7 @@ use super::shards::ShardResults;
 use super::sites::{Site, Sites};
 use super::truth::ObservedHistory;
 use super::versions::ProgramVersions;
+use super::violation::{ClusterChecker, ClusterViolation};
 use super::watchers::Watchers;
 use super::world::{Effects, SentSnapshot};
 
@@ -137,7 +138,7 @@ impl SimulatedCluster {
     }
 
     /// Runs all events until `end`.
-    pub(super) fn run_until(&mut self, end: Time) -> Result<(), String> {
+    pub(super) fn run_until(&mut self, end: Time) -> Result<(), ClusterViolation> {
         while let Some(((time, _), event)) = self.events.pop_first() {
             if time > end {
                 self.at(time, event);
@@ -151,7 +152,7 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    fn happen(&mut self, event: ScheduledEvent) -> Result<(), String> {
+    fn happen(&mut self, event: ScheduledEvent) -> Result<(), ClusterViolation> {
         match event {
             ScheduledEvent::Tick { member, life } => self.tick(member, life),
             ScheduledEvent::Message { message, program, state } => {
@@ -200,7 +201,7 @@ impl SimulatedCluster {
         self.members.get(&member).map(|it| it.paused_until).filter(|until| *until > self.now)
     }
 
-    fn tick(&mut self, id: u64, life: u64) -> Result<(), String> {
+    fn tick(&mut self, id: u64, life: u64) -> Result<(), ClusterViolation> {
         if !self.is_up(id, life) {
             return Ok(());
         }
@@ -229,7 +230,7 @@ impl SimulatedCluster {
     }
 
     /// Runs a pass of a process, and carries out its effects.
-    fn work(&mut self, id: u64) -> Result<(), String> {
+    fn work(&mut self, id: u64) -> Result<(), ClusterViolation> {
         let life = self.members.get(&id).map_or(0, |member| member.life);
         if let Some(until) = self.hangs_until(id) {
             self.at(until, ScheduledEvent::Pass { member: id, life });
@@ -240,17 +241,19 @@ impl SimulatedCluster {
         let mut rng = self.rng.fork();
         let Some(process) = self.process(id) else { return Ok(()) };
         let passed = process.pass(&mut rng);
-        if process.leads() {
+        if process.driver().node().leader() == Some(MemberId(id)) {
             let term = process.driver().node().term().0;
-            self.truth.observe_leader(term, id)?;
+            let serves = process.leads();
+            ClusterChecker::OneLeader.check(self.truth.observe_leader(term, id, serves))?;
         }
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let clock = member.clock(origin, now);
         let Some(process) = &mut member.process else { return Ok(()) };
-        self.watchers.open_and_read(id, life, process, now, &mut self.rng)?;
+        let read = self.watchers.open_and_read(id, life, process, now, &mut self.rng);
+        ClusterChecker::Protocol.check(read)?;
         let entries = process.take_entries();
         let (effects, results) = process.take_effects();
-        self.judge_access(id, entries, &effects, &results)?;
+        ClusterChecker::Permissions.check(self.judge_access(id, entries, &effects, &results))?;
         self.carry_out(id, effects)?;
         self.schedule_results(results);
         match passed {
@@ -298,11 +301,11 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    fn carry_out(&mut self, id: u64, effects: Effects) -> Result<(), String> {
+    fn carry_out(&mut self, id: u64, effects: Effects) -> Result<(), ClusterViolation> {
         let Effects { messages, snapshots, calls, replies, jobs, verdicts, leases, views } =
             effects;
         for view in views {
-            self.truth.observe(id, &view)?;
+            ClusterChecker::EqualData.check(self.truth.observe(id, &view))?;
         }
         let votes = |message: &Message| {
             message.get_msg_type() == MessageType::MsgRequestVoteResponse && !message.reject
@@ -339,7 +342,7 @@ impl SimulatedCluster {
         }
         for change in leases {
             if let LeaseChange::Revoked { id, expired: true } = change {
-                self.clients.record_expiry(id.0, self.now)?;
+                ClusterChecker::Leases.check(self.clients.record_expiry(id.0, self.now))?;
             }
         }
         if dies && !self.is_calm {
@@ -399,7 +402,11 @@ impl SimulatedCluster {
     }
 
     /// Changes a process, if it runs, and runs a pass of it.
-    fn change(&mut self, id: u64, change: impl FnOnce(&mut Process)) -> Result<(), String> {
+    fn change(
+        &mut self,
+        id: u64,
+        change: impl FnOnce(&mut Process),
+    ) -> Result<(), ClusterViolation> {
         let Some(process) = self.process(id) else { return Ok(()) };
         change(process);
         self.work(id)
@@ -410,7 +417,7 @@ impl SimulatedCluster {
         message: Message,
         program: ProgramVersions,
         state: Option<View>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ClusterViolation> {
         let from = message.from;
         let to = message.to;
         if let Some(until) = self.hangs_until(to) {
@@ -443,7 +450,7 @@ impl SimulatedCluster {
             self.drop_message(&message);
             return Ok(());
         }
-        let message = network::cross(&message, is_bytewise)?;
+        let message = ClusterChecker::Protocol.check(network::cross(&message, is_bytewise))?;
         let stepped = match state {
             Some(state) => {
                 process.receive(message, &state);
@@ -473,7 +480,7 @@ impl SimulatedCluster {
         sent: SentSnapshot,
         to: u64,
         is_installed: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), ClusterViolation> {
         let to = MemberId(to);
         let index = sent.index;
         let event = PeerEvent::SnapshotSent { to, index, is_installed };
@@ -481,7 +488,7 @@ impl SimulatedCluster {
     }
 
     /// Starts a job.
-    fn begin(&mut self, id: u64, job: SimulatedJob) -> Result<(), String> {
+    fn begin(&mut self, id: u64, job: SimulatedJob) -> Result<(), ClusterViolation> {
         self.jobs += 1;
         let number = self.jobs;
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
@@ -490,7 +497,7 @@ impl SimulatedCluster {
         self.poll(id, life, number)
     }
 
-    fn disk(&mut self, id: u64, life: u64, number: u64) -> Result<(), String> {
+    fn disk(&mut self, id: u64, life: u64, number: u64) -> Result<(), ClusterViolation> {
         if !self.is_up(id, life) {
             return Ok(());
         }
@@ -501,7 +508,7 @@ impl SimulatedCluster {
         self.poll(id, life, number)
     }
 
-    fn poll(&mut self, id: u64, life: u64, number: u64) -> Result<(), String> {
+    fn poll(&mut self, id: u64, life: u64, number: u64) -> Result<(), ClusterViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let (factor, until) = member.slow;
         let factor = if until > self.now { factor } else { 1 };
@@ -539,7 +546,7 @@ impl SimulatedCluster {
     }
 
     /// A process has ended.
-    fn end(&mut self, id: u64, end: ProcessEnd) -> Result<(), String> {
+    fn end(&mut self, id: u64, end: ProcessEnd) -> Result<(), ClusterViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         match end {
             ProcessEnd::Disk(_) if member.disk.crashed() => {
@@ -553,7 +560,9 @@ impl SimulatedCluster {
                 Ok(())
             }
             // The server repairs itself then. The planted bug has to show in the data.
-            ProcessEnd::Fatal(_) if self.settings.canary == Some(Canary::VoteTooEarly) => {
+            ProcessEnd::Fatal(_)
+                if !self.is_calm && self.settings.canary.is_some_and(Canary::splits_logs) =>
+            {
                 self.lose(id, Loss::Kill);
                 Ok(())
             }
@@ -564,7 +573,9 @@ impl SimulatedCluster {
             ProcessEnd::Stopped => {
                 let unreported = member.process.as_ref().map(Process::unreported);
                 let is_closed = match member.close() {
-                    Err(reason) if !member.is_disk_bad => return Err(reason),
+                    Err(reason) if !member.is_disk_bad => {
+                        return Err(ClusterChecker::Process.violation(reason));
+                    }
                     closed => closed.unwrap_or(true),
                 };
                 self.break_transfers(id, unreported);
@@ -577,12 +588,12 @@ impl SimulatedCluster {
                 Ok(())
             }
             ProcessEnd::Disk(reason) | ProcessEnd::Fatal(reason) => {
-                Err(format!("member {id} ends: {reason}"))
+                Err(ClusterChecker::Process.violation(format!("member {id} ends: {reason}")))
             }
         }
     }
 
-    fn start(&mut self, id: u64) -> Result<(), String> {
+    fn start(&mut self, id: u64) -> Result<(), ClusterViolation> {
         let processes = self.members.values().filter_map(|member| member.process.as_ref());
         let is_raised = processes.into_iter().any(|it| it.program().requires > FIRST);
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
@@ -614,7 +625,10 @@ impl SimulatedCluster {
                 self.lose(id, Loss::Kill);
                 Ok(())
             }
-            StartResult::Refused(reason) => Err(format!("member {id} does not start: {reason}")),
+            StartResult::Refused(reason) => {
+                Err(ClusterChecker::Process
+                    .violation(format!("member {id} does not start: {reason}")))
+            }
         }
     }
 
@@ -673,7 +687,12 @@ impl SimulatedCluster {
         self.after(self.settings.patience, ScheduledEvent::Reply { call, reply: None });
     }
 
-    fn call(&mut self, member: u64, call: CallId, what: ClientCall) -> Result<(), String> {
+    fn call(
+        &mut self,
+        member: u64,
+        call: CallId,
+        what: ClientCall,
+    ) -> Result<(), ClusterViolation> {
         if let Some(until) = self.hangs_until(member) {
             self.at(until, ScheduledEvent::Call { member, call, what });
             return Ok(());
@@ -689,7 +708,11 @@ impl SimulatedCluster {
         }
     }
 
-    fn end_call(&mut self, call: CallId, reply: Option<ClientReply>) -> Result<(), String> {
+    fn end_call(
+        &mut self,
+        call: CallId,
+        reply: Option<ClientReply>,
+    ) -> Result<(), ClusterViolation> {
         match self.clients.end_call(call, self.now, reply)? {
             Some(CallEnd { client: OPERATOR, is_done }) => self.operator.end_call(call, is_done),
             Some(CallEnd { client, .. }) => {
@@ -701,7 +724,7 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    fn administer(&mut self) -> Result<(), String> {
+    fn administer(&mut self) -> Result<(), ClusterViolation> {
         self.admin.step(&mut self.members, self.now, self.settings.patience, &mut self.rng);
         // An added member is set up as soon as a member knows of it.
         let processes = self.members.values().filter_map(|member| member.process.as_ref());

@@ -12,6 +12,8 @@ use urd_proto::etcdserverpb::{
 use super::scale::LoadShape;
 use crate::checkers::history::ClientRequest;
 
+/// All keys of the load are below this one.
+pub(super) const KEYS_END: &str = "n";
 /// Upper bound of the keys and values in a request. It must fit into the smallest segment of the log, with a batch of others.
 const REQUEST_BYTES: usize = 12 << 10;
 const PUTS_MAX: usize = 48;

@@ -114,7 +114,6 @@ impl SimulatedMember {
 
     fn set_up_disk(&self, settings: &Settings, rng: &mut Rng) {
         self.disk.set_latency(settings.disk_polls, rng.u64(..));
-        self.disk.set_lying(settings.canary == Some(Canary::AckBeforeDurable));
         if self.sites.acts(Site::LateFlushes) {
             self.disk.set_flush_latency(FLUSH_POLLS);
         }
@@ -157,7 +156,7 @@ impl SimulatedMember {
             }
         };
         self.set_up_disk(settings, rng);
-        self.disk.set_lying(self.has_lied || settings.canary == Some(Canary::AckBeforeDurable));
+        self.disk.set_lying(self.has_lied);
         if loses_power && let Some(before) = before {
             self.has_lied = false;
             self.is_in_doubt = true;

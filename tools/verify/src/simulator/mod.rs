@@ -39,6 +39,7 @@ mod job;
 mod load;
 mod member;
 mod network;
+mod planted;
 mod process;
 mod repair;
 mod report;
@@ -52,15 +53,18 @@ mod tests;
 mod truth;
 mod v2;
 mod versions;
+mod violation;
 mod watchers;
 mod world;
 
 pub use self::coverage::{PathCount, PathCoverage};
 pub use self::faults::{Fault, FaultCounts};
+pub use self::planted::{PlantedBug, SeedVerdict};
 pub use self::report::{SimulationFailure, SimulationReport};
 pub use self::scale::{LoadShape, Scale};
 pub use self::settings::{Canary, Faults, Links, Outage, Settings, Space, Time};
 pub use self::sites::Site;
+pub use self::violation::ClusterChecker;
 
 /// Runs a cluster.
 ///
@@ -71,4 +75,20 @@ pub fn run(settings: Settings) -> Result<SimulationReport, Box<SimulationFailure
     PathCoverage::take();
     let mut cluster = cluster::SimulatedCluster::new(settings);
     cluster.run().map_err(|violation| Box::new(cluster.failure(violation)))
+}
+
+impl PlantedBug for Canary {
+    type Violation = Box<SimulationFailure>;
+
+    fn run(self, seed: u64, is_planted: bool) -> Result<(), Self::Violation> {
+        let mut settings = Settings::of(seed, Some(self));
+        if !is_planted {
+            settings.canary = None;
+        }
+        run(settings).map(drop)
+    }
+
+    fn is_found_by(self, failure: &Self::Violation) -> bool {
+        self.checkers().contains(&failure.checker)
+    }
 }

@@ -9,6 +9,7 @@ use super::coverage::PathCoverage;
 use super::faults::FaultCounts;
 use super::settings::Time;
 use super::sites;
+use super::violation::ClusterChecker;
 use crate::checkers::history::ClientOperation;
 
 /// The result of a run, or the sum of many.
@@ -82,6 +83,7 @@ impl AddAssign<&SimulationReport> for SimulationReport {
 /// A violation, with the history that led to it.
 #[derive(Clone, Debug)]
 pub struct SimulationFailure {
+    pub checker: ClusterChecker,
     pub violation: String,
     /// Requests and responses of clients.
     pub history: Vec<ClientOperation>,
@@ -91,6 +93,6 @@ pub struct SimulationFailure {
 
 impl fmt::Display for SimulationFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.violation)
+        write!(f, "{:?}, {}", self.checker, self.violation)
     }
 }

@@ -41,6 +41,10 @@ impl Scale {
             scale.engine = draw_engine(&mut rng);
             scale.bounds = draw_bounds(&mut rng);
         }
+        // Only a load can fill the memory for unwritten changes.
+        if scale.load.is_some() && rng.bool() {
+            scale.bounds.heap_bytes = rng.u64(4 << 10..32 << 10);
+        }
         scale
     }
 }

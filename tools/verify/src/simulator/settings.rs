@@ -5,6 +5,7 @@ use fastrand::Rng;
 use super::scale::Scale;
 use super::sites;
 use super::v2::HISTORY;
+use super::violation::ClusterChecker;
 
 pub(super) const BLOCK: u32 = 4096;
 pub(super) const SEGMENT_BYTES_MIN: u32 = 16 * BLOCK;
@@ -21,7 +22,7 @@ pub const SECOND: Time = 1_000_000;
 /// goes through an interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Canary {
-    /// The disk reports writes to the log as durable before they are.
+    /// Shortly before a loss of power, the disk reports writes as durable before they are.
     AckBeforeDurable,
     /// A member reuses the IDs of read indexes and proposals after a restart.
     ReuseReadContext,
@@ -49,6 +50,38 @@ pub enum Canary {
     VoteOnSuspicion,
     /// A member that takes itself for the leader serves linearizable reads without asking a majority.
     ReadAtDeposedLeader,
+}
+
+impl Canary {
+    /// Whether the bug makes members end because their logs contradict the leader's.
+    pub(super) fn splits_logs(self) -> bool {
+        matches!(self, Self::VoteTooEarly | Self::VoteOnSuspicion)
+    }
+
+    /// The checkers of the promise that the bug breaks. One of them must find it.
+    #[must_use]
+    pub fn checkers(self) -> &'static [ClusterChecker] {
+        use ClusterChecker::{
+            EqualData, Leases, Linearizability, OneLeader, Permissions, Responses, Watches,
+        };
+        match self {
+            // A lost entry shows as other data at its index, or as a lost write.
+            Self::AckBeforeDurable | Self::VoteTooEarly => &[EqualData, Linearizability],
+            Self::ApplyTwice | Self::SkipTailCheck => &[EqualData, Linearizability],
+            Self::LoseVote => &[OneLeader],
+            // The member votes twice in a term, or for a candidate that lacks committed entries.
+            Self::VoteOnSuspicion => &[OneLeader, EqualData, Linearizability],
+            // A client gets the outcome of an earlier process's proposal, or an old read index.
+            Self::ReuseReadContext => &[Responses, Linearizability],
+            Self::StaleRead
+            | Self::CarryOutRefused
+            | Self::RespondBeforePublish
+            | Self::ReadAtDeposedLeader => &[Linearizability],
+            Self::SplitRevision => &[Watches],
+            Self::FastClocks => &[Leases],
+            Self::ReadWithoutPermission => &[Permissions],
+        }
+    }
 }
 
 /// Delays and losses of messages.
@@ -106,6 +139,8 @@ pub struct Faults {
     pub fail: u32,
     /// Files of a member are damaged, cut short or removed while it is down.
     pub damage: u32,
+    /// Whether that damage always removes all files.
+    pub wipes: bool,
     /// A bit flips on every member.
     pub damage_all: u32,
     /// A disk reports writes as durable, and loses them with its power.
@@ -177,6 +212,8 @@ pub struct Settings {
     pub links: Links,
     pub faults: Faults,
     pub canary: Option<Canary>,
+    /// Whether the settings were made for a planted bug. It stays true in the run that leaves the bug out.
+    pub is_for_canary: bool,
     pub space: Space,
     pub scale: Scale,
     pub sites: sites::Odds,
@@ -236,8 +273,8 @@ impl Settings {
 
     /// Memory of unwritten changes after which a checkpoint begins. With the lower value, members wait for their checkpoints.
     pub(super) fn heap_bytes(&self) -> u64 {
-        let is_small = self.seed % 8 == 5 && self.faults.kill > 0 && self.canary.is_none();
-        if is_small { 16 << 10 } else { urd_base::limits::CHECKPOINT_HEAP_BYTES }
+        let is_small = self.seed % 8 == 5 && self.faults.kill > 0 && !self.is_for_canary;
+        if is_small { 16 << 10 } else { self.scale.bounds.heap_bytes }
     }
 
     /// Whether the members have `--election-timeout`, and so tolerate a longer silence.
@@ -247,7 +284,7 @@ impl Settings {
 
     /// A member's `--leader-priority`. They differ in a quarter of the runs with several kinds of faults.
     pub(super) fn priority(&self, member: u64) -> u32 {
-        let differ = self.seed % 4 == 3 && self.faults.kill > 0 && self.canary.is_none();
+        let differ = self.seed % 4 == 3 && self.faults.kill > 0 && !self.is_for_canary;
         if differ { Rng::with_seed(self.seed ^ member << 32).u32(0..3) } else { 1 }
     }
 
@@ -278,6 +315,7 @@ impl Settings {
             links: Links::of(&mut rng, tick),
             faults: Faults::of(&mut rng, tick),
             canary,
+            is_for_canary: canary.is_some(),
             space: Space::default(),
             scale: Scale::default(),
             sites: sites::Odds::new(),
@@ -291,23 +329,15 @@ impl Settings {
             settings.users = rng.u32(0..3) == 0;
             settings.scale = Scale::of(seed);
         }
-        // The operator frees space by deleting the clients' keys only.
-        if settings.space.is_bounded() {
-            settings.scale.load = None;
-        }
         settings.faults.stall_leader = Rng::with_seed(!seed).u32(0..4);
         settings.faults.suspect = if canary.is_none() { (seed % 7) as u32 } else { 0 };
         settings.faults.damage_all =
             if canary.is_none() { (seed % 5).saturating_sub(2) as u32 } else { 0 };
         settings.segment_bytes = settings.segment_bytes.max(SEGMENT_BYTES_MIN);
-        settings.sharpen();
+        if let Some(canary) = canary {
+            settings.sharpen(canary);
+        }
         settings
-    }
-
-    /// The same run without its planted bug. A violation proves that the bug was found only if this run has none.
-    #[must_use]
-    pub fn without_canary(self) -> Self {
-        Self { canary: None, ..self }
     }
 
     /// Many clients write large values, with a small quota.
@@ -324,75 +354,89 @@ impl Settings {
         self.disk_polls = 1;
     }
 
-    /// More of the faults that reveal the planted bug.
-    fn sharpen(&mut self) {
-        if self.canary == Some(Canary::CarryOutRefused) {
-            return self.fill_up();
-        }
-        let faults = &mut self.faults;
-        match self.canary {
-            Some(Canary::AckBeforeDurable) => {
-                self.members = self.members.min(3);
-                faults.power = 10;
-                faults.blackout = 10;
+    /// Three members and one slow client, so that a run has many faults and elections for its cost.
+    fn elect_often(&mut self, faults: Faults) {
+        self.members = 3;
+        self.clients = 1;
+        self.tick = 100 * MILLISECOND;
+        self.think = 2 * self.tick;
+        self.patience = 10 * self.tick;
+        self.duration = 200 * self.tick;
+        self.election_ticks = 5;
+        self.pre_vote = true;
+        self.links.delay_max = self.tick / 4;
+        self.links.lost = 0;
+        self.links.late = 0;
+        self.faults = Faults { interval: 5 * self.tick, ..faults };
+    }
+
+    /// A short run without faults.
+    fn shorten(&mut self) {
+        self.tick = 10 * MILLISECOND;
+        self.patience = 40 * self.tick;
+        self.duration = 40 * self.tick;
+        self.faults = Faults::default();
+        self.links.delay_max = self.links.delay_min + 100;
+        self.links.late = 0;
+        self.links.lost = 0;
+    }
+
+    /// More of the load and the faults that reveal the planted bug, so that a few seeds find it.
+    fn sharpen(&mut self, canary: Canary) {
+        let none = Faults::default();
+        let interval = 4 * self.tick;
+        match canary {
+            Canary::AckBeforeDurable => {
+                self.members = 1;
+                self.faults = Faults { power_at: 1, interval, back_at_once: true, ..none };
             }
-            Some(Canary::ReuseReadContext) => {
+            Canary::ReuseReadContext => {
                 self.members = 3;
-                faults.kill = 20;
-                faults.clog = 10;
-                faults.isolate = 0;
+                self.faults = Faults { kill: 20, clog: 10, isolate: 0, interval, ..self.faults };
                 self.links.doubled = self.links.doubled.max(50);
                 self.links.late_max = 20 * self.tick;
             }
-            Some(Canary::LoseVote) => {
-                self.members = 3;
-                self.duration = 1000 * self.tick;
-                faults.isolate = 20;
-                faults.split = 10;
-                faults.votes = 90;
-                faults.damage = 0;
-                faults.replace = 0;
-                faults.back_at_once = true;
+            Canary::LoseVote => {
+                self.elect_often(Faults { kill: 1, votes: 90, back_at_once: true, ..none });
+                // Late messages let two candidates campaign in one term.
                 self.pre_vote = false;
-                self.election_ticks = 5;
-                self.links.late = 300;
-                self.links.late_max = 4 * self.tick;
+                self.links.reorder = true;
+                self.links.late = 600;
+                self.links.late_max = 6 * self.tick;
             }
-            Some(Canary::VoteTooEarly) => {
-                self.members = 3;
-                self.duration = 1000 * self.tick;
-                *faults = Faults {
-                    damage: 20,
-                    isolate: 10,
-                    cut: 20,
+            Canary::VoteTooEarly => {
+                self.elect_often(Faults {
+                    damage: 3,
+                    wipes: true,
+                    cut: 1,
                     back_at_once: true,
-                    ..Faults::default()
-                };
+                    ..none
+                });
             }
-            Some(Canary::VoteOnSuspicion) => {
+            Canary::VoteOnSuspicion => {
+                self.elect_often(Faults { kill: 2, suspect: 2, cut: 1, ..none })
+            }
+            Canary::ReadAtDeposedLeader => {
                 self.members = 3;
                 self.pre_vote = true;
-                self.duration = 1000 * self.tick;
-                *faults = Faults { kill: 20, suspect: 10, cut: 10, ..Faults::default() };
+                self.faults = Faults { suspect: 20, isolate: 10, interval, ..none };
             }
-            Some(Canary::ReadAtDeposedLeader) => {
+            Canary::ApplyTwice | Canary::SkipTailCheck => {
+                self.faults = Faults { kill: 20, power: 10, interval, ..self.faults };
+            }
+            Canary::StaleRead | Canary::RespondBeforePublish => {
+                self.shorten();
                 self.members = 3;
-                self.pre_vote = true;
-                *faults = Faults { suspect: 20, isolate: 10, ..Faults::default() };
+                self.clients = 10;
+                self.think = MILLISECOND;
             }
-            Some(Canary::ApplyTwice | Canary::SkipTailCheck) => {
-                faults.kill = 20;
-                faults.power = 10;
+            Canary::CarryOutRefused => {
+                self.shorten();
+                self.members = 1;
+                self.fill_up();
             }
-            Some(Canary::StaleRead | Canary::RespondBeforePublish) => {
-                self.members = self.members.max(3);
-            }
-            Some(Canary::SplitRevision | Canary::FastClocks | Canary::CarryOutRefused)
-            | Some(Canary::ReadWithoutPermission)
-            | None => return,
-        }
-        if faults.interval == 0 || self.canary.is_some() {
-            faults.interval = 4 * self.tick;
+            Canary::SplitRevision => self.shorten(),
+            Canary::FastClocks | Canary::ReadWithoutPermission => {}
         }
     }
 }
@@ -433,6 +477,7 @@ impl Faults {
             full: weight() / 2,
             fail: weight() / 2,
             damage: weight(),
+            wipes: false,
             damage_all: 0,
             lie: 0,
             no_space: 0,

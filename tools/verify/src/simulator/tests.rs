@@ -1,11 +1,9 @@
 //! Runs some seeds, all scenarios, and every planted bug.
 
-use std::panic::catch_unwind;
-
 use urd_base::coverage::RarePath;
 
 use super::settings::SECOND;
-use super::{Canary, Fault, Scale, Settings, run, scenarios};
+use super::{Canary, Fault, Scale, Settings, planted, run, scenarios};
 
 /// Seeds that may be needed to find a planted bug.
 const SEEDS: u64 = 200;
@@ -119,19 +117,10 @@ fn a_seed_gives_the_same_run_every_time() {
     assert_eq!(run(), run());
 }
 
-/// A seed finds the bug, by a checker or an assertion, and violates nothing without it. The first one tried found it when it was
-/// last looked up with `simulate --canary`. If the code has changed since, others are tried.
+/// Searches all seeds below [`SEEDS`]. It begins with `first`, which found the bug when it was last looked up with `simulate
+/// --canary`. That only saves time.
 fn finds(canary: Canary, first: u64) {
-    let is_found = |seed: &u64| {
-        let settings = Settings::of(*seed, Some(canary));
-        catch_unwind(|| run(settings)).map_or(true, |outcome| outcome.is_err())
-    };
-    let found = (first..SEEDS).chain(0..first).find(is_found);
-    let seed = found.unwrap_or_else(|| panic!("{canary:?} is not found by {SEEDS} seeds"));
-    println!("seed {seed}");
-    if let Err(violation) = run(Settings::of(seed, Some(canary)).without_canary()) {
-        panic!("seed {seed} of {canary:?}, without the planted bug: {violation}");
-    }
+    planted::assert_found(canary, (first..SEEDS).chain(0..first));
 }
 
 #[test]
@@ -146,7 +135,7 @@ fn finds_a_read_context_that_is_used_again() {
 
 #[test]
 fn finds_a_vote_that_is_lost() {
-    finds(Canary::LoseVote, 118);
+    finds(Canary::LoseVote, 0);
 }
 
 #[test]
@@ -156,12 +145,12 @@ fn finds_a_repaired_member_that_votes_too_early() {
 
 #[test]
 fn finds_a_vote_on_suspicion() {
-    finds(Canary::VoteOnSuspicion, 77);
+    finds(Canary::VoteOnSuspicion, 0);
 }
 
 #[test]
 fn finds_a_read_at_a_deposed_leader() {
-    finds(Canary::ReadAtDeposedLeader, 1);
+    finds(Canary::ReadAtDeposedLeader, 2);
 }
 
 #[test]
@@ -176,7 +165,7 @@ fn damage_on_one_member_and_on_all_is_repaired() {
 
 #[test]
 fn finds_an_entry_that_is_applied_twice() {
-    finds(Canary::ApplyTwice, 0);
+    finds(Canary::ApplyTwice, 4);
 }
 
 #[test]
@@ -186,7 +175,7 @@ fn finds_a_tail_that_is_not_checked() {
 
 #[test]
 fn finds_a_read_of_what_is_old() {
-    finds(Canary::StaleRead, 0);
+    finds(Canary::StaleRead, 1);
 }
 
 #[test]
@@ -196,12 +185,12 @@ fn finds_clocks_that_are_too_fast() {
 
 #[test]
 fn finds_what_is_carried_out_though_it_was_refused() {
-    finds(Canary::CarryOutRefused, 2);
+    finds(Canary::CarryOutRefused, 1);
 }
 
 #[test]
 fn finds_a_response_before_its_data_are_published() {
-    finds(Canary::RespondBeforePublish, 25);
+    finds(Canary::RespondBeforePublish, 0);
 }
 
 #[test]
@@ -224,5 +213,5 @@ fn users_and_roles_change_and_members_obey_them() {
 
 #[test]
 fn finds_a_revision_that_is_split() {
-    finds(Canary::SplitRevision, 2);
+    finds(Canary::SplitRevision, 0);
 }

@@ -1,7 +1,7 @@
 //! The events of every revision, as the first member has published them, and the data that every member must have at equal
 //! indexes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use urd_base::ids::{Index, Revision};
 use urd_proto::mvccpb::Event;
@@ -21,6 +21,8 @@ pub(super) struct ObservedHistory {
     pub(super) v2_answered: Vec<v2::V2Event>,
     /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
+    /// The terms whose leader has served requests.
+    served: BTreeSet<u64>,
 }
 
 impl ObservedHistory {
@@ -70,13 +72,21 @@ impl ObservedHistory {
         self.events.last().map_or(1, |(revision, _)| *revision)
     }
 
-    /// Number of terms that had a leader.
+    /// Number of terms whose leader has served requests.
     pub(super) fn leaders(&self) -> u64 {
-        self.leaders.len() as u64
+        self.served.len() as u64
     }
 
-    /// A member leads in a term.
-    pub(super) fn observe_leader(&mut self, term: u64, member: u64) -> Result<(), String> {
+    /// A member has won the election of a term. It `serves` once it has committed an entry.
+    pub(super) fn observe_leader(
+        &mut self,
+        term: u64,
+        member: u64,
+        serves: bool,
+    ) -> Result<(), String> {
+        if serves {
+            self.served.insert(term);
+        }
         let leader = *self.leaders.entry(term).or_insert(member);
         match leader == member {
             true => Ok(()),

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Instant;
 use std::{panic, thread};
 
-use urd_verify::simulator::bucket::{BucketReport, Canary, run};
+use urd_verify::simulator::bucket::{BucketReport, run};
 
 use crate::seed::SEED;
 
-/// Runs `seeds` up to the first violation. With a planted bug, only a violation that its own checker reports counts.
-pub(super) fn run_seeds(seeds: Range<u64>, canary: Option<Canary>, threads: usize) -> ExitCode {
+/// Runs `seeds` up to the first violation.
+pub(super) fn run_seeds(seeds: Range<u64>, threads: usize) -> ExitCode {
     let begin = Instant::now();
     let next = AtomicU64::new(seeds.start);
     let end = AtomicU64::new(seeds.end);
@@ -22,9 +22,8 @@ pub(super) fn run_seeds(seeds: Range<u64>, canary: Option<Canary>, threads: usiz
             if SEED.get() >= end.load(SeqCst) {
                 return sum;
             }
-            match run(SEED.get(), canary) {
+            match run(SEED.get(), None) {
                 Ok(report) => sum += &report,
-                Err(found) if canary.is_some_and(|it| it.checker() != found.checker) => {}
                 Err(_) => {
                     end.fetch_min(SEED.get(), SeqCst);
                 }
@@ -39,25 +38,14 @@ pub(super) fn run_seeds(seeds: Range<u64>, canary: Option<Canary>, threads: usiz
         }
     });
     println!("{:.1} s\n{sum}", begin.elapsed().as_secs_f64());
-    conclude(Some(end.into_inner()).filter(|seed| *seed < seeds.end), canary)
-}
-
-fn conclude(failed: Option<u64>, canary: Option<Canary>) -> ExitCode {
-    let Some(seed) = failed else {
-        let Some(canary) = canary else {
-            println!("nothing was violated");
-            return ExitCode::SUCCESS;
-        };
-        println!("{canary:?} was not found");
-        return ExitCode::FAILURE;
-    };
+    let seed = end.into_inner();
+    if seed == seeds.end {
+        println!("nothing was violated");
+        return ExitCode::SUCCESS;
+    }
     SEED.set(seed);
     if let Err(violation) = run(seed, None) {
-        println!("seed {seed}, without a planted bug: {violation}");
-        return ExitCode::FAILURE;
-    }
-    if let Err(violation) = run(seed, canary) {
         println!("seed {seed}: {violation}");
     }
-    ExitCode::SUCCESS
+    ExitCode::FAILURE
 }

@@ -9,13 +9,13 @@ use urd_verify::simulator::disasters::{self, Bug, DisasterCounts};
 
 use crate::seed::SEED;
 
-/// Succeeds if no seed has a violation; or, with a planted bug, if one has.
-pub(crate) fn run(seeds: Range<u64>, bug: Option<Bug>, threads: usize) -> ExitCode {
+/// Succeeds if no seed has a violation.
+pub(crate) fn run(seeds: Range<u64>, threads: usize) -> ExitCode {
     let begun = Instant::now();
     let outcomes: Vec<_> = thread::scope(|scope| {
         let start = |first| {
             let own = seeds.clone().skip(first).step_by(threads);
-            scope.spawn(move || work(own, bug))
+            scope.spawn(move || work(own))
         };
         let running: Vec<_> = (0..threads).map(start).collect();
         running.into_iter().map(|thread| thread.join().expect("a seed has panicked")).collect()
@@ -30,7 +30,7 @@ pub(crate) fn run(seeds: Range<u64>, bug: Option<Bug>, threads: usize) -> ExitCo
         sum.iter().for_each(|(event, count)| println!("{count:>9} {event}"));
         println!("nothing was violated in seeds {seeds:?}, in {:.1?}", begun.elapsed());
     }
-    if is_violated == bug.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if is_violated { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
 pub(crate) fn print_history(seed: u64, bug: Option<Bug>) {
@@ -38,21 +38,18 @@ pub(crate) fn print_history(seed: u64, bug: Option<Bug>) {
     disasters::history(seed, bug).iter().for_each(|line| println!("{line}"));
 }
 
-/// Prints each violation, and returns whether there was one. The search for a planted bug ends with the first.
-fn work(seeds: impl Iterator<Item = u64>, bug: Option<Bug>) -> (DisasterCounts, bool) {
+/// Prints each violation, and returns whether there was one.
+fn work(seeds: impl Iterator<Item = u64>) -> (DisasterCounts, bool) {
     let mut sum = DisasterCounts::new();
     let mut has_found = false;
     for seed in seeds {
         SEED.set(seed);
-        match disasters::run(seed, bug) {
+        match disasters::run(seed) {
             Ok(counts) => add(&mut sum, counts),
             Err(violation) => {
                 println!("seed {seed}: {violation}");
                 has_found = true;
             }
-        }
-        if has_found && bug.is_some() {
-            break;
         }
     }
     (sum, has_found)

@@ -5,6 +5,7 @@ extern crate urd_tools;
 
 mod bucket;
 mod disasters;
+mod planted;
 mod seed;
 
 use std::panic;
@@ -21,12 +22,13 @@ use urd_verify::simulator::{
     Canary, PathCount, Settings, SimulationFailure, SimulationReport, run,
 };
 
+use self::planted::SeedSearch;
 use self::seed::SEED;
 
 /// From so many seeds on, a run must take each rare path.
 const SEEDS_FOR_ALL_PATHS: u64 = 1000;
 /// Number of rare paths that are printed, unless more were missed.
-const PATHS_PRINTED: usize = 12;
+const PATHS_PRINTED: usize = 20;
 
 /// Runs simulated clusters with faults, and judges what their clients and watchers saw.
 ///
@@ -47,7 +49,7 @@ struct Arguments {
     #[arg(long)]
     hours: Option<f64>,
 
-    /// Plant a bug, and stop at the first seed that finds it. That seed must violate nothing without the bug
+    /// Plant a bug, and stop at the first seed in which its own checker finds it. That seed must pass without the bug
     #[arg(long)]
     canary: Option<Canary>,
 
@@ -86,6 +88,17 @@ impl Arguments {
         match self.threads {
             0 => thread::available_parallelism().map_or(1, usize::from),
             threads => threads,
+        }
+    }
+
+    /// The seeds to run, from now on.
+    fn search(&self) -> SeedSearch {
+        let duration = self.hours.map(|hours| Duration::from_secs_f64(hours.max(0.0) * 3600.0));
+        let count = if duration.is_some() { u64::MAX } else { self.seeds };
+        SeedSearch {
+            seeds: self.seed..self.seed.saturating_add(count),
+            until: duration.map(|duration| Instant::now() + duration),
+            threads: self.threads(),
         }
     }
 }
@@ -137,73 +150,64 @@ fn main() -> ExitCode {
         eprintln!("seed {}:", SEED.get());
         usual(info);
     }));
-    let seeds = arguments.seed..arguments.seed.saturating_add(arguments.seeds);
+    let search = arguments.search();
+    if let Some(bug) = arguments.uploader_bug {
+        return search.find(bug, |_| {});
+    }
     if arguments.bucket {
-        return bucket::run_seeds(seeds, arguments.uploader_bug, arguments.threads());
+        return bucket::run_seeds(search.seeds, search.threads);
     }
     if arguments.disasters && arguments.history {
         disasters::print_history(arguments.seed, arguments.bug);
     }
-    if arguments.disasters {
-        return disasters::run(seeds, arguments.bug, arguments.threads());
+    if let Some(bug) = arguments.bug {
+        return search.find(bug, |_| {});
     }
-    run_clusters(&arguments, plan)
+    if arguments.disasters {
+        return disasters::run(search.seeds, search.threads);
+    }
+    if let Some(canary) = arguments.canary {
+        return search.find(canary, |failure| {
+            if arguments.history {
+                print_history(failure);
+            }
+        });
+    }
+    run_clusters(&arguments, &search, plan)
 }
 
-fn run_clusters(arguments: &Arguments, plan: Plan) -> ExitCode {
+fn run_clusters(arguments: &Arguments, search: &SeedSearch, plan: Plan) -> ExitCode {
     let begin = Instant::now();
     let shared = Shared {
-        next: AtomicU64::new(arguments.seed),
-        end: AtomicU64::new(match arguments.hours {
-            Some(_) => u64::MAX,
-            None => arguments.seed.saturating_add(arguments.seeds),
-        }),
-        until: arguments
-            .hours
-            .map(|hours| begin + Duration::from_secs_f64(hours.max(0.0) * 3600.0)),
+        next: AtomicU64::new(search.seeds.start),
+        end: AtomicU64::new(search.seeds.end),
+        until: search.until,
         sum: Mutex::default(),
         found: Mutex::default(),
     };
     println!("seeds from {} on", arguments.seed);
     thread::scope(|scope| {
-        for _ in 0..arguments.threads() {
+        for _ in 0..search.threads {
             scope.spawn(|| work(&shared, plan));
         }
     });
     let (seeds, report) = shared.sum.into_inner().unwrap_or_default();
     print(seeds, &report, begin.elapsed());
-    let found = shared.found.into_inner().unwrap_or_default();
-    if let (Some((seed, _)), Some(_)) = (&found, arguments.canary) {
-        SEED.set(*seed);
-        if let Err(failure) = run(plan.settings(*seed).without_canary()) {
-            if arguments.history {
-                print_history(&failure);
-            }
-            println!("seed {seed}, also without the planted bug: {failure}");
-            return ExitCode::FAILURE;
+    if let Some((seed, failure)) = shared.found.into_inner().unwrap_or_default() {
+        if arguments.history {
+            print_history(&failure);
         }
+        println!("seed {seed}: {failure}");
+        return ExitCode::FAILURE;
     }
-    if arguments.history
-        && let Some((_, failure)) = &found
-    {
-        print_history(failure);
-    }
-    match (&found, arguments.canary) {
-        (Some((seed, failure)), _) => println!("seed {seed}: {failure}"),
-        (None, Some(canary)) => println!("{canary:?} was not found"),
-        (None, None) => println!("nothing was violated"),
-    }
+    println!("nothing was violated");
     let missed = report.paths.missed();
     let is_plain = matches!(plan, Plan::Drawn(None));
     if is_plain && seeds >= SEEDS_FOR_ALL_PATHS && !missed.is_empty() {
         println!("but {seeds} seeds have missed rare paths: {missed:?}");
         return ExitCode::FAILURE;
     }
-    if found.is_some() == arguments.canary.is_some() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    ExitCode::SUCCESS
 }
 
 /// Runs one seed after another.

@@ -34,6 +34,7 @@ pub use self::checks::{ArchiveChecks, Checker, Violation};
 pub use self::memory::{BucketFaults, BucketFile, MemoryBucket};
 pub use self::report::BucketReport;
 pub use self::truth::{DataDigest, DigestGraph};
+use super::planted::PlantedBug;
 
 /// Runs one seed.
 ///
@@ -41,4 +42,17 @@ pub use self::truth::{DataDigest, DigestGraph};
 /// The first violation.
 pub fn run(seed: u64, canary: Option<Canary>) -> Result<BucketReport, Violation> {
     world::BucketSimulation::new(seed, canary).run()
+}
+
+impl PlantedBug for Canary {
+    type Violation = Violation;
+
+    fn run(self, seed: u64, is_planted: bool) -> Result<(), Violation> {
+        let canary = if is_planted { Some(self) } else { None };
+        run(seed, canary).map(drop)
+    }
+
+    fn is_found_by(self, violation: &Violation) -> bool {
+        violation.checker == self.checker()
+    }
 }

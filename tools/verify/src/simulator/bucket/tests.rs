@@ -3,6 +3,7 @@
 use clap::ValueEnum;
 
 use super::{BucketReport, Canary, run};
+use crate::simulator::planted::assert_found;
 
 const SEEDS: u64 = 300;
 
@@ -39,11 +40,6 @@ fn a_seed_gives_the_same_run() {
 #[test]
 fn each_planted_bug_is_found_by_its_checker() {
     for canary in Canary::value_variants() {
-        let is_found = |seed: &u64| {
-            run(*seed, Some(*canary)).is_err_and(|violation| violation.checker == canary.checker())
-        };
-        let seed =
-            (0..2 * SEEDS).find(is_found).unwrap_or_else(|| panic!("{canary:?} is not found"));
-        run(seed, None).expect("the seed passes without the planted bug");
+        assert_found(*canary, 0..2 * SEEDS);
     }
 }

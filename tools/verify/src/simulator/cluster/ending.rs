@@ -6,6 +6,7 @@ use urd_base::ids::{Index, Revision};
 use urd_proto::etcdserverpb::AlarmType;
 
 use super::super::settings::{MILLISECOND, SECOND, Time};
+use super::super::violation::{ClusterChecker, ClusterViolation};
 use super::super::{PathCoverage, SimulationFailure, SimulationReport, member::Loss, v2};
 use super::SimulatedCluster;
 use crate::checkers::history::EventTimeline;
@@ -22,7 +23,7 @@ const EVENTS: u64 = 1_000_000;
 
 impl SimulatedCluster {
     /// Runs the cluster, lets it recover, and checks the results.
-    pub(in crate::simulator) fn run(&mut self) -> Result<SimulationReport, String> {
+    pub(in crate::simulator) fn run(&mut self) -> Result<SimulationReport, ClusterViolation> {
         self.run_until(self.settings.duration)?;
         self.leaders = self.truth.leaders();
         self.calm();
@@ -35,7 +36,7 @@ impl SimulatedCluster {
     }
 
     /// In the end a put must succeed.
-    fn put_again(&mut self) -> Result<(), String> {
+    fn put_again(&mut self) -> Result<(), ClusterViolation> {
         let end = self.now + RECOVERY;
         while self.now < end {
             let (call, what) = self.clients.try_put(self.now);
@@ -46,7 +47,11 @@ impl SimulatedCluster {
                 return Ok(());
             }
         }
-        Err(format!("no put is served within {} s: {}", RECOVERY / SECOND, self.describe()))
+        Err(ClusterChecker::Recovery.violation(format!(
+            "no put is served within {} s: {}",
+            RECOVERY / SECOND,
+            self.describe()
+        )))
     }
 
     fn calm(&mut self) {
@@ -62,14 +67,14 @@ impl SimulatedCluster {
     }
 
     /// All members lose power, and start with the data on their disks.
-    fn restart_all(&mut self) -> Result<(), String> {
+    fn restart_all(&mut self) -> Result<(), ClusterViolation> {
         let ids: Vec<u64> =
             self.members.iter().filter(|(_, it)| it.process.is_some()).map(|(id, _)| *id).collect();
         ids.into_iter().for_each(|id| self.lose(id, Loss::Power));
         self.run_until(self.now + self.settings.tick)
     }
 
-    fn recover(&mut self) -> Result<(), String> {
+    fn recover(&mut self) -> Result<(), ClusterViolation> {
         let time = if self.settings.pre_vote { RECOVERY } else { RECOVERY_WITHOUT_PRE_VOTE };
         let end = self.now + time;
         let mut step = 10 * self.settings.tick;
@@ -81,18 +86,18 @@ impl SimulatedCluster {
             }
             let events = self.happened - before;
             if events > EVENTS * (time / RECOVERY) {
-                return Err(format!(
+                return Err(ClusterChecker::Recovery.violation(format!(
                     "the cluster does not come to rest, {events} events and on: {}",
                     self.describe()
-                ));
+                )));
             }
             step = (2 * step).min(5 * SECOND);
         }
-        Err(format!(
+        Err(ClusterChecker::Recovery.violation(format!(
             "the cluster does not get well within {} s: {}",
             time / SECOND,
             self.describe()
-        ))
+        )))
     }
 
     /// Whether there is a leader, and all members run, vote and have applied the same entries.
@@ -147,44 +152,48 @@ impl SimulatedCluster {
     }
 
     /// Describes a violation.
-    pub(in crate::simulator) fn failure(&mut self, violation: String) -> SimulationFailure {
+    pub(in crate::simulator) fn failure(
+        &mut self,
+        violation: ClusterViolation,
+    ) -> SimulationFailure {
         SimulationFailure {
-            violation: format!("at {} us: {violation}", self.now),
+            checker: violation.checker,
+            violation: format!("at {} us: {}", self.now, violation.text),
             history: std::mem::take(&mut self.clients.history),
             events: std::mem::take(&mut self.truth.events),
         }
     }
 
-    fn judge(&mut self) -> Result<SimulationReport, String> {
+    fn judge(&mut self) -> Result<SimulationReport, ClusterViolation> {
         self.watchers.end();
         let mut states: BTreeMap<Index, (u64, [u32; 2])> = BTreeMap::new();
         for (id, member) in &self.members {
             let Some(process) = &member.process else { continue };
             let view = &process.view;
-            let hash = view.hash_kv(Revision(0)).map_err(|error| error.to_string())?.hash;
+            let hash = ClusterChecker::EqualData.check(view.hash_kv(Revision(0)))?.hash;
             let hash = [hash, view.v2_hash()];
             let (other, expected) = *states.entry(view.applied()).or_insert((*id, hash));
             if hash != expected {
-                return Err(format!(
+                return Err(ClusterChecker::EqualData.violation(format!(
                     "in the end member {id} has hashes {hash:?}, {other} {expected:?}"
-                ));
+                )));
             }
             if let Some(fault) = urd_store::check(view).first() {
-                return Err(format!("in the end, member {id}: {fault}"));
+                return Err(ClusterChecker::Consistency
+                    .violation(format!("in the end, member {id}: {fault}")));
             }
             v2::check(view, &self.truth.v2_answered, self.settings.space.v2_history)
-                .map_err(|fault| format!("in the end, member {id}: {fault}"))?;
+                .map_err(|fault| format!("in the end, member {id}: {fault}"))
+                .map_err(|text| ClusterChecker::Consistency.violation(text))?;
         }
-        self.judge.judge(&self.truth.events)?;
+        ClusterChecker::Permissions.check(self.judge.judge(&self.truth.events))?;
         let events = self.truth.events.iter().cloned();
-        let timeline = EventTimeline::new(events).map_err(|violation| violation.to_string())?;
-        linearizability::check(&self.clients.history, &timeline)
-            .map_err(|violation| violation.to_string())?;
-        linearizability::refusals_by_quota(&self.clients.history)
-            .map_err(|violation| violation.to_string())?;
+        let timeline = ClusterChecker::Consistency.check(EventTimeline::new(events))?;
+        ClusterChecker::Linearizability
+            .check(linearizability::check(&self.clients.history, &timeline))?;
+        ClusterChecker::Quota.check(linearizability::refusals_by_quota(&self.clients.history))?;
         let truth = watching::ExpectedEvents::new(&timeline, self.clients.compacted);
-        watching::check(&self.watchers.records, &truth)
-            .map_err(|violation| violation.to_string())?;
+        ClusterChecker::Watches.check(watching::check(&self.watchers.records, &truth))?;
         let watched = self.watchers.records.iter().flat_map(|record| &record.responses);
         let events_watched = watched.map(|(_, response)| response.events.len() as u64).sum();
         let [lost, doubled, late] = self.network.counts;

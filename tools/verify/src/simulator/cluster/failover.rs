@@ -2,6 +2,7 @@
 
 use super::super::member::Loss;
 use super::super::settings::{MILLISECOND, Outage, Time};
+use super::super::violation::{ClusterChecker, ClusterViolation};
 use super::{ScheduledEvent, SimulatedCluster};
 
 impl SimulatedCluster {
@@ -83,16 +84,16 @@ impl SimulatedCluster {
     }
 
     /// Checks that all members but the former `leader` follow another one, which has committed an entry.
-    pub(super) fn end_outage(&self, former: u64, since: Time) -> Result<(), String> {
+    pub(super) fn end_outage(&self, former: u64, since: Time) -> Result<(), ClusterViolation> {
         let leader = self.leader_apart_from(former);
         let mut others = self.members.keys().filter(|id| **id != former);
         if self.is_calm || leader.is_some() && others.all(|id| self.leader_of(*id) == leader) {
             return Ok(());
         }
-        Err(format!(
+        Err(ClusterChecker::Failover.violation(format!(
             "{} us after the fault of leader {former}, not all members have another",
             self.now - since
-        ))
+        )))
     }
 
     fn leader(&self) -> Option<u64> {

@@ -8,6 +8,7 @@ use urd_wal::disk::memory::InjectedFault as DiskFault;
 use super::super::faults::Fault;
 use super::super::member::{Loss, SimulatedMember};
 use super::super::settings::{Canary, Time};
+use super::super::violation::{ClusterChecker, ClusterViolation};
 use super::{ScheduledEvent, SimulatedCluster};
 
 impl SimulatedCluster {
@@ -18,7 +19,7 @@ impl SimulatedCluster {
     }
 
     /// Injects the next fault.
-    pub(super) fn fault(&mut self) -> Result<(), String> {
+    pub(super) fn fault(&mut self) -> Result<(), ClusterViolation> {
         if self.is_calm {
             return Ok(());
         }
@@ -52,6 +53,9 @@ impl SimulatedCluster {
                 let disk = self.members.get(&id).map(|member| member.disk.clone());
                 if let Some(disk) = disk {
                     disk.crash_at(disk.operations() + operations);
+                    if self.settings.canary == Some(Canary::AckBeforeDurable) {
+                        disk.set_lying(true);
+                    }
                 }
             }
             Fault::Blackout => running.iter().for_each(|id| self.lose(*id, Loss::Power)),
@@ -151,16 +155,16 @@ impl SimulatedCluster {
     }
 
     /// Another member must lead, `since` the disk of the leader has stalled: within an election timeout.
-    pub(super) fn lead_again(&self, stalled: u64, since: Time) -> Result<(), String> {
+    pub(super) fn lead_again(&self, stalled: u64, since: Time) -> Result<(), ClusterViolation> {
         let leads = |member: &SimulatedMember| {
             member.id != stalled && member.process.as_ref().is_some_and(|it| it.leads())
         };
         if self.is_calm || self.members.values().any(leads) {
             return Ok(());
         }
-        Err(format!(
+        Err(ClusterChecker::Failover.violation(format!(
             "the disk of member {stalled}, which led, has stalled since {since} us, and no other member leads"
-        ))
+        )))
     }
 
     fn break_disk(&mut self, fault: Fault, id: u64, until: Time) {
@@ -187,7 +191,7 @@ impl SimulatedCluster {
             && member.life == life
         {
             member.disk.set_capacity(u64::MAX);
-            member.disk.set_lying(self.settings.canary == Some(Canary::AckBeforeDurable));
+            member.disk.set_lying(false);
         }
     }
 

@@ -15,6 +15,7 @@ use super::super::faults::Fault;
 use super::super::member::Loss;
 use super::super::repair::{Mailbox, RepairTransfer, Repairing};
 use super::super::settings::{Canary, MILLISECOND};
+use super::super::violation::{ClusterChecker, ClusterViolation};
 use super::super::world::{PeerCall, PeerReply};
 use super::{ScheduledEvent, SimulatedCluster};
 
@@ -29,7 +30,11 @@ impl SimulatedCluster {
         }
         self.lose(id, Loss::Kill);
         let Some(member) = self.members.get_mut(&id) else { return false };
-        damage::harm(&member.disk, &mut self.rng);
+        if self.settings.faults.wipes {
+            member.disk.names().iter().for_each(|name| member.disk.take(name));
+        } else {
+            damage::harm(&member.disk, &mut self.rng);
+        }
         member.damage.needs_repair = true;
         true
     }
@@ -74,7 +79,7 @@ impl SimulatedCluster {
         }
     }
 
-    pub(super) fn begin_repair(&mut self, id: u64) -> Result<(), String> {
+    pub(super) fn begin_repair(&mut self, id: u64) -> Result<(), ClusterViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         member.life += 1;
         if member.damage.flip.is_none() && !self.is_calm && self.rng.u32(0..3) == 0 {
@@ -99,7 +104,7 @@ impl SimulatedCluster {
         self.poll_repair(id, life)
     }
 
-    pub(super) fn poll_repair(&mut self, id: u64, life: u64) -> Result<(), String> {
+    pub(super) fn poll_repair(&mut self, id: u64, life: u64) -> Result<(), ClusterViolation> {
         let others = self.members.values().filter(|it| it.id != id && !it.is_gone);
         let peers = others.map(|member| MemberId(member.id)).collect();
         let Some(member) = self.members.get_mut(&id).filter(|it| it.life == life) else {
@@ -135,7 +140,8 @@ impl SimulatedCluster {
                 self.lose(id, Loss::Kill);
             }
             Poll::Ready(Err(reason)) => {
-                return Err(format!("the repair of member {id} fails: {reason}"));
+                return Err(ClusterChecker::Process
+                    .violation(format!("the repair of member {id} fails: {reason}")));
             }
         }
         for call in calls {
@@ -159,7 +165,7 @@ impl SimulatedCluster {
         Some(Rc::clone(&self.members.get(&id)?.damage.repair.as_ref()?.mailbox))
     }
 
-    pub(super) fn take_call(&mut self, from: u64, call: &PeerCall) -> Result<(), String> {
+    pub(super) fn take_call(&mut self, from: u64, call: &PeerCall) -> Result<(), ClusterViolation> {
         let Some(mailbox) = self.mailbox(call.to) else {
             return self.change(call.to, |process| process.take_call(from, call));
         };
@@ -181,7 +187,7 @@ impl SimulatedCluster {
         to: u64,
         number: u64,
         reply: Option<PeerReply>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ClusterViolation> {
         let Some(mailbox) = self.mailbox(to) else {
             return self.change(to, |process| process.take_reply(number, reply.as_ref()));
         };

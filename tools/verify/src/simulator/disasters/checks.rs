@@ -71,7 +71,8 @@ impl fmt::Display for Violation {
 pub(super) type Hashes = BTreeMap<i64, u32>;
 
 pub(super) struct DisasterChecks {
-    bug: Option<Bug>,
+    /// The bug for which faults and checks are chosen. It stays in the run that leaves the bug out.
+    pub(super) target: Option<Bug>,
     acknowledged: BTreeMap<Timeline, Vec<Bytes>>,
     /// Timelines in which an empty disk took an id while no member that knew the former disk could be reached.
     unknowable: BTreeSet<Timeline>,
@@ -81,9 +82,9 @@ pub(super) struct DisasterChecks {
 }
 
 impl DisasterChecks {
-    pub(super) fn new(bug: Option<Bug>) -> Self {
+    pub(super) fn new(target: Option<Bug>) -> Self {
         Self {
-            bug,
+            target,
             acknowledged: BTreeMap::new(),
             unknowable: BTreeSet::new(),
             origins: BTreeSet::new(),
@@ -93,7 +94,7 @@ impl DisasterChecks {
 
     /// Fails, unless a planted bug must be found by another check.
     pub(super) fn fail(&self, check: Check, text: String) -> Result<(), Violation> {
-        if self.bug.is_some_and(|bug| bug.check() != check) {
+        if self.target.is_some_and(|bug| bug.check() != check) {
             return Ok(());
         }
         Err(Violation { check, text })

@@ -27,7 +27,7 @@ pub(super) fn inject(site: &mut DisasterSite) {
         }
     }
     // Most seeds have no disaster beyond single lost disks, so that their recovery without an operator is checked.
-    let is_mild = site.bug.is_none() && !site.manifest.settings.seed.is_multiple_of(2);
+    let is_mild = site.checks.target.is_none() && !site.manifest.settings.seed.is_multiple_of(2);
     match site.rng.u32(..if is_mild { 12 } else { 23 }) {
         0..=2 => kill(site, machine),
         3 => kill_all(site),
@@ -56,10 +56,12 @@ pub(super) fn inject(site: &mut DisasterSite) {
         16 | 20 => {
             site.copies = site.machines.iter().map(|it| it.directory.copy()).enumerate().collect()
         }
-        21 | 22 if matches!(site.bug, None | Some(Bug::IgnoreMarks)) => roll_back(site, &some),
-        17 if site.bug.is_none() => force_copy(site),
-        18 if site.bug.is_none() => restore(site, machine, some),
-        19 if site.bug.is_none() => restore(site, machine, (0..count).collect()),
+        21 | 22 if matches!(site.checks.target, None | Some(Bug::IgnoreMarks)) => {
+            roll_back(site, &some)
+        }
+        17 if site.checks.target.is_none() => force_copy(site),
+        18 if site.checks.target.is_none() => restore(site, machine, some),
+        19 if site.checks.target.is_none() => restore(site, machine, (0..count).collect()),
         _ => {}
     }
 }

@@ -24,15 +24,32 @@ pub use self::checks::{Bug, Check, Violation};
 use self::history::DisasterLog;
 pub use self::site::DisasterCounts;
 use self::site::DisasterSite;
+use super::planted::PlantedBug;
 
 /// Runs one seed.
 ///
 /// # Errors
 /// The first violation.
-pub fn run(seed: u64, bug: Option<Bug>) -> Result<DisasterCounts, Violation> {
-    let mut site = DisasterSite::new(seed, bug);
+pub fn run(seed: u64) -> Result<DisasterCounts, Violation> {
+    let mut site = DisasterSite::new(seed, None);
     play(&mut site)?;
     Ok(site.counts)
+}
+
+impl PlantedBug for Bug {
+    type Violation = Violation;
+
+    fn run(self, seed: u64, is_planted: bool) -> Result<(), Violation> {
+        let mut site = DisasterSite::new(seed, Some(self));
+        if !is_planted {
+            site.bug = None;
+        }
+        play(&mut site)
+    }
+
+    fn is_found_by(self, violation: &Violation) -> bool {
+        violation.check == self.check()
+    }
 }
 
 /// Runs one seed until its end or its first violation, and returns what has happened, one event a line.
@@ -52,7 +69,7 @@ fn play(site: &mut DisasterSite) -> Result<(), Violation> {
         steps::step(site)?;
         operator::act(site);
     }
-    if site.bug.is_none() {
+    if site.checks.target.is_none() {
         operator::recover(site)?;
     }
     Ok(())
@@ -61,13 +78,13 @@ fn play(site: &mut DisasterSite) -> Result<(), Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::simulator::planted::assert_found;
 
     #[test]
     fn no_disaster_loses_or_confuses_data() {
         let mut counts = DisasterCounts::new();
         for seed in 0..100 {
-            let found =
-                run(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+            let found = run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
             found.into_iter().for_each(|(event, count)| *counts.entry(event).or_default() += count);
         }
         for event in
@@ -80,8 +97,7 @@ mod tests {
     #[test]
     fn each_planted_bug_is_found_by_its_check() {
         for bug in Bug::ALL {
-            let found = (0..2000).find_map(|seed| run(seed, Some(bug)).err());
-            assert_eq!(found.map(|violation| violation.check), Some(bug.check()), "{bug:?}");
+            assert_found(bug, 0..2000);
         }
     }
 }
