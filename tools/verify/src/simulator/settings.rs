@@ -10,6 +10,9 @@ use super::violation::ClusterChecker;
 pub(super) const BLOCK: u32 = 4096;
 pub(super) const SEGMENT_BYTES_MIN: u32 = 16 * BLOCK;
 
+/// A run with more requests gets no load. The checkers hash all data every few entries, so it would take too long.
+const REQUESTS_WITH_LOAD_MAX: u64 = 6000;
+
 /// Microseconds since the run began.
 pub type Time = u64;
 
@@ -328,6 +331,10 @@ impl Settings {
             settings.sites = sites::draw(&mut rng);
             settings.users = rng.u32(0..3) == 0;
             settings.scale = Scale::of(seed);
+        }
+        if u64::from(settings.clients) * settings.duration / settings.think > REQUESTS_WITH_LOAD_MAX
+        {
+            settings.scale.load = None;
         }
         settings.faults.stall_leader = Rng::with_seed(!seed).u32(0..4);
         settings.faults.suspect = if canary.is_none() { (seed % 7) as u32 } else { 0 };
