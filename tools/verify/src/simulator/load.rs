@@ -40,7 +40,7 @@ impl BackgroundLoad {
         Self { shape, rng, requests: 0, values: 0, lease: LEASES_FROM, has_lease: false }
     }
 
-    /// The request that a client sends in place of its own, if any. `newest` is the newest revision that clients know.
+    /// The request that a client sends instead of a usual one, if any. `newest` is the newest revision that clients know.
     pub(super) fn next_request(&mut self, newest: i64) -> Option<ClientRequest> {
         if self.requests == self.shape.requests || self.rng.u32(0..self.shape.one_in) > 0 {
             return None;

@@ -60,7 +60,7 @@ mod world;
 pub use self::coverage::{PathCount, PathCoverage};
 pub use self::faults::{Fault, FaultCounts};
 pub use self::planted::{PlantedBug, SeedVerdict};
-pub use self::report::{SimulationFailure, SimulationReport};
+pub use self::report::{MemberCounts, SimulationFailure, SimulationReport};
 pub use self::scale::{LoadShape, Scale};
 pub use self::settings::{Canary, Faults, Links, Outage, Settings, Space, Time};
 pub use self::sites::Site;

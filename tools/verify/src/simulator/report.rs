@@ -39,14 +39,20 @@ pub struct SimulationReport {
     pub space: [u64; 3],
     /// Messages lost, duplicated and delayed.
     pub messages: [u64; 3],
+    pub members: MemberCounts,
+    /// Changes of users and roles; puts, deletions and reads that were refused because of missing permissions.
+    pub access: [u64; 4],
+}
+
+/// What has happened to the members.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberCounts {
     /// Processes started.
     pub starts: u64,
     /// Snapshots that members have installed.
     pub states_taken: u64,
     /// Changes of the members that were requested.
     pub changes_of_members: u64,
-    /// Changes of users and roles; puts, deletions and reads that were refused because of missing permissions.
-    pub access: [u64; 4],
 }
 
 impl AddAssign<&SimulationReport> for SimulationReport {
@@ -71,9 +77,9 @@ impl AddAssign<&SimulationReport> for SimulationReport {
         for (sum, count) in self.messages.iter_mut().zip(other.messages) {
             *sum += count;
         }
-        self.starts += other.starts;
-        self.states_taken += other.states_taken;
-        self.changes_of_members += other.changes_of_members;
+        self.members.starts += other.members.starts;
+        self.members.states_taken += other.members.states_taken;
+        self.members.changes_of_members += other.members.changes_of_members;
         for (sum, count) in self.access.iter_mut().zip(other.access) {
             *sum += count;
         }

@@ -253,9 +253,9 @@ fn print(seeds: u64, report: &SimulationReport, took: Duration) {
         report.revisions,
         report.v2_changes,
         report.events_watched,
-        report.starts,
-        report.states_taken,
-        report.changes_of_members
+        report.members.starts,
+        report.members.states_taken,
+        report.members.changes_of_members
     );
     let [lost, doubled, late] = report.messages;
     println!("messages: {lost} lost, {doubled} doubled, {late} late");

@@ -7,7 +7,9 @@ use urd_proto::etcdserverpb::AlarmType;
 
 use super::super::settings::{MILLISECOND, SECOND, Time};
 use super::super::violation::{ClusterChecker, ClusterViolation};
-use super::super::{PathCoverage, SimulationFailure, SimulationReport, member::Loss, v2};
+use super::super::{
+    MemberCounts, PathCoverage, SimulationFailure, SimulationReport, member::Loss, v2,
+};
 use super::SimulatedCluster;
 use crate::checkers::history::EventTimeline;
 use crate::checkers::{linearizability, watching};
@@ -210,9 +212,11 @@ impl SimulatedCluster {
             paths: PathCoverage::take(),
             space: [self.clients.refused_for_space, self.operator.alarms, self.operator.made],
             messages: [lost, doubled, late],
-            starts: self.starts,
-            states_taken: self.states_taken,
-            changes_of_members: self.admin.requests,
+            members: MemberCounts {
+                starts: self.starts,
+                states_taken: self.states_taken,
+                changes_of_members: self.admin.requests,
+            },
             access: self.judge.counts(),
         })
     }
