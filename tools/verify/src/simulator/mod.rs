@@ -19,6 +19,9 @@
 //! operator frees space (`cluster/operator`). In the end a put must succeed, as in every run. Half of the seeds draw [`sites`],
 //! where rare decisions of the product become frequent. A report counts both.
 //!
+//! Most seeds shrink the thresholds of engine and member, and some have a load of hundreds of keys ([`Scale`]). So little data
+//! reach the code that only large stores reach in production. A report counts the marked rare paths ([`PathCoverage`]).
+//!
 //! The simulator leaves out connections (except for their frames and refusals) and the shards' sockets; `torture` has those.
 //! Disks do not write durable data to a wrong place.
 
@@ -29,15 +32,19 @@ mod calls;
 mod clients;
 mod cluster;
 mod connection;
+mod coverage;
 mod damage;
 pub mod disasters;
 mod faults;
 mod job;
+mod load;
 mod member;
 mod network;
+mod planted;
 mod process;
 mod repair;
 mod report;
+mod scale;
 pub mod scenarios;
 mod settings;
 mod shards;
@@ -47,19 +54,42 @@ mod tests;
 mod truth;
 mod v2;
 mod versions;
+mod violation;
 mod watchers;
 mod world;
 
+pub use self::coverage::{PathCount, PathCoverage};
 pub use self::faults::{Fault, FaultCounts};
-pub use self::report::{SimulationFailure, SimulationReport};
+pub use self::planted::{PlantedBug, SeedVerdict};
+pub use self::report::{MemberCounts, SimulationFailure, SimulationReport};
+pub use self::scale::{LoadShape, Scale};
 pub use self::settings::{Canary, Faults, Links, Outage, Settings, Space, Time};
 pub use self::sites::Site;
+pub use self::violation::ClusterChecker;
 
 /// Runs a cluster.
 ///
 /// # Errors
 /// The first violation.
 pub fn run(settings: Settings) -> Result<SimulationReport, Box<SimulationFailure>> {
+    // Forget the paths of an earlier run that has failed.
+    PathCoverage::take();
     let mut cluster = cluster::SimulatedCluster::new(settings);
     cluster.run().map_err(|violation| Box::new(cluster.failure(violation)))
+}
+
+impl PlantedBug for Canary {
+    type Violation = Box<SimulationFailure>;
+
+    fn run(self, seed: u64, is_planted: bool) -> Result<(), Self::Violation> {
+        let mut settings = Settings::of(seed, Some(self));
+        if !is_planted {
+            settings.canary = None;
+        }
+        run(settings).map(drop)
+    }
+
+    fn is_found_by(self, failure: &Self::Violation) -> bool {
+        self.checkers().contains(&failure.checker)
+    }
 }

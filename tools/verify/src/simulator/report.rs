@@ -5,9 +5,11 @@ use std::ops::AddAssign;
 
 use urd_proto::mvccpb::Event;
 
+use super::coverage::PathCoverage;
 use super::faults::FaultCounts;
 use super::settings::Time;
 use super::sites;
+use super::violation::ClusterChecker;
 use crate::checkers::history::ClientOperation;
 
 /// The result of a run, or the sum of many.
@@ -31,18 +33,26 @@ pub struct SimulationReport {
     pub faults: FaultCounts,
     /// How often each site acted.
     pub sites: sites::SiteCounts,
+    /// How often the product took each rare path.
+    pub paths: PathCoverage,
     /// Requests refused because of the quota, alarms that members raised, and how often all alarms were disarmed afterwards.
     pub space: [u64; 3],
     /// Messages lost, duplicated and delayed.
     pub messages: [u64; 3],
+    pub members: MemberCounts,
+    /// Changes of users and roles; puts, deletions and reads that were refused because of missing permissions.
+    pub access: [u64; 4],
+}
+
+/// What has happened to the members.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberCounts {
     /// Processes started.
     pub starts: u64,
     /// Snapshots that members have installed.
     pub states_taken: u64,
     /// Changes of the members that were requested.
     pub changes_of_members: u64,
-    /// Changes of users and roles; puts, deletions and reads that were refused because of missing permissions.
-    pub access: [u64; 4],
 }
 
 impl AddAssign<&SimulationReport> for SimulationReport {
@@ -60,15 +70,16 @@ impl AddAssign<&SimulationReport> for SimulationReport {
         for (site, count) in &other.sites {
             *self.sites.entry(*site).or_default() += count;
         }
+        self.paths += &other.paths;
         for (sum, count) in self.space.iter_mut().zip(other.space) {
             *sum += count;
         }
         for (sum, count) in self.messages.iter_mut().zip(other.messages) {
             *sum += count;
         }
-        self.starts += other.starts;
-        self.states_taken += other.states_taken;
-        self.changes_of_members += other.changes_of_members;
+        self.members.starts += other.members.starts;
+        self.members.states_taken += other.members.states_taken;
+        self.members.changes_of_members += other.members.changes_of_members;
         for (sum, count) in self.access.iter_mut().zip(other.access) {
             *sum += count;
         }
@@ -78,6 +89,7 @@ impl AddAssign<&SimulationReport> for SimulationReport {
 /// A violation, with the history that led to it.
 #[derive(Clone, Debug)]
 pub struct SimulationFailure {
+    pub checker: ClusterChecker,
     pub violation: String,
     /// Requests and responses of clients.
     pub history: Vec<ClientOperation>,
@@ -87,6 +99,6 @@ pub struct SimulationFailure {
 
 impl fmt::Display for SimulationFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.violation)
+        write!(f, "{:?}, {}", self.checker, self.violation)
     }
 }

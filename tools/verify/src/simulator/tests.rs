@@ -1,9 +1,9 @@
 //! Runs some seeds, all scenarios, and every planted bug.
 
-use std::panic::catch_unwind;
+use urd_base::coverage::RarePath;
 
 use super::settings::SECOND;
-use super::{Canary, Fault, Settings, run, scenarios};
+use super::{Canary, Fault, Scale, Settings, planted, run, scenarios};
 
 /// Seeds that may be needed to find a planted bug.
 const SEEDS: u64 = 200;
@@ -28,7 +28,7 @@ fn nothing_is_violated_by_the_first_seeds() {
 /// The end of the damaged log was never committed, and begins after the end of all other logs.
 #[test]
 fn a_repair_ends_in_an_idle_cluster() {
-    if let Err(violation) = run(Settings::of(626, None)) {
+    if let Err(violation) = run(Settings { scale: Scale::default(), ..Settings::of(626, None) }) {
         panic!("{violation}");
     }
 }
@@ -96,24 +96,31 @@ fn members_have_another_leader_soon_after_an_outage() {
 }
 
 #[test]
+fn small_sizes_and_a_load_reach_the_paths_of_large_stores() {
+    let scenario = scenarios::Scenario::find("a-store-outgrows-small-sizes").expect("it is there");
+    let mut sum = super::SimulationReport::default();
+    (0..2).for_each(|seed| sum += &run(scenario.settings(seed)).expect("nothing is violated"));
+    for path in [
+        RarePath::MergeInSteps,
+        RarePath::TallRun,
+        RarePath::CompactionCutShort,
+        RarePath::SplitFlush,
+        RarePath::Rewrite,
+    ] {
+        assert!(sum.paths.count(path).runs > 0, "no {path:?} in {:?}", sum.paths);
+    }
+}
+
+#[test]
 fn a_seed_gives_the_same_run_every_time() {
     let run = || run(Settings::of(7, None)).expect("nothing is violated");
     assert_eq!(run(), run());
 }
 
-/// A seed finds the bug, by a checker or an assertion, and violates nothing without it. The first one tried found it when it was
-/// last looked up with `simulate --canary`. If the code has changed since, others are tried.
+/// Searches all seeds below [`SEEDS`]. It begins with `first`, which found the bug when it was last looked up with `simulate
+/// --canary`. That only saves time.
 fn finds(canary: Canary, first: u64) {
-    let is_found = |seed: &u64| {
-        let settings = Settings::of(*seed, Some(canary));
-        catch_unwind(|| run(settings)).map_or(true, |outcome| outcome.is_err())
-    };
-    let found = (first..SEEDS).chain(0..first).find(is_found);
-    let seed = found.unwrap_or_else(|| panic!("{canary:?} is not found by {SEEDS} seeds"));
-    println!("seed {seed}");
-    if let Err(violation) = run(Settings::of(seed, Some(canary)).without_canary()) {
-        panic!("seed {seed} of {canary:?}, without the planted bug: {violation}");
-    }
+    planted::assert_found(canary, (first..SEEDS).chain(0..first));
 }
 
 #[test]
@@ -128,7 +135,7 @@ fn finds_a_read_context_that_is_used_again() {
 
 #[test]
 fn finds_a_vote_that_is_lost() {
-    finds(Canary::LoseVote, 118);
+    finds(Canary::LoseVote, 0);
 }
 
 #[test]
@@ -138,12 +145,12 @@ fn finds_a_repaired_member_that_votes_too_early() {
 
 #[test]
 fn finds_a_vote_on_suspicion() {
-    finds(Canary::VoteOnSuspicion, 77);
+    finds(Canary::VoteOnSuspicion, 0);
 }
 
 #[test]
 fn finds_a_read_at_a_deposed_leader() {
-    finds(Canary::ReadAtDeposedLeader, 1);
+    finds(Canary::ReadAtDeposedLeader, 2);
 }
 
 #[test]
@@ -158,7 +165,7 @@ fn damage_on_one_member_and_on_all_is_repaired() {
 
 #[test]
 fn finds_an_entry_that_is_applied_twice() {
-    finds(Canary::ApplyTwice, 0);
+    finds(Canary::ApplyTwice, 4);
 }
 
 #[test]
@@ -168,7 +175,7 @@ fn finds_a_tail_that_is_not_checked() {
 
 #[test]
 fn finds_a_read_of_what_is_old() {
-    finds(Canary::StaleRead, 0);
+    finds(Canary::StaleRead, 1);
 }
 
 #[test]
@@ -178,12 +185,12 @@ fn finds_clocks_that_are_too_fast() {
 
 #[test]
 fn finds_what_is_carried_out_though_it_was_refused() {
-    finds(Canary::CarryOutRefused, 2);
+    finds(Canary::CarryOutRefused, 1);
 }
 
 #[test]
 fn finds_a_response_before_its_data_are_published() {
-    finds(Canary::RespondBeforePublish, 25);
+    finds(Canary::RespondBeforePublish, 0);
 }
 
 #[test]
@@ -206,5 +213,5 @@ fn users_and_roles_change_and_members_obey_them() {
 
 #[test]
 fn finds_a_revision_that_is_split() {
-    finds(Canary::SplitRevision, 2);
+    finds(Canary::SplitRevision, 0);
 }
