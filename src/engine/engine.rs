@@ -102,8 +102,8 @@ impl Engine {
         (InsertionPoint { position, previous, after }, entry)
     }
 
-    /// Adds a version of `key`. `point` comes from [`Engine::look_up_for_write`]. `id` must be after all existing changes and the compacted
-    /// revision. `head` is the version's metadata, which should be short because it is also copied into the index.
+    /// Adds a version of `key`. `point` comes from [`Engine::look_up_for_write`]. `id` must be after all existing changes and the
+    /// compacted revision. `head` is the version's metadata, which should be short because it is also copied into the index.
     #[inline]
     pub fn put(
         &mut self,

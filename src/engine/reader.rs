@@ -216,7 +216,8 @@ impl EngineReader {
         }
     }
 
-    /// Looks up a few dozen keys in the index as one batch. Pass the result to `Engine::cache_look_ups` to speed up writes of these keys.
+    /// Looks up a few dozen keys in the index as one batch. Pass the result to `Engine::cache_look_ups` to speed up writes of
+    /// these keys.
     pub fn look_up<'a>(
         &self,
         keys: impl Iterator<Item = &'a [u8]>,

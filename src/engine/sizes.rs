@@ -11,9 +11,9 @@ const BYTES_MAX: usize = 256 << 20;
 ///
 /// They are not stored, and no read depends on them: any engine reads the files and snapshots of any other.
 ///
-/// The sizes of a run's nodes are not among them. `FORMAT.md` fixes those, and [`EngineReader::check`](crate::EngineReader::check) relies on
-/// that. Long keys give a tall run instead: with a common prefix of 1,000 bytes a branch is full at four children, and 100
-/// entries make three levels of branches.
+/// The sizes of a run's nodes are not among them. `FORMAT.md` fixes those, and
+/// [`EngineReader::check`](crate::EngineReader::check) relies on that. Long keys give a tall run instead: with a common prefix of
+/// 1,000 bytes a branch is full at four children, and 100 entries make three levels of branches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EngineSizes {
     /// An index's write buffer becomes a run at this many entries. It is small because it uses insertion sort. At least 1.

@@ -231,7 +231,8 @@ impl<W: World> Member<W> {
             ShardRequest::Leases(requests) => {
                 self.reads.push(now, ReadPurpose::Leases { shard, requests })
             }
-            // This message only wakes the member's loop, which reads pending defragmentations from `defragmentation::DefragmentationRequests`.
+            // This message only wakes the member's loop, which reads pending defragmentations from
+            // `defragmentation::DefragmentationRequests`.
             ShardRequest::Defragment => {}
             ShardRequest::Drained => self.stopping.drained += 1,
         }

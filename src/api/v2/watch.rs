@@ -1,7 +1,7 @@
 //! `wait=true`: a response whose body comes with the next event, or with `stream=true` a piece for each event.
 //!
-//! A watch reads the history first, and then waits in the shard's [`V2WatchHub`](super::hub::V2WatchHub). etcd's stream gets no more
-//! events if its first event was in the history. Urd's stream goes on.
+//! A watch reads the history first, and then waits in the shard's [`V2WatchHub`](super::hub::V2WatchHub). etcd's stream gets no
+//! more events if its first event was in the history. Urd's stream goes on.
 //!
 //! A watch ends without an event when its [`Admission`] no longer holds.
 

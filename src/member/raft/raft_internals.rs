@@ -238,7 +238,8 @@ fn a_campaign_after_a_snapshot_that_is_not_durable_panics() {
     member.node.campaign().ok();
 }
 
-/// `RaftNode::wants_snapshot` must predict whether raft-rs accepts a snapshot, since Urd first replaces the store's files for good.
+/// `RaftNode::wants_snapshot` must predict whether raft-rs accepts a snapshot, since Urd first replaces the store's files for
+/// good.
 #[test]
 fn a_snapshot_is_installed_unless_this_member_has_its_entry_or_is_not_in_its_configuration() {
     let both = || conf(&[1, 2], &[]);
@@ -286,7 +287,8 @@ fn a_snapshot_goes_only_to_a_follower_that_has_responded() {
     assert_eq!(leader.queued(MessageType::MsgSnapshot), 1);
 }
 
-/// raft-rs drops a read index request silently without a leader that has committed in its term, so `RaftNode::can_read` checks first.
+/// raft-rs drops a read index request silently without a leader that has committed in its term, so `RaftNode::can_read` checks
+/// first.
 #[test]
 fn a_read_index_is_dropped_silently_without_a_leader_that_has_committed_in_its_term() {
     let mut follower = Member::new(&[1, 2, 3], &[]);

@@ -79,6 +79,8 @@ impl Reader<'_> {
     }
 
     /// Converts the next JSON value to the protobuf message `M`, which has no lists. `name` is the full name of `M`.
+    // Inlined, its large locals would take stack at each level of nesting.
+    #[inline(never)]
     fn message<M: Message + DeserializeOwned>(&mut self, name: &str) -> Result<(), String> {
         let begin = self.at;
         self.skip()?;
@@ -127,6 +129,7 @@ impl Reader<'_> {
         self.expect(close)
     }
 
+    #[inline(never)]
     fn value<T: DeserializeOwned>(&mut self) -> Result<T, String> {
         let mut values = serde_json::Deserializer::from_slice(&self.json[self.at..]).into_iter();
         let value = values.next().ok_or_else(|| self.error("EOF while parsing a value"))?;

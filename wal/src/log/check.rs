@@ -37,8 +37,8 @@ impl<D: Disk> Log<D> {
     }
 
     /// Reads all log segments again, and compares them with the log's state in memory. While writes are in flight, only checks
-    /// that the files reach the last durable position. Must not run together with a [`PrepareSegment`](crate::PrepareSegment), which removes
-    /// files.
+    /// that the files reach the last durable position. Must not run together with a [`PrepareSegment`](crate::PrepareSegment),
+    /// which removes files.
     pub async fn check(&self) -> Result<LogSummary, CheckError> {
         let (scan, _) = recover::examine(&self.disk, crate::KnownEnd::default()).await?;
         let durable_end = self.window.durable_end();

@@ -87,8 +87,8 @@ impl Uploader {
         Index(progress.map_or(0, |it| it.end.index.0).saturating_sub(EARLIER_ENTRIES).max(1))
     }
 
-    /// The newest file that is known to be this member's own. Keep it for the [next start](UploaderSettings::progress), and keep the
-    /// member's log from its last entry on.
+    /// The newest file that is known to be this member's own. Keep it for the [next start](UploaderSettings::progress), and keep
+    /// the member's log from its last entry on.
     pub fn progress(&self) -> Option<&ArchiveFile> {
         self.proven.as_ref()
     }

@@ -17,7 +17,8 @@ use super::node::MembershipStage;
 impl<D: Disk, P, R> Driver<D, P, R> {
     /// Proposes a batch as one entry. The log must have space for it. The caller gets `proposal` back later: in
     /// [`DriverOutput::outcomes`](super::DriverOutput::outcomes) once the batch is applied, in
-    /// [`DriverOutput::not_applied`](super::DriverOutput::not_applied) if it may be proposed again, or when its outcomes stay unknown.
+    /// [`DriverOutput::not_applied`](super::DriverOutput::not_applied) if it may be proposed again, or when its outcomes stay
+    /// unknown.
     ///
     /// # Errors
     /// There is no leader to accept the batch. It was certainly not proposed.

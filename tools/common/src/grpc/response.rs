@@ -13,7 +13,8 @@ pub const MESSAGE_HEAD_BYTES: usize = 5;
 pub enum Keep {
     Message,
     Nothing,
-    /// The response is a stream. Each message is delivered on its own, as an [`ArrivedMessage`](super::connection::ArrivedMessage).
+    /// The response is a stream. Each message is delivered on its own, as an
+    /// [`ArrivedMessage`](super::connection::ArrivedMessage).
     Each,
 }
 
