@@ -1,5 +1,6 @@
 //! Bytes that are not what was written.
 
+use std::convert::Infallible;
 use std::sync::OnceLock;
 
 use thiserror::Error;
@@ -18,9 +19,9 @@ pub struct Damage {
 /// The process's reaction to damage in its files.
 pub struct Observer {
     /// Called when the export of a snapshot has failed because a file is damaged.
-    pub found: fn(&Damage),
+    pub found: Box<dyn Fn(&Damage) + Send + Sync>,
     /// Called when a read finds damage and cannot return an error.
-    pub stuck: fn(&Damage) -> !,
+    pub stuck: Box<dyn Fn(&Damage) -> Infallible + Send + Sync>,
 }
 
 static OBSERVER: OnceLock<Observer> = OnceLock::new();
@@ -46,7 +47,7 @@ impl Damage {
     #[track_caller]
     pub(crate) fn abort(&self) -> ! {
         match OBSERVER.get() {
-            Some(observer) => (observer.stuck)(self),
+            Some(observer) => match (observer.stuck)(self) {},
             None => panic!("{self}; {REMEDY}"),
         }
     }

@@ -9,15 +9,19 @@ pub enum Marker {
     Check,
     /// The member's data must be replaced by a snapshot: they cannot be trusted, even if all checksums are right.
     Replace,
+    /// The member's data differ from those of a majority. The next start keeps a copy of them, and renames this to `Replace`.
+    Differs,
 }
 
 impl Marker {
+    /// The markers that a repair acts on.
     const ALL: [Self; 2] = [Self::Check, Self::Replace];
 
     pub const fn file_name(self) -> &'static str {
         match self {
             Self::Check => "repair.check",
             Self::Replace => "repair.replace",
+            Self::Differs => "repair.differs",
         }
     }
 

@@ -27,6 +27,7 @@ mod findings;
 mod log;
 pub mod marker;
 mod pieces;
+mod restarts;
 mod serving;
 
 use std::rc::Rc;
@@ -40,6 +41,7 @@ pub use self::files::{RepairFiles, Setback};
 use self::findings::{Findings, LogState};
 use self::marker::Marker;
 pub use self::pieces::{Offer, Pieces, WantedPiece};
+pub use self::restarts::{RepairCause, RestartFacts, StartStage};
 pub(super) use self::serving::Orders;
 use urd_base::ids::{Index, MemberId};
 use urd_store::Store;

@@ -35,6 +35,7 @@ use crate::error::RunError;
 use crate::listeners::certificates::Certificates;
 use crate::listeners::listen::{Listeners, Listening};
 use crate::listeners::peer_port;
+use crate::repair::restart::Restarter;
 use crate::start::member_list::MemberList;
 use crate::start::resolver::Resolver;
 use crate::start::{bootstrap, discovery, options};
@@ -57,6 +58,7 @@ pub struct StartContext<'a> {
     pub cpus: &'a [usize],
     pub stop: &'a Stop,
     pub manager: &'a ServiceManager,
+    pub restarter: &'a Restarter,
 }
 
 /// How a session has ended.

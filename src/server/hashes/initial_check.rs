@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use urd_api::node::{StateAccess, linearizable};
 use urd_base::ids::{Index, MemberId, Revision};
+use urd_member::repair::RepairCause;
 use urd_peer::Transport;
 use urd_runtime::{self as runtime, sleep};
 use urd_store::View;
@@ -18,7 +19,6 @@ use urd_store::View;
 use super::comparer::{Comparer, OwnHash};
 use crate::error::RunError;
 use crate::repair::divergence;
-use crate::repair::restart::{self, Cause};
 use crate::shard::Shard;
 use crate::tasks::member_reports;
 use crate::tasks::publish::is_published;
@@ -92,7 +92,7 @@ pub async fn run(shard: &Rc<Shard>, comparer: &Comparer, opened: View) -> Result
         let is_tied = tally.same == tally.different.len();
         if (has_majority && !is_tied) || compared == members {
             if tally.different.len() > tally.same && comparer.is_outvoted(&view).await {
-                restart::now(Cause::Differs, divergence::REASON);
+                shard.shared().restarter.restart_now(RepairCause::Differs, divergence::REASON);
             }
             break tally;
         }

@@ -60,7 +60,7 @@ impl Handler for PeerService {
                 Box::pin(async { response.await.map_err(|_| "this member is stopping")? })
             }
             (Some(PeerRequestKind::Differs), Some(_)) => {
-                divergence::replace_own(&self.stop);
+                divergence::replace_own(&self.shared.restarter, &self.stop);
                 Box::pin(async { Ok(Bytes::new()) })
             }
             (Some(PeerRequestKind::Hash), Some(_)) => self.hash(&body),

@@ -8,7 +8,6 @@ use std::fs;
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_lite::future::zip;
@@ -16,13 +15,14 @@ use urd_api::node::StateAccess;
 use urd_base::ids::MemberId;
 use urd_config::Config;
 use urd_engine::{CHECKPOINT_FILE, StoredFile};
+use urd_member::repair::RepairCause;
 use urd_runtime::{self as runtime, Pool};
 use urd_system::stop::Stop;
 use urd_wal::salvage;
 
 use super::divergence;
 use super::known::KnownMembers;
-use super::restart::{self, Cause, HAS_PEERS};
+use super::restart::Restarter;
 use super::session::REPAIRED;
 use super::slow_reader::SlowReader;
 use crate::data_dir::StoredIdentity;
@@ -74,11 +74,11 @@ impl Scrubber {
     async fn watch(&self) {
         let mut written = None;
         loop {
-            let damage = restart::found();
+            let damage = self.restarter().found();
             urd_engine::allow_rechecks(if damage.is_some() { u32::MAX } else { RECHECKS });
             self.shard.state().scrubs.update(|it| it.damage = damage);
             if let Some(known) = self.known().filter(|known| written.as_ref() != Some(known)) {
-                HAS_PEERS.store(known.members().len() > 1, SeqCst);
+                self.restarter().set_has_peers(known.members().len() > 1);
                 let copy = known.clone();
                 let state = self.config.state_dir();
                 // Only warn if the member list for repairs cannot be saved, as on a full disk: the next scrub saves it.
@@ -89,6 +89,10 @@ impl Scrubber {
             }
             runtime::tick(LOOK_INTERVAL).await;
         }
+    }
+
+    fn restarter(&self) -> &Restarter {
+        &self.shard.shared().restarter
     }
 
     fn known(&self) -> Option<KnownMembers> {
@@ -115,13 +119,13 @@ impl Scrubber {
                 outcome = self.scrub_log(&mut bytes).await;
             }
             match outcome {
-                Err(damage) => restart::record(Cause::Damaged, &damage),
+                Err(damage) => self.restarter().record(RepairCause::Damaged, &damage),
                 Ok(()) => {
                     self.compare_data().await;
                     self.write_small_files().await;
                 }
             }
-            let damage = restart::found();
+            let damage = self.restarter().found();
             last = SystemTime::now();
             if damage.is_none() {
                 tracing::info!(bytes, "the scrub has found no damage");
@@ -203,7 +207,7 @@ impl Scrubber {
 
     async fn compare_data(&self) {
         let view = self.shard.published().view.clone();
-        divergence::check_own(&self.comparer, &view, &self.stop).await;
+        divergence::check_own(&self.comparer, &view, self.restarter(), &self.stop).await;
     }
 
     async fn write_small_files(&self) {
@@ -226,7 +230,7 @@ impl Scrubber {
             if state.damage.is_none() {
                 continue;
             }
-            let is_alone = !HAS_PEERS.load(SeqCst);
+            let is_alone = !self.restarter().has_peers();
             let may_stop =
                 if is_alone { state.is_index_damaged } else { self.can_be_spared().await };
             if may_stop {

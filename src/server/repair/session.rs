@@ -5,7 +5,6 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -31,7 +30,6 @@ use urd_system::executor;
 use urd_system::stop::POLL_INTERVAL;
 
 use super::known::KnownMembers;
-use super::restart::{DIFFERS, HAS_PEERS};
 use crate::admission::disk_file;
 use crate::admission::roster::Roster;
 use crate::admission::session::StartContext;
@@ -61,8 +59,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Whether an earlier process has left a marker file that asks for a repair.
 pub fn is_due(config: &Config) -> bool {
-    let names = [Marker::Check.file_name(), Marker::Replace.file_name(), DIFFERS];
-    names.iter().any(|name| config.engine_dir().join(name).exists())
+    let markers = [Marker::Check, Marker::Replace, Marker::Differs];
+    markers.iter().any(|marker| config.engine_dir().join(marker.file_name()).exists())
 }
 
 /// The cluster's members without opening the store: from the file `members`, or else the initial ones.
@@ -71,11 +69,10 @@ fn known_members(config: &Config, identity: &StoredIdentity) -> Vec<Member> {
     KnownMembers::read(&config.state_dir()).map_or_else(first, |it| it.members())
 }
 
-/// Records in `HAS_PEERS` whether other members exist to repair files from. An empty list of known members counts as having
-/// peers, since it means that this member has joined an existing cluster.
-pub fn count_peers(config: &Config, identity: &StoredIdentity) {
-    HAS_PEERS
-        .store(known_members(config, identity).len() != 1 && !config.force_new_cluster, SeqCst);
+/// Whether other members exist to repair files from. An empty list of known members counts as having peers, since it means that
+/// this member has joined an existing cluster.
+pub fn has_peers(config: &Config, identity: &StoredIdentity) -> bool {
+    known_members(config, identity).len() != 1 && !config.force_new_cluster
 }
 
 /// Repairs the member's files. Returns `None` when the member can start, or [`MemberEnd::Removed`] if it was removed from the
@@ -133,7 +130,7 @@ pub fn run(
 /// If this member's data differ from the majority's, hard-links or copies its files to a directory that `urdutl` reads.
 fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     let state = config.state_dir();
-    let marker = config.engine_dir().join(DIFFERS);
+    let marker = config.engine_dir().join(Marker::Differs.file_name());
     if !marker.exists() {
         return Ok(());
     }
@@ -141,7 +138,9 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     let link = |from: &Path, to: PathBuf| -> io::Result<()> {
         fs::create_dir_all(&to)?;
         let is_data = |name: &String| {
-            name != DIFFERS && !name.ends_with(".spare") && !urd_wal::is_owner_file(name)
+            name != Marker::Differs.file_name()
+                && !name.ends_with(".spare")
+                && !urd_wal::is_owner_file(name)
         };
         for name in data_dir::names(from).filter(is_data) {
             let from = from.join(&name);

@@ -15,6 +15,7 @@ use super::access::ClientAccess;
 use super::table::ShardTable;
 use crate::hashes::compaction_hashes::CompactionHashes;
 use crate::mesh::publication::Publication;
+use crate::repair::restart::Restarter;
 use crate::start::startup::Startup;
 use crate::tasks::console::ConsoleData;
 use crate::tasks::observers::CallMonitors;
@@ -38,4 +39,5 @@ pub struct MemberShared {
     pub defragmentations: Arc<DefragmentationRequests>,
     /// The `HashKV` results at the revisions of the latest compactions.
     pub compaction_hashes: CompactionHashes,
+    pub restarter: Arc<Restarter>,
 }

@@ -21,7 +21,6 @@ use crate::admission::{disk_file, forcing};
 use crate::data_dir::{CHECKPOINT_FILE, DataDir, StoredIdentity};
 use crate::error::RunError;
 use crate::listeners::listen;
-use crate::repair::restart;
 
 /// This member's identity as found at startup, with the members of the cluster that it joins, if any.
 pub struct IdentityClaim {
@@ -119,7 +118,7 @@ impl IdentityClaim {
         start.stop.check()?;
         checked?;
         // A directory that was removed while its member ran must not become a new cluster.
-        let was_wiped = restart::ORIGIN.has_opened;
+        let was_wiped = start.restarter.was_opened_before();
         if was_wiped && !config.auto_rejoin {
             return Err(RunError::Wiped);
         }

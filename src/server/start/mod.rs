@@ -47,7 +47,8 @@ use super::log_shard::log_executor::LogExecutor;
 use super::mesh::publication::Publication;
 use super::mesh::uplink::Uplink;
 use super::mesh::{self, Outbox, ShardEnd, ToShard};
-use super::repair::{restart, session};
+use super::repair::restart::Restarter;
+use super::repair::session;
 use super::shard::{MemberShared, Shard};
 use super::takeover::ahead::Ahead;
 use super::takeover::{self, TakeOver};
@@ -74,13 +75,13 @@ pub(super) fn run_with(
     let manager = ServiceManager::of_environment();
     let mut config = contents::with_data_dir(config);
     config.force_new_cluster |= survivor::is_due(&config);
-    config.force_new_cluster &= !restart::ORIGIN.has_opened;
-    restart::prepare(config.engine_dir(), stop).map_err(SystemError::Signals)?;
-    let ended = start(&config, stop, &manager, ahead, on_start);
+    let restarter = Restarter::start(config.engine_dir(), stop).map_err(SystemError::Signals)?;
+    config.force_new_cluster &= !restarter.was_opened_before();
+    let ended = start(&config, stop, &manager, &restarter, ahead, on_start);
     match &ended {
         Ok(MemberEnd::Removed) => {}
-        Ok(MemberEnd::Stopped) | Err(RunError::Stopped) => restart::after(None),
-        Err(error) => restart::after(Some(error)),
+        Ok(MemberEnd::Stopped) | Err(RunError::Stopped) => restarter.restart_if_needed(None),
+        Err(error) => restarter.restart_if_needed(Some(error)),
     }
     match ended {
         Ok(MemberEnd::Stopped) if !stop.is_signalled() && survivor::is_due(&config) => {
@@ -117,6 +118,7 @@ fn start(
     config: &Config,
     stop: &Stop,
     manager: &ServiceManager,
+    restarter: &Arc<Restarter>,
     ahead: Option<Ahead>,
     on_start: &dyn Fn(MemberIdentity, &Arc<Publication>),
 ) -> Result<MemberEnd, RunError> {
@@ -132,13 +134,13 @@ fn start(
     let stored = if has_taken_over { None } else { data_dir.stored_identity()? };
     let is_first_start = !has_taken_over && stored.is_none();
     if let Some(identity) = &stored {
-        session::count_peers(config, identity);
+        restarter.set_has_peers(session::has_peers(config, identity));
     }
     let is_damaged = stored.is_some() && session::is_due(config);
     let certificates = Certificates::load(config, is_first_start)?;
     let etcd = migration::connect(config)?;
     let metrics = listen::open(Scope::Metrics, config, &certificates, stop)?;
-    let restores = is_first_start && config.restore.is_some() && !restart::ORIGIN.has_opened;
+    let restores = is_first_start && config.restore.is_some() && !restarter.was_opened_before();
     let reason = status(has_taken_over, is_damaged, restores);
     let early_probes = EarlyProbes::start(&metrics, reason, &cpus);
     let opened = OnceCell::new();
@@ -148,6 +150,7 @@ fn start(
         cpus: &cpus,
         stop,
         manager,
+        restarter,
     };
     if has_taken_over || restores {
         obtain_data(config, of_etcd, ahead, start)?;
@@ -172,7 +175,7 @@ fn start(
     let listeners = open_listeners(config, opened.into_inner(), metrics, &certificates, stop)?;
     create_member(config, &mut data_dir, &claim)?;
 
-    let shared = Arc::new(options::shared(config, &claim.identity, &cpus, etcd)?);
+    let shared = Arc::new(options::shared(config, &claim.identity, &cpus, etcd, restarter)?);
     on_start(shared.identity, &shared.publication);
     let log = LogExecutor {
         config: config.clone(),
@@ -346,7 +349,9 @@ fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<MemberEnd
     threads.push(spawn_shard("urd-log", 0, cpus, body)?);
 
     let advertised = &shared.startup.advertised;
-    let ended = supervisor::run(&reported, manager, advertised, &shared.shards.progress, &stop)?;
+    let progress = &shared.shards.progress;
+    let ended =
+        supervisor::run(&reported, manager, advertised, progress, &stop, &shared.restarter)?;
     for thread in threads {
         join(thread)?;
     }

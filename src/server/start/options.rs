@@ -21,6 +21,7 @@ use super::startup::Startup;
 use crate::data_dir::StoredIdentity;
 use crate::error::RunError;
 use crate::hashes::compaction_hashes::CompactionHashes;
+use crate::repair::restart::Restarter;
 use crate::shard::MemberShared;
 use crate::shard::access::ClientAccess;
 use crate::shard::table::ShardTable;
@@ -33,6 +34,7 @@ pub fn shared(
     own: &StoredIdentity,
     cpus: &[usize],
     etcd: Option<Client>,
+    restarter: &Arc<Restarter>,
 ) -> Result<MemberShared, RunError> {
     let identity =
         MemberIdentity { cluster: ClusterId(own.cluster_id), member: MemberId(own.member_id) };
@@ -56,6 +58,7 @@ pub fn shared(
         migration: Arc::new(Migration::new(etcd)),
         defragmentations: Arc::default(),
         compaction_hashes: CompactionHashes::default(),
+        restarter: Arc::clone(restarter),
     })
 }
 

@@ -21,7 +21,6 @@ use super::resolver::Resolver;
 use crate::admission::session::{self, StartContext};
 use crate::data_dir::io_error;
 use crate::error::RunError;
-use crate::repair::restart;
 
 /// The text that failed health probes show while `--restore-from` is at work.
 pub const STATUS: &str = "the member restores its data from an archive";
@@ -72,7 +71,7 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
 /// cannot be listed.
 pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     let Some(archive) = &config.archive else { return Ok(()) };
-    if !config.unattended.requires_empty_archive || restart::ORIGIN.has_opened {
+    if !config.unattended.requires_empty_archive || start.restarter.was_opened_before() {
         return Ok(());
     }
     if matches!(&archive.place, Destination::Directory(path) if !path.exists()) {

@@ -1,12 +1,12 @@
 //! The main thread's work while the executors run: it passes the log shard's reports on to the service manager, and ends a start
 //! after a signal.
 
-use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use urd_base::ids::MemberId;
 use urd_member::MemberEnd;
+use urd_member::repair::StartStage;
 use urd_proto::etcdserverpb::Member;
 use urd_system::SystemError;
 use urd_system::progress::ShardProgress;
@@ -14,7 +14,7 @@ use urd_system::service_manager::ServiceManager;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
 use crate::error::RunError;
-use crate::repair::restart;
+use crate::repair::restart::Restarter;
 
 /// How long the main thread waits at a time for a report of the log shard, once the member is ready and has no watchdog to ping.
 const REST: Duration = Duration::from_secs(3600);
@@ -40,6 +40,7 @@ pub fn run(
     advertised: &Member,
     progress: &ShardProgress,
     stop: &Stop,
+    restarter: &Restarter,
 ) -> Result<MemberEnd, RunError> {
     let member = MemberId(advertised.id);
     let mut is_open = false;
@@ -54,12 +55,12 @@ pub fn run(
         match reports.recv_timeout(pause) {
             Ok(LogShardReport::Opened) => {
                 is_open = true;
-                restart::HAS_OPENED.store(true, SeqCst);
+                restarter.set_stage(StartStage::Opened);
             }
             Ok(LogShardReport::Ready) => {
                 assert!(is_open, "invariant: the data are open before the member is ready");
                 is_ready = true;
-                restart::HAS_SERVED.store(true, SeqCst);
+                restarter.set_stage(StartStage::Serving);
                 let clients = &advertised.client_ur_ls;
                 tracing::info!(%member, ?clients, "ready to serve client requests");
                 manager.ready(&format!("serving clients at {}", clients.join(",")));
@@ -81,7 +82,7 @@ pub fn run(
                 return Err(SystemError::Executor { what }.into());
             }
         }
-        if !is_ready && restart::ORIGIN.has_opened {
+        if !is_ready && restarter.was_opened_before() {
             manager.ping_watchdog();
         }
         if is_open {

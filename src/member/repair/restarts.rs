@@ -1,0 +1,160 @@
+//! Decides what a member does when its files need a repair: which marker it leaves, and whether it restarts or exits.
+//!
+//! Nothing here reads a file or global state, so the server and the simulator decide alike.
+
+use std::io;
+
+use urd_engine::EngineError;
+use urd_wal::ReadError;
+
+use super::marker::Marker;
+use crate::failure::MemberFailure;
+use crate::raft::Fatal;
+
+/// After this many restarts in a row without serving clients, a repair replaces all files.
+const FAILURES_TO_REPLACE: u32 = 2;
+/// After this many restarts in a row without serving clients, the member exits.
+const FAILURES_MAX: u32 = 4;
+
+/// The reason why a member's files need a repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RepairCause {
+    Damaged,
+    /// The member's files lack acknowledged entries.
+    Outdated,
+    /// This member's data differ from those of a majority.
+    Differs,
+}
+
+/// How far a process has come with its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StartStage {
+    #[default]
+    Starting,
+    /// The log and the store are open.
+    Opened,
+    Serving,
+}
+
+/// What the decision about a restart depends on, besides its cause.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RestartFacts {
+    /// Number of restarts between the last process that served clients and this one.
+    pub failures: u32,
+    pub stage: StartStage,
+    /// Whether the cluster has other members.
+    pub has_peers: bool,
+}
+
+impl RestartFacts {
+    /// The marker for the next start.
+    pub fn marker_for(self, cause: RepairCause) -> Marker {
+        let has_check_failed =
+            self.failures >= FAILURES_TO_REPLACE && self.stage != StartStage::Serving;
+        match cause {
+            RepairCause::Differs => Marker::Differs,
+            RepairCause::Outdated => Marker::Replace,
+            RepairCause::Damaged if has_check_failed && self.has_peers => Marker::Replace,
+            RepairCause::Damaged => Marker::Check,
+        }
+    }
+
+    /// The `failures` of the next process. `None` if the member exits, because it has restarted too often in a row.
+    pub fn next_failures(self) -> Option<u32> {
+        let failures =
+            if self.stage == StartStage::Serving { 1 } else { self.failures.saturating_add(1) };
+        if failures > FAILURES_MAX { None } else { Some(failures) }
+    }
+}
+
+impl RepairCause {
+    /// The cause to repair after a running member has failed. `None` if a repair does not help.
+    pub fn of_failure(failure: &MemberFailure, has_peers: bool) -> Option<Self> {
+        match failure {
+            MemberFailure::Driver(Fatal::Lost { .. }) => Some(Self::Outdated),
+            MemberFailure::Checkpoint(EngineError::Io { source, .. })
+                if source.kind() == io::ErrorKind::NotFound =>
+            {
+                Self::of_missing_data(has_peers)
+            }
+            MemberFailure::Checkpoint(error) => Self::of_engine(error),
+            _ => None,
+        }
+    }
+
+    /// The cause to repair after the replay of the log has failed. `None` if a repair does not help.
+    pub fn of_replay(error: &Fatal, has_peers: bool) -> Option<Self> {
+        match error {
+            Fatal::Read(ReadError::Damaged(_)) => Some(Self::Damaged),
+            Fatal::Gap { .. } => Self::of_missing_data(has_peers),
+            _ => None,
+        }
+    }
+
+    /// The cause to repair after the engine has failed to open or to write its files. `None` if a repair does not help.
+    pub fn of_engine(error: &EngineError) -> Option<Self> {
+        if matches!(error, EngineError::Damaged(_)) { Some(Self::Damaged) } else { None }
+    }
+
+    /// The cause to repair after the log has failed to open. `None` if a repair does not help.
+    pub fn of_log(error: &urd_wal::OpenError) -> Option<Self> {
+        if matches!(error, urd_wal::OpenError::Damaged(_)) { Some(Self::Damaged) } else { None }
+    }
+
+    /// A missing file, or a missing part of the log, counts as damage only if there are peers to fetch its data from.
+    pub fn of_missing_data(has_peers: bool) -> Option<Self> {
+        if has_peers { Some(Self::Damaged) } else { None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use urd_base::ids::MemberId;
+    use urd_engine::Damage;
+
+    use super::RepairCause::{Damaged, Differs, Outdated};
+    use super::StartStage::{Opened, Serving, Starting};
+    use super::*;
+
+    #[test]
+    fn a_member_with_peers_replaces_its_files_if_checks_do_not_help_and_exits_in_the_end() {
+        let table = [
+            // cause, failures, stage, has_peers, marker, failures of the next process
+            (Damaged, 0, Starting, true, Marker::Check, Some(1)),
+            (Damaged, 1, Opened, true, Marker::Check, Some(2)),
+            (Damaged, 2, Starting, true, Marker::Replace, Some(3)),
+            (Damaged, 3, Opened, true, Marker::Replace, Some(4)),
+            (Damaged, 4, Opened, true, Marker::Replace, None),
+            (Damaged, 4, Serving, true, Marker::Check, Some(1)),
+            (Damaged, 2, Opened, false, Marker::Check, Some(3)),
+            (Damaged, u32::MAX, Starting, false, Marker::Check, None),
+            (Outdated, 0, Serving, true, Marker::Replace, Some(1)),
+            (Differs, 3, Opened, true, Marker::Differs, Some(4)),
+        ];
+        for (cause, failures, stage, has_peers, marker, next) in table {
+            let facts = RestartFacts { failures, stage, has_peers };
+            assert_eq!(facts.marker_for(cause), marker, "{cause:?}, {facts:?}");
+            assert_eq!(facts.next_failures(), next, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn only_failures_that_a_repair_mends_have_a_cause() {
+        let damage = || Damage::at("file", 0, "wrong");
+        let lost = Fatal::Lost { leader: MemberId(1), known: 2, last: 1 };
+        let table = [
+            // failure, cause with peers, cause without peers
+            (MemberFailure::Checkpoint(damage().into()), Some(Damaged), Some(Damaged)),
+            (MemberFailure::Driver(lost), Some(Outdated), Some(Outdated)),
+            (MemberFailure::Checkpoint(EngineError::Refused(String::new())), None, None),
+            (MemberFailure::Install(String::new()), None, None),
+        ];
+        for (failure, with_peers, alone) in table {
+            assert_eq!(RepairCause::of_failure(&failure, true), with_peers, "{failure}");
+            assert_eq!(RepairCause::of_failure(&failure, false), alone, "{failure}");
+        }
+        let gap = Fatal::Gap { first: 5, last: 9, what: "the checkpoint", found: 2 };
+        assert_eq!(RepairCause::of_replay(&gap, true), Some(Damaged));
+        assert_eq!(RepairCause::of_replay(&gap, false), None);
+    }
+}
