@@ -99,7 +99,8 @@ fn apply(store: &mut Store, requests: Vec<AuthRequest>) {
         batch.append_command(&Command::Auth(request));
     }
     let batch = Batch::decode(batch.finish()).expect("own bytes");
-    let outcomes = store.apply(Index(store.applied().0 + 1), Term(1), &batch);
+    let outcomes =
+        store.apply(Index(store.applied().0 + 1), Term(1), &batch).expect("the files are sound");
     assert!(outcomes.iter().all(Result::is_ok), "each request is right");
 }
 

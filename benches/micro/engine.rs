@@ -66,14 +66,16 @@ impl Data {
         let keys: Vec<_> = numbers.map(key).collect();
         for (index, key) in keys.iter().enumerate() {
             if index.is_multiple_of(PREFETCHED) {
-                let found = engine.look_up(
-                    keys[index..].iter().take(PREFETCHED).map(|key| &key[..]),
-                    urd_engine::Residence::Memory,
-                );
+                let found = engine
+                    .look_up(
+                        keys[index..].iter().take(PREFETCHED).map(|key| &key[..]),
+                        urd_engine::Residence::Memory,
+                    )
+                    .expect("the files are sound");
                 engine.cache_look_ups(found);
             }
             self.revision += 1;
-            let place = engine.look_up_for_write(key).0;
+            let place = engine.look_up_for_write(key).expect("the files are sound").0;
             engine.put(place, ChangeId::first_of(self.revision), key, &[0, 0, 1, 64], &VALUE);
             if self.revision.is_multiple_of(BATCH) {
                 engine.publish();
@@ -91,18 +93,27 @@ impl Data {
 
 fn get(snapshot: &EngineSnapshot, gets: u64) -> u64 {
     let mut rng = Rng::with_seed(1);
-    let found = (0..gets).filter_map(|_| snapshot.find(&key(rng.u64(..gets)), ChangeId::MAX));
-    found.filter_map(|entry| snapshot.change(entry.id)).map(|it| u64::from(it.value[0])).sum()
+    let found = (0..gets).filter_map(|_| {
+        snapshot.find(&key(rng.u64(..gets)), ChangeId::MAX).expect("the files are sound")
+    });
+    found
+        .filter_map(|entry| snapshot.change(entry.id).expect("the files are sound"))
+        .map(|it| u64::from(it.value[0]))
+        .sum()
 }
 
 fn list(snapshot: &EngineSnapshot, keys: u64) -> u64 {
     let mut rng = Rng::with_seed(1);
     let mut hash = Hash::default();
     for _ in 0..keys / LIST_KEYS as u64 {
-        let found = snapshot.keys_from(&key(rng.u64(..keys)), ChangeId::MAX);
+        let mut cursor =
+            snapshot.keys_from(&key(rng.u64(..keys)), ChangeId::MAX).expect("the files are sound");
+        let found = std::iter::from_fn(|| cursor.try_next().expect("the files are sound"));
         let ids: Vec<_> = found.take(LIST_KEYS).filter_map(|(_, entry)| Some(entry?.id)).collect();
-        snapshot.prefetch_changes(ids.iter().copied());
-        ids.iter().filter_map(|id| snapshot.change(*id)).for_each(|it| hash.add(&it.key[8..16]));
+        snapshot.prefetch_changes(ids.iter().copied()).expect("the files are sound");
+        ids.iter()
+            .filter_map(|id| snapshot.change(*id).expect("the files are sound"))
+            .for_each(|it| hash.add(&it.key[8..16]));
     }
     hash.finish()
 }

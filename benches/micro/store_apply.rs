@@ -46,11 +46,15 @@ fn apply(entries: Vec<Bytes>, _: u64) -> u64 {
     let mut outcomes = 0;
     for (index, entry) in (1..).zip(entries) {
         let batch = Batch::decode(entry).expect("invariant: encoded above");
-        outcomes += store.apply(Index(index), Term(1), &batch).len() as u64;
+        outcomes +=
+            store.apply(Index(index), Term(1), &batch).expect("the files are sound").len() as u64;
         store.publish();
     }
     let view = store.view();
-    let hash_kv = view.hash_kv(Revision(0)).expect("invariant: revision 0 is the present one");
+    let hash_kv = view
+        .hash_kv(Revision(0))
+        .expect("the files are sound")
+        .expect("invariant: revision 0 is the present one");
     let mut hash = Hash::default();
     hash.add_number(outcomes);
     hash.add_number(hash_kv.hash.into());

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use tokio::sync::oneshot;
-use urd_base::error::{Error, Unavailable};
+use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision};
 use urd_base::traffic::PeerTraffic;
 use urd_member::defragmentation::DefragmentationStatus;
@@ -20,8 +20,9 @@ use urd_proto::etcdserverpb::ResponseHeader;
 use urd_rpc::Call;
 use urd_rpc::fair::Share;
 use urd_rpc::reply::{Reply, Respond};
+use urd_rpc::status::{Code, Status, fixed};
 use urd_store::command::CommandKind;
-use urd_store::{HashKv, v2};
+use urd_store::{Checked, Damage, HashKv, v2};
 
 use super::read::WaitingRead;
 use super::samples::LoadSample;
@@ -32,6 +33,8 @@ use crate::member_report::Reported;
 pub trait StateAccess: Sized + 'static {
     fn state(&self) -> &ShardState;
     fn published(&self) -> Arc<Published>;
+    /// Reports that a read of the store has met damage. The member restarts for a repair, but this call returns.
+    fn report_damage(&self, damage: &Damage);
     /// Whether the member does not accept clients yet. Until then only probes and other members reach it.
     fn is_starting(&self) -> bool {
         false
@@ -181,6 +184,30 @@ impl<N: LeaderAccess + WatchAccess + Upkeep> ApiNode for N {}
 pub trait Serve<N>: Fn(&Rc<N>, Call) + 'static {}
 
 impl<N, F: Fn(&Rc<N>, Call) + 'static> Serve<N> for F {}
+
+/// The error of a request whose read has met damage. Clients try another member.
+pub const DAMAGED: Status = fixed(
+    Code::Unavailable,
+    "urd: a file of this member is damaged, and the member restarts to repair it",
+);
+
+/// Reports the damage that `read` has met, if any, and turns it into the client's error.
+#[inline]
+pub fn intact<N: StateAccess, T>(node: &N, read: Checked<T>) -> Result<T, Status> {
+    read.map_err(|damage| {
+        node.report_damage(&damage);
+        DAMAGED
+    })
+}
+
+/// As [`intact`], for a read that the store may also reject.
+#[inline]
+pub fn accepted<N: StateAccess, T>(
+    node: &N,
+    read: Checked<Result<T, Rejected>>,
+) -> Result<T, Status> {
+    Ok(intact(node, read)??)
+}
 
 /// Waits until the fair scheduler lets a large read do its next step. Fails after the request timeout, because a read that builds
 /// its whole response holds memory while it waits.

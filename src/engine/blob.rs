@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use memmap2::Advice;
 
-use crate::damage::Damage;
+use crate::damage::{Checked, Damage};
 use crate::map::{DirectRead, MappedFile};
 use crate::numbers::ByteReader;
 
@@ -16,8 +16,6 @@ const MAGIC: [u8; 4] = *b"urdf";
 const TRAILER_BYTES: usize = 16;
 /// Sequential readers request this much from the disk at a time.
 const READ_AHEAD_BYTES: usize = 2 << 20;
-
-pub(crate) type Checked<T> = Result<T, Box<Damage>>;
 
 /// How many more times reads may verify the checksum of an already verified page. `allow_rechecks` refills this budget.
 static RECHECKS: AtomicI64 = AtomicI64::new(0);

@@ -5,12 +5,12 @@
 
 use std::hash::{Hash, Hasher};
 
-use crate::blob::{Blob, Checked, PAGE_BYTES};
+use crate::blob::{Blob, PAGE_BYTES};
 use crate::change::ChangeId;
-use crate::damage::Damage;
+use crate::damage::{Checked, Damage};
 use crate::history::{HistoryChange, HistoryPart, SLOT_BYTES, cost};
 use crate::index::Index;
-use crate::reader::{EngineReader, RECORD_BYTES, merged};
+use crate::reader::{EngineReader, MergedEntries, RECORD_BYTES};
 use crate::run::IndexEntry;
 
 const SMALL_TABLES_BYTES: usize = 32 << 20;
@@ -106,10 +106,12 @@ fn chains<'a>(
     index: &'a Index,
     mut accepts: impl FnMut(IndexEntry<'a>, bool, Option<IndexEntry<'a>>) -> bool,
 ) -> Checked<()> {
-    let mut entries = merged(index, &[]).peekable();
+    let mut entries = MergedEntries::new(index, &[])?;
+    let mut next = entries.try_next()?;
     let mut is_newest = true;
-    while let Some(entry) = entries.next() {
-        let older = entries.peek().copied().filter(|older| older.key == entry.key);
+    while let Some(entry) = next {
+        next = entries.try_next()?;
+        let older = next.filter(|older| older.key == entry.key);
         let follows = entry.was_live == older.is_some_and(|older| older.is_live);
         if !follows || !accepts(entry, is_newest, older) {
             let key = entry.key[..entry.key.len().min(100)].escape_ascii();

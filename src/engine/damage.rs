@@ -1,8 +1,5 @@
 //! Bytes that are not what was written.
 
-use std::convert::Infallible;
-use std::sync::OnceLock;
-
 use thiserror::Error;
 
 pub(crate) const REMEDY: &str =
@@ -16,25 +13,14 @@ pub struct Damage {
     pub what: String,
 }
 
-/// The process's reaction to damage in its files.
-pub struct Observer {
-    /// Called when the export of a snapshot has failed because a file is damaged.
-    pub found: Box<dyn Fn(&Damage) + Send + Sync>,
-    /// Called when a read finds damage and cannot return an error.
-    pub stuck: Box<dyn Fn(&Damage) -> Infallible + Send + Sync>,
-}
+/// The result of a read that may meet damaged bytes. The error is boxed, so that the result of a look-up stays small.
+pub type Checked<T> = Result<T, Box<Damage>>;
 
-static OBSERVER: OnceLock<Observer> = OnceLock::new();
-
-/// Sets the observer of damage for this process. Only the first call counts.
-pub fn observe(observer: Observer) {
-    OBSERVER.get_or_init(|| observer);
-}
-
-/// Unwraps a read for a caller that cannot return an error. On damage, calls `Observer::stuck`, or panics if no observer is set.
+/// Unwraps a read of data that this process has built in the heap.
+#[inline(always)]
 #[track_caller]
-pub(crate) fn insist<T>(read: Result<T, Box<Damage>>) -> T {
-    read.unwrap_or_else(|damage| damage.abort())
+pub(crate) fn of_heap<T>(read: Checked<T>) -> T {
+    read.expect("invariant: data in the heap are not damaged")
 }
 
 impl Damage {
@@ -43,16 +29,8 @@ impl Damage {
         Box::new(Self { file: file.to_owned(), offset: offset as u64, what: what.to_owned() })
     }
 
-    #[cold]
-    #[track_caller]
-    pub(crate) fn abort(&self) -> ! {
-        match OBSERVER.get() {
-            Some(observer) => match (observer.stuck)(self) {},
-            None => panic!("{self}; {REMEDY}"),
-        }
-    }
-
-    pub(crate) fn report(&self) {
-        OBSERVER.get().inspect(|observer| (observer.found)(self));
+    /// The damage with its remedy, for a tool that cannot repair it.
+    pub fn with_remedy(&self) -> String {
+        format!("{self}; {REMEDY}")
     }
 }

@@ -9,8 +9,8 @@ use thiserror::Error;
 use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
-use crate::blob::{Blob, BlobStorage, Checked, PAGE_BYTES};
-use crate::damage::{Damage, REMEDY};
+use crate::blob::{Blob, BlobStorage, PAGE_BYTES};
+use crate::damage::{Checked, Damage, REMEDY};
 use crate::manifest::{self, FORMAT, Manifest};
 use crate::map::MappedFile;
 use crate::output::{FileRole, OutputFile};

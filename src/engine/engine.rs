@@ -5,6 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::change::ChangeId;
+use crate::damage::Checked;
 use crate::history::{History, HistoryChange};
 use crate::index::{ALL_COMPACTED, CachedLookUps, Index, MemoryMerges};
 use crate::plan::JobPlan;
@@ -94,12 +95,15 @@ impl Engine {
 
     /// Looks up `key`: returns where to insert its next change, and its current version if the key exists.
     #[inline]
-    pub fn look_up_for_write(&self, key: &[u8]) -> (InsertionPoint, Option<IndexEntry<'_>>) {
-        let (entry, position) = self.data.keys.find(key, ChangeId::MAX);
+    pub fn look_up_for_write(
+        &self,
+        key: &[u8],
+    ) -> Checked<(InsertionPoint, Option<IndexEntry<'_>>)> {
+        let (entry, position) = self.data.keys.find(key, ChangeId::MAX)?;
         let entry = entry.filter(|entry| entry.is_live);
         let previous = entry.map(|entry| entry.id);
         let after = self.data.history.last();
-        (InsertionPoint { position, previous, after }, entry)
+        Ok((InsertionPoint { position, previous, after }, entry))
     }
 
     /// Adds a version of `key`. `point` comes from [`Engine::place`]. `id` must be after all existing changes and the compacted
@@ -154,47 +158,50 @@ impl Engine {
     }
 
     /// Inserts or replaces a record of the unversioned tables.
-    pub fn insert(&mut self, key: &[u8], value: &[u8]) {
-        self.set(key, Some(value));
+    pub fn insert(&mut self, key: &[u8], value: &[u8]) -> Checked<()> {
+        self.set(key, Some(value)).map(drop)
     }
 
     /// Removes a record of the unversioned tables. Returns false if there is none.
-    pub fn remove(&mut self, key: &[u8]) -> bool {
+    pub fn remove(&mut self, key: &[u8]) -> Checked<bool> {
         self.set(key, None)
     }
 
     /// Removes all records with keys in `from..end` from the unversioned tables.
-    pub fn remove_range(&mut self, from: &[u8], end: &[u8]) {
-        let keys: Vec<_> =
-            self.cursor_in(from, end.to_vec()).map(|(key, _)| key.to_vec()).collect();
-        for key in keys {
-            self.remove(&key);
+    pub fn remove_range(&mut self, from: &[u8], end: &[u8]) -> Checked<()> {
+        let mut keys = Vec::new();
+        let mut records = self.cursor_in(from, end.to_vec())?;
+        while let Some((key, _)) = records.try_next()? {
+            keys.push(key.to_vec());
         }
+        for key in keys {
+            self.remove(&key)?;
+        }
+        Ok(())
     }
 
-    /// Inserts (`is_live`) or removes a table record with an empty value, without looking it up first. The caller must know that
-    /// the record is absent before an insertion, and present before a removal.
-    pub fn set_unchecked(&mut self, key: &[u8], is_live: bool) {
-        const EMPTY: &[u8] = &[];
-        let position = self.data.tables.position_of(key, ChangeId::MAX);
-        if is_live {
-            debug_assert_eq!(self.get(key), None, "invariant: the caller knows the record");
-            self.replace(position, key, None, Some(EMPTY));
-        } else {
-            debug_assert_eq!(self.get(key), Some(EMPTY), "invariant: the caller knows the record");
-            self.replace(position, key, Some(EMPTY.len()), None);
+    /// Inserts, replaces or (`None`) removes a table record without looking it up first, so it reads no file. The caller must
+    /// know the record's value `before`.
+    pub fn set_known(&mut self, key: &[u8], before: Option<&[u8]>, value: Option<&[u8]>) {
+        debug_assert!(
+            self.get(key).map_or(true, |found| found == before),
+            "invariant: the caller knows the record"
+        );
+        if before != value {
+            let position = self.data.tables.position_of(key, ChangeId::MAX);
+            self.replace(position, key, before.map(<[u8]>::len), value);
         }
     }
 
     /// Inserts, replaces or (`None`) removes a record of the unversioned tables. Returns whether `key` had a record before.
-    fn set(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
-        let (entry, position) = self.data.tables.find(key, ChangeId::MAX);
+    fn set(&mut self, key: &[u8], value: Option<&[u8]>) -> Checked<bool> {
+        let (entry, position) = self.data.tables.find(key, ChangeId::MAX)?;
         let before = entry.filter(|entry| entry.is_live).map(|entry| entry.payload);
         let length = before.map(<[u8]>::len);
         if before != value {
             self.replace(position, key, length, value);
         }
-        length.is_some()
+        Ok(length.is_some())
     }
 
     /// Writes or removes a record of the unversioned tables. `before` is the length of its previous value, if it had one.

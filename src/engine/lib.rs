@@ -26,8 +26,8 @@
 //! - A file never changes. It is deleted only after a checkpoint without it is durable.
 //! - A checksum is verified whenever bytes are copied to another file or stream, and at every read of a value.
 //!
-//! A read of damaged bytes calls the [`Observer`], or panics with file and offset. Jobs, [`EngineExport`] and
-//! [`EngineReader::check`] return a [`Damage`] instead. [`StoreSalvage`] builds a damaged directory anew.
+//! A read or a job that meets damaged bytes returns a [`Damage`] with file and offset. A cursor must not be used after that. The
+//! cursors are no iterators, so that no adapter can drop the error. [`StoreSalvage`] builds a damaged directory anew.
 
 mod blob;
 mod change;
@@ -60,7 +60,7 @@ mod transfer;
 pub use blob::allow_rechecks;
 pub use change::ChangeId;
 pub use choice::AllowedJobs;
-pub use damage::{Damage, Observer, observe};
+pub use damage::{Checked, Damage};
 pub use directory::{
     CHECKPOINT_FILE, EngineError, has_trailer, is_data_file, remove, remove_files, replace,
 };
@@ -69,7 +69,7 @@ pub use history::{HistoryChange, HistoryCursor, ReplacedVersions};
 pub use index::{CachedLookUps, CountProgress, Direction, KeyCursor, TableCursor};
 pub use job::{EngineJob, JobKind, JobResult};
 pub use open::{open, read};
-pub use reader::{EngineReader, EngineSnapshot, EngineStatistics};
+pub use reader::{EngineReader, EngineSnapshot, EngineStatistics, VersionCursor};
 pub use run::{IndexEntry, Residence};
 pub use salvage::{Replacements, StoreSalvage};
 pub use schedule::JobStatistics;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::blob::{Blob, Checked, FileId, Sealer};
-use crate::damage::Damage;
+use crate::blob::{Blob, FileId, Sealer};
+use crate::damage::{Checked, Damage};
 use crate::history::{DeadRecords, History, HistoryPart, Segment};
 use crate::index::Index;
 use crate::numbers::{ByteReader, put_numbers};

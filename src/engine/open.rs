@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use urd_wal::disk::{Disk, ReadDisk};
 
-use crate::blob::{Blob, Checked, FileId};
+use crate::blob::{Blob, FileId};
+use crate::damage::Checked;
 use crate::directory::{
     CHECKPOINT_FILE, EngineError, create_if_missing, file_number, load, parse, remove_if,
 };

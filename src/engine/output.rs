@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::blob::{Blob, Checked, FileId, PAGE_BYTES, Sealer};
+use crate::blob::{Blob, FileId, PAGE_BYTES, Sealer};
 use crate::cpu::yield_cpu;
+use crate::damage::Checked;
 use crate::history::{HistoryPart, Rewrite, Segment};
 use crate::run::{Merge, Run};
 

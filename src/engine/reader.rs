@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::blob::Blob;
 use crate::change::ChangeId;
-use crate::damage::insist;
+use crate::damage::Checked;
 use crate::history::{History, HistoryChange, HistoryCursor, ReplacedVersions};
 use crate::index::{ALL_COMPACTED, CachedLookUps, CountProgress, Index, KeyCursor, TableCursor};
 use crate::output::FileRole;
@@ -81,18 +81,18 @@ impl EngineReader {
 
 /// Reads of the unversioned tables.
 impl EngineReader {
-    pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
-        let (entry, _) = self.tables.find(key, ChangeId::MAX);
-        entry.filter(|entry| entry.is_live).map(|entry| entry.payload)
+    pub fn get(&self, key: &[u8]) -> Checked<Option<&[u8]>> {
+        let (entry, _) = self.tables.find(key, ChangeId::MAX)?;
+        Ok(entry.filter(|entry| entry.is_live).map(|entry| entry.payload))
     }
 
     /// A cursor over the records of the unversioned tables, from `key` on.
-    pub fn cursor_at(&self, key: &[u8]) -> TableCursor<'_> {
+    pub fn cursor_at(&self, key: &[u8]) -> Checked<TableCursor<'_>> {
         TableCursor::new(&self.tables, key, None)
     }
 
     /// A cursor over the unversioned tables in `key..end`. The bound saves it from scanning tombstones beyond `end`.
-    pub fn cursor_in(&self, key: &[u8], end: Vec<u8>) -> TableCursor<'_> {
+    pub fn cursor_in(&self, key: &[u8], end: Vec<u8>) -> Checked<TableCursor<'_>> {
         TableCursor::new(&self.tables, key, Some(end))
     }
 }
@@ -101,38 +101,30 @@ impl EngineReader {
 impl EngineReader {
     /// The newest change of `key` up to `until`. `None` if there is none, or if it was a deletion that has been compacted away.
     #[inline]
-    pub fn find(&self, key: &[u8], until: ChangeId) -> Option<IndexEntry<'_>> {
+    pub fn find(&self, key: &[u8], until: ChangeId) -> Checked<Option<IndexEntry<'_>>> {
         self.keys.load_filters(key);
-        self.keys.find(key, until).0
+        Ok(self.keys.find(key, until)?.0)
     }
 
     /// Iterates in ascending order over the keys from `from` on, each with its newest index entry up to the change `until`.
-    pub fn keys_from(&self, from: &[u8], until: ChangeId) -> KeyCursor<'_> {
+    pub fn keys_from(&self, from: &[u8], until: ChangeId) -> Checked<KeyCursor<'_>> {
         KeyCursor::from(&self.keys, from, until)
     }
 
     /// Iterates backwards over the keys before `end` (`None`: all), each with its newest index entry up to the change `until`.
-    pub fn keys_before(&self, end: Option<&[u8]>, until: ChangeId) -> KeyCursor<'_> {
+    pub fn keys_before(&self, end: Option<&[u8]>, until: ChangeId) -> Checked<KeyCursor<'_>> {
         KeyCursor::before(&self.keys, end, until)
     }
 
     /// All uncompacted versions of the keys from `from` on, sorted by key, each key's newest first. May miss unpublished ones.
-    pub fn versions(&self, from: &[u8]) -> impl Iterator<Item = IndexEntry<'_>> {
+    pub fn versions(&self, from: &[u8]) -> Checked<VersionCursor<'_>> {
+        let entries = MergedEntries::new(&self.keys, from)?;
         let compacted_before = self.history.compacted_before;
-        let mut compacted_key = None;
-        merged(&self.keys, from).filter(move |entry| {
-            if entry.id.revision >= compacted_before {
-                return true;
-            }
-            // Of a key's compacted changes, only the newest is kept, and only if it is a put.
-            let is_newest = compacted_key != Some(entry.key);
-            compacted_key = Some(entry.key);
-            is_newest && entry.is_live
-        })
+        Ok(VersionCursor { entries, compacted_before, compacted_key: None })
     }
 
     /// The number of keys in `from..to` that exist now. A `to` of `None` means no upper bound.
-    pub fn count(&self, from: &[u8], to: Option<&[u8]>) -> u64 {
+    pub fn count(&self, from: &[u8], to: Option<&[u8]>) -> Checked<u64> {
         self.keys.count(from, to)
     }
 
@@ -146,7 +138,7 @@ impl EngineReader {
         to: Option<&[u8]>,
         until: ChangeId,
         budget: &mut usize,
-    ) -> Option<u64> {
+    ) -> Checked<Option<u64>> {
         self.keys.count_some(count, from, to, until, budget)
     }
 
@@ -156,8 +148,9 @@ impl EngineReader {
 
     /// Reads the put or deletion `id`, with its value, from the history. `None` if a compaction has removed it.
     #[inline]
-    pub fn change(&self, id: ChangeId) -> Option<HistoryChange<'_>> {
-        self.history.find(id).map(|(records, index)| insist(records.read(index)).0)
+    pub fn change(&self, id: ChangeId) -> Checked<Option<HistoryChange<'_>>> {
+        let Some((records, index)) = self.history.find(id)? else { return Ok(None) };
+        Ok(Some(records.read(index)?.0))
     }
 
     /// The encoded history record `id`, for repairing another member's damaged copy. `None` if it is missing or damaged here too.
@@ -166,13 +159,17 @@ impl EngineReader {
     }
 
     /// The changes from `from` on that no compaction has removed.
-    pub fn changes(&self, from: ChangeId) -> HistoryCursor<'_> {
+    pub fn changes(&self, from: ChangeId) -> Checked<HistoryCursor<'_>> {
         self.history.changes(from)
     }
 
     /// Scans about `budget` more bytes of history for overwritten or deleted key versions, and adds them to `replaced`. Returns
     /// true once the scan is complete.
-    pub fn collect_replaced(&self, replaced: &mut ReplacedVersions, budget: &mut usize) -> bool {
+    pub fn collect_replaced(
+        &self,
+        replaced: &mut ReplacedVersions,
+        budget: &mut usize,
+    ) -> Checked<bool> {
         replaced.collect(&self.history, budget)
     }
 
@@ -205,15 +202,17 @@ impl EngineReader {
 impl EngineReader {
     /// Prefetches the first bytes of the records `ids` into the CPU's cache. If the kernel's read-ahead is turned off, requests
     /// the records from the disk instead.
-    pub fn prefetch_changes(&self, ids: impl Iterator<Item = ChangeId> + Clone) {
+    pub fn prefetch_changes(&self, ids: impl Iterator<Item = ChangeId> + Clone) -> Checked<()> {
         for id in ids.clone() {
             self.history.load_slot(id);
         }
         let is_scattered = self.expects_scattered_reads();
-        for (records, index) in ids.filter_map(|id| self.history.find(id)) {
-            let range = insist(records.range(index));
+        for id in ids {
+            let Some((records, index)) = self.history.find(id)? else { continue };
+            let range = records.range(index)?;
             if is_scattered { records.request(range) } else { records.load_record(range) }
         }
+        Ok(())
     }
 
     /// Looks up a few dozen keys in the index as one batch. Pass the result to `Engine::adopt` to speed up writes of these keys.
@@ -221,13 +220,13 @@ impl EngineReader {
         &self,
         keys: impl Iterator<Item = &'a [u8]>,
         from: Residence,
-    ) -> CachedLookUps {
+    ) -> Checked<CachedLookUps> {
         self.keys.look_up(keys, from)
     }
 
     /// Prefetches from the disk the index leaves that have the newest changes of `keys`, without waiting for them.
-    pub fn request_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        descend(&self.keys.runs, keys, Residence::Disk);
+    pub fn request_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Checked<()> {
+        descend(&self.keys.runs, keys, Residence::Disk).map(drop)
     }
 
     /// Prefetches the Bloom filters of the key index from the disk, without waiting. They are about a thirtieth of the index.
@@ -256,19 +255,50 @@ impl EngineReader {
     }
 }
 
-/// Iterates over the entries of all runs of `index`, from the key `from` on: sorted by key, each key's newest entry first.
-pub(crate) fn merged<'a>(
-    index: &'a Index,
-    from: &[u8],
-) -> impl Iterator<Item = IndexEntry<'a>> + use<'a> {
-    let mut cursors: Vec<_> = index.runs.iter().rev().map(|run| RunCursor::new(run)).collect();
-    for cursor in &mut cursors {
-        cursor.seek(from, ChangeId::MAX);
+/// Reads the entries of all runs of an index: sorted by key, each key's newest entry first.
+pub(crate) struct MergedEntries<'a>(Vec<RunCursor<'a>>);
+
+impl<'a> MergedEntries<'a> {
+    pub(crate) fn new(index: &'a Index, from: &[u8]) -> Checked<Self> {
+        let mut cursors: Vec<_> = index.runs.iter().rev().map(|run| RunCursor::new(run)).collect();
+        for cursor in &mut cursors {
+            cursor.seek(from, ChangeId::MAX)?;
+        }
+        Ok(Self(cursors))
     }
-    std::iter::from_fn(move || {
-        let valid = cursors.iter_mut().filter_map(|cursor| Some((cursor.entry?, cursor)));
-        let (entry, cursor) = valid.min_by_key(|(entry, _)| entry.key)?;
-        cursor.step();
-        Some(entry)
-    })
+
+    pub(crate) fn try_next(&mut self) -> Checked<Option<IndexEntry<'a>>> {
+        let valid = self.0.iter_mut().filter_map(|cursor| Some((cursor.entry?, cursor)));
+        let Some((entry, cursor)) = valid.min_by_key(|(entry, _)| entry.key) else {
+            return Ok(None);
+        };
+        cursor.step()?;
+        Ok(Some(entry))
+    }
+}
+
+/// Reads the versions that no compaction has removed: sorted by key, each key's newest first.
+pub struct VersionCursor<'a> {
+    entries: MergedEntries<'a>,
+    compacted_before: u64,
+    /// The key of the last entry that was before the compacted revision.
+    compacted_key: Option<&'a [u8]>,
+}
+
+impl<'a> VersionCursor<'a> {
+    /// The next version. `None` after the last one.
+    pub fn try_next(&mut self) -> Checked<Option<IndexEntry<'a>>> {
+        while let Some(entry) = self.entries.try_next()? {
+            if entry.id.revision >= self.compacted_before {
+                return Ok(Some(entry));
+            }
+            // Of a key's compacted changes, only the newest is kept, and only if it is a put.
+            let is_newest = self.compacted_key != Some(entry.key);
+            self.compacted_key = Some(entry.key);
+            if is_newest && entry.is_live {
+                return Ok(Some(entry));
+            }
+        }
+        Ok(None)
+    }
 }

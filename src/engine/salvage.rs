@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use urd_wal::disk::{Disk, ReadDisk};
 
-use crate::blob::{Blob, Checked};
+use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::choice::AllowedJobs;
-use crate::damage::Damage;
+use crate::damage::{Checked, Damage};
 use crate::directory::{self, CHECKPOINT_FILE, EngineError};
 use crate::engine::Engine;
 use crate::history::{HistoryChange, HistoryPart};
@@ -112,8 +112,8 @@ impl StoreSalvage {
         let mut from = Some(Vec::new());
         while let Some(key) = from {
             let data = Arc::clone(&self.data);
-            let copy = move || (copy_tables(&data, &key, &mut engine), engine);
-            let (next, filled) = disk.compute(copy).await;
+            let copy = move || copy_tables(&data, &key, &mut engine).map(|next| (next, engine));
+            let (next, filled) = disk.compute(copy).await?;
             from = next;
             engine = filled;
             engine.checkpoint_if_full(disk).await?;
@@ -139,7 +139,7 @@ fn copy_part(part: &HistoryPart, replacements: &Replacements, engine: &mut Engin
         if engine.history.last() >= Some(id) {
             return Err(part.segment.blob.damage(0, "a record is out of order"));
         }
-        let (point, _) = engine.look_up_for_write(key);
+        let (point, _) = engine.look_up_for_write(key)?;
         if is_live {
             engine.put(point, id, key, head, value)
         } else {
@@ -163,12 +163,13 @@ fn is_same(part: &HistoryPart, index: usize, other: &[u8]) -> bool {
 
 /// Copies the records of leases, users and other tables, from `key` on, until `engine` needs a checkpoint. Returns the key to
 /// continue at, or `None` at the end.
-fn copy_tables(data: &EngineReader, key: &[u8], engine: &mut Engine) -> Option<Vec<u8>> {
-    for (key, value) in data.cursor_at(key) {
+fn copy_tables(data: &EngineReader, key: &[u8], engine: &mut Engine) -> Checked<Option<Vec<u8>>> {
+    let mut records = data.cursor_at(key)?;
+    while let Some((key, value)) = records.try_next()? {
         if engine.is_full() {
-            return Some(key.to_vec());
+            return Ok(Some(key.to_vec()));
         }
-        engine.insert(key, value);
+        engine.insert(key, value)?;
     }
-    None
+    Ok(None)
 }

@@ -4,8 +4,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use urd_wal::disk::Disk;
 
-use crate::blob::{Blob, Checked};
+use crate::blob::Blob;
 use crate::choice::{AllowedJobs, NextJob, choose};
+use crate::damage::Checked;
 use crate::directory::{CHECKPOINT_FILE, EngineError};
 use crate::engine::Engine;
 use crate::history::{Compaction, HistoryPart, Rewrite, Segment};

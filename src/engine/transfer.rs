@@ -102,9 +102,7 @@ impl EngineExport {
                 break;
             };
             output.number = self.files as u64;
-            if let Some((offset, piece)) =
-                output.next_piece(self.data_bytes).inspect_err(|damage| damage.report())?
-            {
+            if let Some((offset, piece)) = output.next_piece(self.data_bytes)? {
                 self.ready = (output.role as u32, offset, piece.into());
             } else {
                 self.manifest.files[self.files].id =

@@ -1,6 +1,6 @@
 //! Errors that end a member.
 
-use urd_store::storage;
+use urd_store::{Damage, storage};
 use urd_wal::WriteError;
 
 use crate::raft::Fatal;
@@ -19,4 +19,10 @@ pub enum MemberFailure {
     Install(String),
     #[error("close the log: {0}")]
     Close(urd_wal::CloseError),
+}
+
+impl From<Box<Damage>> for MemberFailure {
+    fn from(damage: Box<Damage>) -> Self {
+        Self::Driver(damage.into())
+    }
 }

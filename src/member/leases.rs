@@ -5,6 +5,7 @@ use std::time::Instant;
 use slab::Slab;
 use urd_base::error::Unavailable;
 use urd_base::ids::Term;
+use urd_store::Checked;
 use urd_store::lease::LeaseChange;
 use urd_wal::disk::Disk;
 
@@ -113,16 +114,16 @@ impl LeaseService {
         driver: &MemberDriver<impl Disk>,
         prefetch: &mut Prefetch,
         proposals: &mut Proposals,
-    ) -> bool {
+    ) -> Checked<bool> {
         let now = world.now();
         let has_more = self.lessor.advance(now);
         if self.lessor.wants_to_propose(now)
             && prefetch.has_leases(world, driver.published(), self.lessor.due())
-            && let Some(batch) = self.lessor.propose(now, driver.published())
+            && let Some(batch) = self.lessor.propose(now, driver.published())?
         {
             proposals.push(now, BatchOwner::Lessor(self.term), batch);
         }
-        has_more
+        Ok(has_more)
     }
 
     /// Informs the lessor of leadership and of leases that were granted or revoked.
@@ -131,7 +132,7 @@ impl LeaseService {
         now: Instant,
         driver: &MemberDriver<impl Disk>,
         changes: &[LeaseChange],
-    ) {
+    ) -> Checked<()> {
         let lessor = &mut self.lessor;
         match (driver.node().leads(), lessor.leads()) {
             (true, true) => {
@@ -144,12 +145,13 @@ impl LeaseService {
                 let view = driver.published();
                 // Do not start the lessor while this cluster mirrors an etcd cluster: etcd decides when the leases expire.
                 let decides = view.mirror().is_none();
-                if decides && lessor.promote(now, term, view) {
+                if decides && lessor.promote(now, term, view)? {
                     self.term = term;
                 }
             }
             (false, _) => {}
         }
+        Ok(())
     }
 
     /// Sends the lessor's finished responses to the shards and peers that made the lease requests.

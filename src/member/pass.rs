@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use raft::eraftpb::{Message, MessageType};
 use urd_base::error::Unavailable;
+use urd_store::Checked;
 
 use crate::Member;
 use crate::applied::PassResults;
@@ -48,12 +49,12 @@ impl<W: World> Member<W> {
         let begun = self.world.now();
         self.step_peers(&mut applied, &mut next)?;
         self.reads.request_index(&self.world, &self.settings, &mut self.driver);
-        self.queue_own_proposals(&mut next);
+        self.queue_own_proposals(&mut next)?;
         self.replicate(&mut applied, &mut next)?;
         self.publish();
-        self.respond(applied, &mut next);
+        self.respond(applied, &mut next)?;
         self.start_background_work(&mut next)?;
-        next.is_now |= self.has_due_proposals();
+        next.is_now |= self.has_due_proposals()?;
         next.not_after(self.late_write_at());
         next.not_after(self.peers.notices.release_at());
         // A pause that has ended during this pass may have held back a proposal.
@@ -84,15 +85,15 @@ impl<W: World> Member<W> {
     }
 
     /// Queues the expiry of leases and of v2's nodes, and proposes membership changes.
-    fn queue_own_proposals(&mut self, next: &mut NextPass) {
+    fn queue_own_proposals(&mut self, next: &mut NextPass) -> Checked<()> {
         // Demote a deposed leader's lessor before it proposes. Its revocations would be forwarded to the new leader, and would
         // end leases that were renewed there while this process was paused.
         self.end_former_leadership();
         let Self { world, driver, prefetch, proposals, .. } = self;
-        next.is_now |= self.leases.propose(world, driver, prefetch, proposals);
+        next.is_now |= self.leases.propose(world, driver, prefetch, proposals)?;
         if driver.node().leads() {
             let now = world.now();
-            self.v2_expiry.update_first(driver.published());
+            self.v2_expiry.update_first(driver.published())?;
             if let Some(batch) = self.v2_expiry.propose(now, world.unix_nanoseconds()) {
                 proposals.push(now, BatchOwner::V2Expiry, batch);
             }
@@ -102,6 +103,7 @@ impl<W: World> Member<W> {
             self.fail(dropped, Unavailable::Stopped);
         }
         self.membership.propose(&self.world, &self.settings, &mut self.driver, &self.upkeep.space);
+        Ok(())
     }
 
     /// Proposes the queued batches, and drives raft after each entry. Then starts to prefetch for the unapplied entries.
@@ -129,7 +131,7 @@ impl<W: World> Member<W> {
     }
 
     /// Notifies the lessor, clients and peers that wait for what this pass has published.
-    fn respond(&mut self, mut applied: PassResults, next: &mut NextPass) {
+    fn respond(&mut self, mut applied: PassResults, next: &mut NextPass) -> Checked<()> {
         // Responses come after the publication, so that a client with a response finds its write on every shard.
         assert!(
             self.driver.store().is_applying()
@@ -141,7 +143,7 @@ impl<W: World> Member<W> {
             self.update_peer_connections();
         }
         self.end_former_leadership();
-        self.leases.update_lessor(self.world.now(), &self.driver, &applied.leases);
+        self.leases.update_lessor(self.world.now(), &self.driver, &applied.leases)?;
         next.is_now |= !applied.not_applied.is_empty();
         let failed = self.proposals.requeue(std::mem::take(&mut applied.not_applied));
         self.fail(failed, Unavailable::LeaderFailed);
@@ -154,6 +156,7 @@ impl<W: World> Member<W> {
         self.snapshots.orders.send(&self.world, &mut self.driver);
         self.upkeep.defragmentation.report();
         self.membership.transfers.respond(&self.world, self.driver.node().leader());
+        Ok(())
     }
 
     /// Prepares the next log segment. Unless an entry is partly applied, installs a snapshot or starts the engine's jobs.
@@ -374,14 +377,14 @@ impl<W: World> Member<W> {
     }
 
     /// Whether there are expired leases or v2 nodes whose removal is not proposed yet.
-    fn has_due_proposals(&mut self) -> bool {
+    fn has_due_proposals(&mut self) -> Checked<bool> {
         let now = self.world.now();
         let has_leases =
             !self.prefetch.is_reading_leases() && self.leases.lessor.wants_to_propose(now);
         if !self.driver.node().leads() {
-            return has_leases;
+            return Ok(has_leases);
         }
-        self.v2_expiry.update_first(self.driver.published());
-        has_leases || self.v2_expiry.wants_to_propose(now, self.world.unix_nanoseconds())
+        self.v2_expiry.update_first(self.driver.published())?;
+        Ok(has_leases || self.v2_expiry.wants_to_propose(now, self.world.unix_nanoseconds()))
     }
 }

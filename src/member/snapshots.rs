@@ -110,8 +110,10 @@ impl<D: Disk> Snapshots<D> {
     ) -> Result<(), MemberFailure> {
         assert!(self.is_installing, "invariant: raft has agreed to the installed snapshot");
         let Installed { message, engine } = installed;
-        let store =
-            Store::open(engine).map_err(|fault| MemberFailure::Install(fault.to_string()))?;
+        let store = Store::open(engine).map_err(|fault| match fault.damage() {
+            Some(damage) => Box::new(damage.clone()).into(),
+            None => MemberFailure::Install(fault.to_string()),
+        })?;
         driver.install_snapshot(message, store)?;
         self.is_installing = false;
         world.measure(Measurement::Installing(false));

@@ -9,9 +9,9 @@
 use std::time::{Duration, Instant};
 
 use urd_base::limits;
-use urd_store::View;
 use urd_store::command::{BatchBuilder, Command};
 use urd_store::v2::Expiry;
+use urd_store::{Checked, View};
 
 /// Pause before a failed proposal to expire v2 nodes is retried.
 const RETRY: Duration = Duration::from_secs(1);
@@ -36,11 +36,12 @@ impl V2Expiry {
     }
 
     /// Refreshes the cached earliest expiration time of any v2 node from `view`.
-    pub(crate) fn update_first(&mut self, view: &View) {
+    pub(crate) fn update_first(&mut self, view: &View) -> Checked<()> {
         // Skip the look-up while the v2 index is unchanged: every change of an expiration time raises that index.
         if self.as_of.replace(view.v2_index()) != Some(view.v2_index()) {
-            self.first = view.v2_first_expiration();
+            self.first = view.v2_first_expiration()?;
         }
+        Ok(())
     }
 
     /// Whether [`V2Expiry::propose`] would expire v2 nodes now. `unix` is the current Unix time in nanoseconds.
@@ -101,8 +102,8 @@ mod tests {
 
         fn apply(&mut self, batch: BatchBuilder) {
             let batch = Batch::decode(batch.finish()).unwrap();
-            self.store.apply(self.store.applied().next(), Term(1), &batch);
-            self.expiry.update_first(&self.store.publish());
+            self.store.apply(self.store.applied().next(), Term(1), &batch).unwrap();
+            self.expiry.update_first(&self.store.publish()).unwrap();
         }
 
         fn set(&mut self, path: &str, expiration: i64) {
@@ -123,7 +124,7 @@ mod tests {
 
         fn nodes(&self) -> usize {
             let root = urd_store::v2::V2Path::root();
-            self.store.view().v2_get(&root, true, 0).unwrap().node.nodes.len()
+            self.store.view().v2_get(&root, true, 0).unwrap().unwrap().node.nodes.len()
         }
     }
 

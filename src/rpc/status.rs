@@ -71,7 +71,8 @@ pub fn too_large(bytes: impl std::fmt::Display, bytes_max: usize) -> Status {
     Status::new(Code::ResourceExhausted, text)
 }
 
-const fn fixed(code: Code, message: &'static str) -> Status {
+/// A status with a constant message.
+pub const fn fixed(code: Code, message: &'static str) -> Status {
     Status { code, message: Cow::Borrowed(message) }
 }
 

@@ -8,6 +8,7 @@ use urd_base::ownership;
 use urd_member::MemberFailure;
 use urd_member::raft::Fatal;
 use urd_net::BindError;
+use urd_store::Damage;
 use urd_system::SystemError;
 
 use super::data_dir::DataDirError;
@@ -146,4 +147,10 @@ impl From<urd_config::ConfigFailure> for RunError {
 /// Formats `reasons` as the end of an error message: `: REASONS`, or nothing.
 fn because(reasons: &str) -> String {
     if reasons.is_empty() { String::new() } else { format!(": {reasons}") }
+}
+
+impl From<Box<Damage>> for RunError {
+    fn from(damage: Box<Damage>) -> Self {
+        Self::Store(damage.into())
+    }
 }

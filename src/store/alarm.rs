@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
-use urd_engine::{Engine, EngineReader};
+use urd_engine::{Checked, Engine, EngineReader};
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
@@ -25,8 +25,8 @@ use super::view::View;
 pub(super) struct RaisedAlarms(Arc<[AlarmMember]>);
 
 impl RaisedAlarms {
-    pub(super) fn read(reader: &EngineReader) -> Self {
-        Self(list(reader, AlarmType::None).into())
+    pub(super) fn read(reader: &EngineReader) -> Checked<Self> {
+        Ok(Self(list(reader, AlarmType::None)?.into()))
     }
 
     fn has(&self, kind: AlarmType) -> bool {
@@ -79,26 +79,32 @@ pub(super) fn apply(
     engine: &mut Engine,
     revision: Revision,
     request: &AlarmRequest,
-) -> AlarmResponse {
+) -> Checked<AlarmResponse> {
     let alarm = AlarmMember { member_id: request.member_id, alarm: request.alarm };
     let key = keys::alarm(alarm.alarm, alarm.member_id);
     let is_known = alarm.alarm() != AlarmType::None;
     let alarms = match request.action() {
-        AlarmAction::Get => list(engine, request.alarm()),
+        AlarmAction::Get => list(engine, request.alarm())?,
         AlarmAction::Activate if is_known => {
-            engine.insert(&key, b"");
+            engine.insert(&key, b"")?;
             vec![alarm]
         }
-        AlarmAction::Deactivate if engine.remove(&key) => vec![alarm],
+        AlarmAction::Deactivate if engine.remove(&key)? => vec![alarm],
         AlarmAction::Activate | AlarmAction::Deactivate => Vec::new(),
     };
-    AlarmResponse { header: header(revision), alarms }
+    Ok(AlarmResponse { header: header(revision), alarms })
 }
 
-fn list(reader: &EngineReader, wanted: AlarmType) -> Vec<AlarmMember> {
-    let keys = reader.cursor_at(&keys::alarm(0, 0)).map_while(|(key, _)| keys::alarm_key(key));
-    let alarms = keys.map(|(alarm, member_id)| AlarmMember { member_id, alarm });
-    alarms.filter(|alarm| wanted == AlarmType::None || wanted == alarm.alarm()).collect()
+fn list(reader: &EngineReader, wanted: AlarmType) -> Checked<Vec<AlarmMember>> {
+    let mut records = reader.cursor_at(&keys::alarm(0, 0))?;
+    let mut alarms = Vec::new();
+    while let Some((key, _)) = records.try_next()?
+        && let Some((alarm, member_id)) = keys::alarm_key(key)
+    {
+        alarms.push(AlarmMember { member_id, alarm });
+    }
+    alarms.retain(|alarm| wanted == AlarmType::None || wanted == alarm.alarm());
+    Ok(alarms)
 }
 
 impl View {

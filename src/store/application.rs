@@ -7,9 +7,11 @@
 use std::task::{Poll, ready};
 
 use urd_base::ids::Index;
+use urd_engine::Checked;
 
 use super::apply::{Applier, RequestProgress};
 use super::command::Batch;
+use super::failure::separate;
 use super::outcome::CommandOutcome;
 
 /// How far a raft entry is applied. The store keeps it while a long entry is paused.
@@ -37,19 +39,20 @@ impl EntryProgress {
         applier: &mut Applier<'_>,
         batch: &Batch,
         work: &mut usize,
-    ) -> Poll<Vec<CommandOutcome>> {
+    ) -> Poll<Checked<Vec<CommandOutcome>>> {
         for (command, caller) in batch.requests().skip(self.outcomes.len()) {
-            applier.look_up(batch, self.outcomes.len());
+            applier.look_up(batch, self.outcomes.len())?;
             if *work == 0 {
                 return Poll::Pending;
             }
-            let outcome = ready!(applier.apply(command, caller, &mut self.progress, work));
+            let outcome =
+                separate(ready!(applier.apply(command, caller, &mut self.progress, work)))?;
             self.progress.assert_ended();
             self.outcomes.push(outcome);
             self.progress = RequestProgress::default();
         }
         assert_eq!(self.outcomes.len(), batch.len(), "invariant: each request has one outcome");
-        Poll::Ready(std::mem::take(&mut self.outcomes))
+        Poll::Ready(Ok(std::mem::take(&mut self.outcomes)))
     }
 
     /// Panics unless this application has paused in the entry `index`, which has the requests `batch`.

@@ -5,7 +5,7 @@ use std::task::{Poll, ready};
 use urd_base::error::Rejected;
 use urd_base::ids::{Index, LeaseId, Revision};
 use urd_base::version::Feature;
-use urd_engine::Engine;
+use urd_engine::{Checked, Engine};
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{CompactionResponse, PutRequest, TxnRequest};
 
@@ -16,13 +16,14 @@ use super::compactions::Compactions;
 use super::compressed::ValueEncoding;
 use super::draft::Drafting;
 use super::encoding::header;
+use super::failure::RequestFailure;
 use super::lease::LeaseChange;
 use super::lease_requests::LeaseWriter;
 use super::look_ups::LookUps;
 use super::meta::Meta;
 use super::mirror::{self, Migrator};
 use super::mvcc::{KeyWriter, Scratch, check_put};
-use super::outcome::{CommandOutcome, CommandResponse};
+use super::outcome::CommandResponse;
 use super::state::StoreState;
 use super::work::{self, spend};
 use super::{membership, txn, v2};
@@ -66,28 +67,29 @@ pub(super) struct Applier<'a> {
 
 impl Applier<'_> {
     /// Looks up the keys of the puts from command number `next` on, unless that is done already.
-    pub(super) fn look_up(&mut self, batch: &Batch, next: usize) {
+    pub(super) fn look_up(&mut self, batch: &Batch, next: usize) -> Checked<()> {
         if self.look_ups.are_due(batch, next) {
-            self.look_ups.prepare(self.engine, batch, next);
+            self.look_ups.prepare(self.engine, batch, next)?;
         }
+        Ok(())
     }
 
     /// Rejects a request that an alarm, a running migration or missing permissions forbid.
-    fn admit(&self, command: &Command, caller: Option<&Caller>) -> Result<(), Rejected> {
+    fn admit(&self, command: &Command, caller: Option<&Caller>) -> Result<(), RequestFailure> {
         if self.is_from_etcd && matches!(command, Command::V2(_)) {
             return Ok(());
         }
         if let Some(refusal) = self.state.alarms.refusal(command) {
-            return Err(refusal);
+            return Err(refusal.into());
         }
         if self.state.mirror.is_some() && !command.is_allowed_in_migration() {
-            return Err(Rejected::Migrating);
+            return Err(Rejected::Migrating.into());
         }
         if self.state.auth.is_enabled() {
             if matches!(command, Command::V2(request) if request.is_guest)
                 && !self.state.v2.auth_enabled
             {
-                return Err(Rejected::UserNameEmpty);
+                return Err(Rejected::UserNameEmpty.into());
             }
             auth::permit(&self.state.auth, self.engine, caller, command)?;
         }
@@ -101,7 +103,7 @@ impl Applier<'_> {
         caller: Option<&Caller>,
         progress: &mut RequestProgress,
         work: &mut usize,
-    ) -> Poll<CommandOutcome> {
+    ) -> Poll<Result<CommandResponse, RequestFailure>> {
         if !progress.is_admitted {
             progress.is_admitted = true;
             self.admit(command, caller)?;
@@ -122,7 +124,7 @@ impl Applier<'_> {
             }
             Command::DeleteRange(request) => {
                 let response = ready!(self.write(ValueEncoding::Plain, changes, |writer, _| {
-                    drafting.delete(writer, request, work).map(Ok)
+                    drafting.delete(writer, request, work).map_err(RequestFailure::from)
                 }))?;
                 std::mem::take(drafting).into_response(Operation::ResponseDeleteRange(response))
             }
@@ -137,7 +139,7 @@ impl Applier<'_> {
             }
             Command::V2(request) => {
                 let numbers = &mut self.state.v2;
-                CommandResponse::V2(ready!(progress.v2.apply(self.engine, numbers, request, work)))
+                CommandResponse::V2(ready!(progress.v2.apply(self.engine, numbers, request, work))?)
             }
             Command::V2Expiry(request) => {
                 let numbers = &mut self.state.v2;
@@ -146,7 +148,7 @@ impl Applier<'_> {
                     numbers,
                     request,
                     work
-                )))
+                ))?)
             }
             _ => {
                 spend(work, work::OPERATION);
@@ -157,7 +159,11 @@ impl Applier<'_> {
     }
 
     /// Applies a request that always finishes in one call, such as a compaction, a lease grant or a membership change.
-    fn apply_short(&mut self, command: &Command, changes: &mut u32) -> Poll<CommandOutcome> {
+    fn apply_short(
+        &mut self,
+        command: &Command,
+        changes: &mut u32,
+    ) -> Poll<Result<CommandResponse, RequestFailure>> {
         Poll::Ready(match command {
             Command::Compaction(request) => self.compact(Revision(request.revision)),
             Command::LeaseGrant(request) => {
@@ -165,12 +171,12 @@ impl Applier<'_> {
                 ready!(granted).map(CommandResponse::LeaseGrant)
             }
             Command::LeaseCheckpoints(request) => ready!(self.lease(changes, |leases| {
-                leases.checkpoint(request);
+                leases.checkpoint(request)?;
                 Poll::Ready(Ok(CommandResponse::LeaseCheckpoints))
             })),
             Command::Alarm(request) => {
-                let response = alarm::apply(self.engine, self.state.meta.revision, request);
-                self.state.alarms = RaisedAlarms::read(self.engine);
+                let response = alarm::apply(self.engine, self.state.meta.revision, request)?;
+                self.state.alarms = RaisedAlarms::read(self.engine)?;
                 Ok(CommandResponse::Alarm(response))
             }
             Command::MemberAdd(_)
@@ -200,7 +206,7 @@ impl Applier<'_> {
         })
     }
 
-    fn compact(&mut self, revision: Revision) -> CommandOutcome {
+    fn compact(&mut self, revision: Revision) -> Result<CommandResponse, RequestFailure> {
         self.compactions.compact(&mut self.state.meta, revision)?;
         Ok(CommandResponse::Compaction(CompactionResponse {
             header: header(self.state.meta.revision),
@@ -225,11 +231,11 @@ impl Applier<'_> {
         values: ValueEncoding,
         progress: &mut RequestProgress,
         work: &mut usize,
-    ) -> Poll<CommandOutcome> {
+    ) -> Poll<Result<CommandResponse, RequestFailure>> {
         let RequestProgress { changes, drafting, .. } = progress;
         let response = ready!(self.write(values, changes, |writer, _| {
             check_put(writer.engine(), request)?;
-            Poll::Ready(Ok(drafting.put(writer, request, work)))
+            Poll::Ready(Ok(drafting.put(writer, request, work)?))
         }))?;
         Poll::Ready(Ok(std::mem::take(drafting).into_response(Operation::ResponsePut(response))))
     }
@@ -240,7 +246,7 @@ impl Applier<'_> {
         values: ValueEncoding,
         progress: &mut RequestProgress,
         work: &mut usize,
-    ) -> Poll<CommandOutcome> {
+    ) -> Poll<Result<CommandResponse, RequestFailure>> {
         let RequestProgress { changes, drafting, txn, .. } = progress;
         let limits_compares =
             self.state.members.version().has(Feature::LimitedCompares) && !self.is_from_etcd;
@@ -256,13 +262,13 @@ impl Applier<'_> {
         request: &LeaseExpiry,
         progress: &mut RequestProgress,
         work: &mut usize,
-    ) -> Poll<CommandOutcome> {
+    ) -> Poll<Result<CommandResponse, RequestFailure>> {
         while let Some(&id) = request.leases.get(progress.leases) {
             if *work == 0 {
                 return Poll::Pending;
             }
             ready!(self.lease(&mut progress.changes, |leases| {
-                leases.expire(LeaseId(id), Index(request.as_of), work).map(Ok)
+                leases.expire(LeaseId(id), Index(request.as_of), work).map_err(RequestFailure::from)
             }))?;
             progress.leases += 1;
         }
@@ -272,8 +278,8 @@ impl Applier<'_> {
     fn lease<T>(
         &mut self,
         changes: &mut u32,
-        request: impl FnOnce(&mut LeaseWriter<'_, '_>) -> Poll<Result<T, Rejected>>,
-    ) -> Poll<Result<T, Rejected>> {
+        request: impl FnOnce(&mut LeaseWriter<'_, '_>) -> Poll<Result<T, RequestFailure>>,
+    ) -> Poll<Result<T, RequestFailure>> {
         let index = self.index;
         let mut lease_changes = std::mem::take(self.lease_changes);
         let result = self.write(ValueEncoding::Plain, changes, |writer, _| {
@@ -289,19 +295,22 @@ impl Applier<'_> {
         &mut self,
         values: ValueEncoding,
         changes: &mut u32,
-        request: impl FnOnce(&mut KeyWriter<'_>, &Meta) -> Poll<Result<T, Rejected>>,
-    ) -> Poll<Result<T, Rejected>> {
+        request: impl FnOnce(&mut KeyWriter<'_>, &Meta) -> Poll<Result<T, RequestFailure>>,
+    ) -> Poll<Result<T, RequestFailure>> {
         if values == ValueEncoding::Marked {
-            self.state.mark_compressed(self.engine);
+            self.state.mark_compressed(self.engine)?;
         }
         let begin = self.state.meta.revision;
         let mut writer = KeyWriter::new(self.engine, self.scratch, begin).resume(values, *changes);
         let result = request(&mut writer, &self.state.meta);
         *changes = writer.changes();
         let result = ready!(result);
+        if let Err(RequestFailure::Damaged(_)) = result {
+            return Poll::Ready(result);
+        }
         assert!(result.is_ok() || *changes == 0, "invariant: a rejected request changes no key");
         debug_assert!(
-            *changes == 0 || writer.engine().change(writer.last_change().into()).is_some(),
+            *changes == 0 || writer.engine().change(writer.last_change().into()) != Ok(None),
             "invariant: the history has each revision that a request makes"
         );
         self.state.meta.revision = writer.revision();

@@ -6,11 +6,11 @@
 
 use bytes::BytesMut;
 use urd_base::ids::Revision;
-use urd_engine::HistoryChange;
+use urd_engine::{Checked, HistoryChange};
 
 use super::change_id::ChangeId;
 use super::encoding::{KeyValueFields, KeyValueShape, encode_key, field_bytes};
-use super::record::Live;
+use super::record::Loaded;
 use super::view::View;
 use super::walk::is_newest;
 
@@ -48,7 +48,7 @@ pub struct ChangeBlock {
 #[derive(Clone, Copy, Debug)]
 pub struct ChangeKeyValue<'a> {
     user_key: &'a [u8],
-    live: Option<&'a Live<'a>>,
+    live: Option<&'a Loaded<'a>>,
 }
 
 impl ChangeKeyValue<'_> {
@@ -76,17 +76,18 @@ impl HistoryMeasure {
     }
 
     /// Measures about `records` more changes for an export to etcd's format. Returns all blocks once every change is measured.
-    pub fn step(&mut self, mut records: usize) -> Option<Vec<ChangeBlock>> {
-        for change in self.view.snapshot().changes(self.next) {
+    pub fn step(&mut self, mut records: usize) -> Checked<Option<Vec<ChangeBlock>>> {
+        let mut changes = self.view.snapshot().changes(self.next)?;
+        while let Some(change) = changes.try_next()? {
             if records == 0 {
                 self.next = change.id;
-                return None;
+                return Ok(None);
             }
             records = records.saturating_sub(1 + change.value.len() / RECORD_BYTES);
-            if !self.view.keeps(&change) {
+            if !self.view.keeps(&change)? {
                 continue;
             }
-            let bytes = match Live::of_change(&change) {
+            let bytes = match Loaded::of_change(&change) {
                 Some(live) => KeyValueFields::of(&live, KeyValueShape::Whole).encoded_len(),
                 None => field_bytes(change.key.len()),
             } as u64;
@@ -104,20 +105,20 @@ impl HistoryMeasure {
                 }),
             }
         }
-        Some(std::mem::take(&mut self.blocks))
+        Ok(Some(std::mem::take(&mut self.blocks)))
     }
 }
 
 impl View {
     /// Whether a change survives the last compaction, regardless of how much this member has physically removed so far.
-    pub(super) fn keeps(&self, change: &HistoryChange<'_>) -> bool {
+    pub(super) fn keeps(&self, change: &HistoryChange<'_>) -> Checked<bool> {
         let main = ChangeId::from(change.id).main;
         let compacted = self.compacted();
-        match change.is_live {
+        Ok(match change.is_live {
             _ if main > compacted || self.finished_compaction() == compacted => true,
-            true => is_newest(self.snapshot(), change, compacted),
+            true => is_newest(self.snapshot(), change, compacted)?,
             false => main == compacted,
-        }
+        })
     }
 
     /// Calls `show` for `changes` consecutive changes from `first` on. Compacted changes are skipped, and not counted.
@@ -126,15 +127,23 @@ impl View {
         first: ChangePlace,
         changes: usize,
         mut show: impl FnMut(ChangePlace, ChangeKeyValue<'_>),
-    ) {
+    ) -> Checked<()> {
         let first = ChangeId { main: first.main, sub: first.sub };
-        let kept = self.snapshot().changes(first.into()).filter(|change| self.keeps(change));
-        for change in kept.take(changes) {
-            let live = Live::of_change(&change);
+        let mut cursor = self.snapshot().changes(first.into())?;
+        let mut left = changes;
+        while left > 0
+            && let Some(change) = cursor.try_next()?
+        {
+            if !self.keeps(&change)? {
+                continue;
+            }
+            left -= 1;
+            let live = Loaded::of_change(&change);
             show(
                 ChangePlace::of(&change),
                 ChangeKeyValue { user_key: change.key, live: live.as_ref() },
             );
         }
+        Ok(())
     }
 }

@@ -13,6 +13,7 @@
 //! The time is proportional to the data. Tests end with this check, and tools can run it.
 
 use urd_base::ids::LeaseId;
+use urd_engine::Checked;
 
 use super::auth::{self, Auth};
 use super::change_id::ChangeId;
@@ -21,7 +22,8 @@ use super::keys;
 use super::lease::{self, Lease};
 use super::members::Members;
 use super::meta::Meta;
-use super::record::{self, KeyRecord, Live};
+use super::record::{self, Live, VersionRecord};
+use super::value::UnreadValue;
 use super::view::View;
 use super::{mirror, v2};
 
@@ -37,13 +39,9 @@ pub fn check(view: &View) -> Vec<StoreFault> {
     if let Err(fault) = check_records(view) {
         return vec![fault];
     }
-    check.meta();
-    check.versions();
-    check.attachments();
-    check.members();
-    check.auth();
-    check.mirror();
-    v2::check(view, |text| check.fault(text));
+    if let Err(damage) = check.all() {
+        check.faults.push(damage.into());
+    }
     check.faults
 }
 
@@ -52,12 +50,14 @@ pub fn check(view: &View) -> Vec<StoreFault> {
 /// # Errors
 /// The first record or change that fails the check.
 pub fn check_records(view: &View) -> Result<(), StoreFault> {
-    if let Some((key, _)) =
-        view.snapshot().cursor_at(&[]).find(|(key, value)| !is_readable(key, value))
-    {
-        return Err(StoreFault::new(&unreadable(key)));
+    let mut records = view.snapshot().cursor_at(&[])?;
+    while let Some((key, value)) = records.try_next()? {
+        if !is_readable(key, value) {
+            return Err(StoreFault::new(&unreadable(key)));
+        }
     }
-    for change in view.snapshot().changes(Default::default()) {
+    let mut cursor = view.snapshot().changes(Default::default())?;
+    while let Some(change) = cursor.try_next()? {
         let id = ChangeId::from(change.id);
         let key = change.key.escape_ascii();
         if id.main > view.revision() {
@@ -94,25 +94,36 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
+    fn all(&mut self) -> Checked<()> {
+        self.meta()?;
+        self.versions()?;
+        self.attachments()?;
+        self.members()?;
+        self.auth()?;
+        self.mirror()?;
+        v2::check(self.view, |text| self.fault(text))
+    }
+
     fn fault(&mut self, text: String) {
         if self.faults.len() < FAULTS_MAX {
             self.faults.push(StoreFault::new(&text));
         }
     }
 
-    fn meta(&mut self) {
-        let stored = self.view.snapshot().get(keys::META_KEY).and_then(Meta::decode);
+    fn meta(&mut self) -> Checked<()> {
+        let stored = self.view.snapshot().get(keys::META_KEY)?.and_then(Meta::decode);
         if stored.as_ref() != Some(self.view.meta()) {
             self.fault(format!("the view has {:?}, its tables {stored:?}", self.view.meta()));
         }
+        Ok(())
     }
 
     /// Checks that the view's decoded members equal the stored records, and are consistent.
-    fn members(&mut self) {
+    fn members(&mut self) -> Checked<()> {
         let snapshot = self.view.snapshot();
-        match Members::read(snapshot) {
+        match Members::read(snapshot)? {
             Some(members) if members == *self.view.members() => {
-                for fault in members.faults(snapshot) {
+                for fault in members.faults() {
                     self.fault(fault);
                 }
             }
@@ -123,11 +134,12 @@ impl Check<'_> {
                 ));
             }
         }
+        Ok(())
     }
 
     /// Checks that the view's decoded users and roles equal the stored records, and are consistent.
-    fn auth(&mut self) {
-        match Auth::read(self.view.snapshot()) {
+    fn auth(&mut self) -> Checked<()> {
+        match Auth::read(self.view.snapshot())? {
             Some(auth) if auth == **self.view.auth() => {
                 for fault in auth.faults() {
                     self.fault(fault);
@@ -137,22 +149,25 @@ impl Check<'_> {
                 self.fault(format!("the view has {:?}, its tables {stored:?}", self.view.auth()));
             }
         }
+        Ok(())
     }
 
     /// Checks that the view's decoded migration state equals the stored record.
-    fn mirror(&mut self) {
-        let stored = mirror::read(self.view.snapshot());
+    fn mirror(&mut self) -> Checked<()> {
+        let stored = mirror::read(self.view.snapshot())?;
         if stored.as_ref().map(Option::as_ref) != Ok(self.view.mirror()) {
             self.fault(format!("the view has {:?}, its tables {stored:?}", self.view.mirror()));
         }
+        Ok(())
     }
 
     /// Checks that each key's `version` and `create_revision` are consistent across its history, and checks live keys' leases.
-    fn versions(&mut self) {
+    fn versions(&mut self) -> Checked<()> {
         let reader = self.view.snapshot();
         // The key version that was visited last: its key, and its record unless it is a deletion.
-        let mut newer: Option<(&[u8], Option<KeyRecord<'_>>)> = None;
-        for entry in reader.versions(&[]) {
+        let mut newer: Option<(&[u8], Option<VersionRecord<UnreadValue<'_>>>)> = None;
+        let mut cursor = reader.versions(&[])?;
+        while let Some(entry) = cursor.try_next()? {
             let name = || format!("{} at revision {}", entry.key.escape_ascii(), entry.id.revision);
             let record = Live::of_entry(reader, entry).map(|live| live.record);
             match newer {
@@ -166,43 +181,49 @@ impl Check<'_> {
                         && record.lease != Lease::NONE
                     {
                         self.leased += 1;
-                        self.attached(&name(), record.lease, entry.key);
+                        self.attached(&name(), record.lease, entry.key)?;
                     }
                 }
             }
             newer = Some((entry.key, record));
         }
+        Ok(())
     }
 
     /// Checks that the lease of a live key exists, and that the key is attached to it.
-    fn attached(&mut self, name: &str, id: LeaseId, user_key: &[u8]) {
+    fn attached(&mut self, name: &str, id: LeaseId, user_key: &[u8]) -> Checked<()> {
         let snapshot = self.view.snapshot();
         let mut attached = Vec::new();
         keys::attached(&mut attached, id, user_key);
-        if snapshot.get(&attached).is_none() {
+        if snapshot.get(&attached)?.is_none() {
             self.fault(format!("{name} is not attached to its lease {id}"));
         }
-        if lease::find(snapshot, id).is_none() {
+        if lease::find(snapshot, id)?.is_none() {
             self.fault(format!("{name} has lease {id}, which is not there"));
         }
+        Ok(())
     }
 
     /// Checks that there are as many lease-to-key records as live keys with a lease. Each such key's record was found earlier, so
     /// equal counts rule out stray records.
-    fn attachments(&mut self) {
-        let records = self.view.snapshot().cursor_at(keys::ATTACHED_BEGIN);
-        let attached = records.map_while(|(key, _)| keys::attached_key(key)).count() as u64;
+    fn attachments(&mut self) -> Checked<()> {
+        let mut records = self.view.snapshot().cursor_at(keys::ATTACHED_BEGIN)?;
+        let mut attached = 0;
+        while records.try_next()?.is_some_and(|(key, _)| keys::attached_key(key).is_some()) {
+            attached += 1;
+        }
         if attached != self.leased {
             self.fault(format!("{attached} keys are attached, {} have a lease", self.leased));
         }
+        Ok(())
     }
 
     /// Reports a fault unless the create revision and version of `newer` may follow those of `older`. `None` is a tombstone.
     fn sequence(
         &mut self,
         name: impl Fn() -> String,
-        older: Option<KeyRecord<'_>>,
-        newer: KeyRecord<'_>,
+        older: Option<VersionRecord<UnreadValue<'_>>>,
+        newer: VersionRecord<UnreadValue<'_>>,
     ) {
         let follows = match older {
             None => newer.version == 1,
@@ -211,7 +232,8 @@ impl Check<'_> {
             }
         };
         if !follows {
-            let numbers = |record: KeyRecord<'_>| (record.create_revision, record.version);
+            let numbers =
+                |record: VersionRecord<UnreadValue<'_>>| (record.create_revision, record.version);
             let older = older.map(numbers);
             let newer = numbers(newer);
             self.fault(format!("{} is {older:?}, the version after it {newer:?}", name()));

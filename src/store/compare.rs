@@ -9,12 +9,13 @@ use std::task::{Poll, ready};
 
 use urd_base::error::Rejected;
 use urd_base::limits;
-use urd_engine::EngineReader;
+use urd_engine::{Checked, EngineReader};
 use urd_proto::etcdserverpb::Compare;
 use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
+use super::failure::RequestFailure;
 use super::record::Live;
-use super::value::StoredValue;
+use super::value::{StoredValue, UnreadValue};
 use super::walk::{KeyBounds, walk_newest};
 use super::work::{self, spend};
 
@@ -39,16 +40,16 @@ impl Compares {
         compares: &[Compare],
         is_limited: bool,
         work: &mut usize,
-    ) -> Poll<Result<bool, Rejected>> {
+    ) -> Poll<Result<bool, RequestFailure>> {
         let mut all_hold = true;
         while all_hold && let Some(compare) = compares.get(self.held) {
             if *work == 0 {
                 return Poll::Pending;
             }
-            all_hold = ready!(self.holds(reader, compare, work));
+            all_hold = ready!(self.holds(reader, compare, work))?;
             self.held += 1;
             if is_limited && self.is_over_limit(reader) {
-                return Poll::Ready(Err(Rejected::TooManyCompared));
+                return Poll::Ready(Err(Rejected::TooManyCompared.into()));
             }
         }
         self.held = 0;
@@ -60,29 +61,34 @@ impl Compares {
         keys > limits::COMPARED_KEYS_MAX && keys > limits::COMPARED_KEYS_MAX + reader.live_keys()
     }
 
-    fn holds(&mut self, reader: &EngineReader, compare: &Compare, work: &mut usize) -> Poll<bool> {
+    fn holds(
+        &mut self,
+        reader: &EngineReader,
+        compare: &Compare,
+        work: &mut usize,
+    ) -> Poll<Checked<bool>> {
         let mut has_keys = self.rest.is_some();
         let mut rest =
             self.rest.take().unwrap_or_else(|| KeyBounds::new(&compare.key, &compare.range_end));
         let mut holds = true;
         let walked = walk_newest(reader, &mut rest, work, |live| {
-            let (order, bytes) = order(compare, Some(&live));
+            let (order, bytes) = order(compare, Some(&live))?;
             has_keys = true;
             holds = relation_holds(compare, order);
             let units = work::COMPARED_KEY + bytes;
             self.compared += units as u64;
-            if holds { ControlFlow::Continue(units) } else { ControlFlow::Break(units) }
-        });
+            Ok(if holds { ControlFlow::Continue(units) } else { ControlFlow::Break(units) })
+        })?;
         if walked.is_pending() {
             self.rest = Some(rest);
             return Poll::Pending;
         }
         spend(work, work::OPERATION);
-        let holds_without_keys = || {
-            compare.target != CompareTarget::Value as i32
-                && relation_holds(compare, order(compare, None).0)
-        };
-        Poll::Ready(if has_keys { holds } else { holds_without_keys() })
+        if !has_keys {
+            holds = compare.target != CompareTarget::Value as i32
+                && relation_holds(compare, order(compare, None)?.0);
+        }
+        Poll::Ready(Ok(holds))
     }
 }
 
@@ -103,18 +109,21 @@ pub(super) fn given_value(compare: &Compare) -> &[u8] {
 
 /// Orders the key's target field against the operand in `compare`. Also returns how many bytes of the stored value were read. An
 /// operand that is missing or of the wrong type counts as zero or empty. An unknown target gives `Equal`.
-fn order(compare: &Compare, live: Option<&Live<'_>>) -> (Ordering, usize) {
-    let Ok(target) = CompareTarget::try_from(compare.target) else { return (Ordering::Equal, 0) };
+fn order(compare: &Compare, live: Option<&Live<'_>>) -> Checked<(Ordering, usize)> {
+    let Ok(target) = CompareTarget::try_from(compare.target) else {
+        return Ok((Ordering::Equal, 0));
+    };
     let record = live.map(|live| live.record);
     let actual = match target {
         CompareTarget::Value => {
-            let value = record.map_or(StoredValue::EMPTY, |record| record.value);
+            let value = record.map(|record| record.value);
             let given = given_value(compare);
-            let bytes = value.len();
+            let bytes = value.map_or(0, |value| value.len);
             if !orders_values(compare) && bytes != given.len() {
-                return (bytes.cmp(&given.len()), 0);
+                return Ok((bytes.cmp(&given.len()), 0));
             }
-            return (value.with(|value| value.cmp(given)), bytes);
+            let value = value.map_or(Ok(StoredValue::EMPTY), UnreadValue::read)?;
+            return Ok((value.with(|value| value.cmp(given)), bytes));
         }
         CompareTarget::Version => record.map_or(0, |record| record.version),
         CompareTarget::Create => record.map_or(0, |record| record.create_revision.0),
@@ -128,7 +137,7 @@ fn order(compare: &Compare, live: Option<&Live<'_>>) -> (Ordering, usize) {
         | (CompareTarget::Lease, Some(TargetUnion::Lease(given))) => *given,
         _ => 0,
     };
-    (actual.cmp(&given), 0)
+    Ok((actual.cmp(&given), 0))
 }
 
 /// Whether `order` satisfies the compare's operator. An unknown operator always holds, as in etcd.

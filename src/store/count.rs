@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use urd_engine::{CountProgress, EngineReader};
+use urd_engine::{Checked, CountProgress, EngineReader};
 
 use super::change_id::ChangeId;
 use super::walk::KeyBounds;
@@ -115,23 +115,27 @@ impl Counter {
     }
 
     /// Returns a range response's `count`, once its key-values are read. `None` if `budget` ran out first: call it again.
-    pub(super) fn finish(&mut self, reader: &EngineReader, budget: &mut usize) -> Option<u64> {
-        let Some(old) = &mut self.old else { return Some(self.keys) };
+    pub(super) fn finish(
+        &mut self,
+        reader: &EngineReader,
+        budget: &mut usize,
+    ) -> Checked<Option<u64>> {
+        let Some(old) = &mut self.old else { return Ok(Some(self.keys)) };
         let OldCount { recent, bounds, until, larger, count } = &mut **old;
         let (from, to) = match larger {
             Some(larger) => (&larger.bounds.from[..], Some(&bounds.from[..])),
             None => bounds.range(),
         };
         let mut cells = (*budget / CELL_COST_BYTES).max(1);
-        let counted = reader.count_at(count, from, to, (*until).into(), &mut cells);
+        let counted = reader.count_at(count, from, to, (*until).into(), &mut cells)?;
         *budget = (cells * CELL_COST_BYTES).min(*budget);
-        let counted = counted?;
+        let Some(counted) = counted else { return Ok(None) };
         self.keys = larger.as_ref().map_or(counted, |larger| larger.keys - counted);
         if bounds.from.len() + bounds.to.as_ref().map_or(0, Vec::len) <= BOUNDS_BYTES_MAX {
             let counted = RangeCount { bounds: bounds.clone(), until: *until, keys: self.keys };
             recent.remember(counted, larger.as_ref());
         }
         self.old = None;
-        Some(self.keys)
+        Ok(Some(self.keys))
     }
 }

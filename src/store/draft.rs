@@ -11,6 +11,7 @@ use std::task::{Poll, ready};
 
 use prost::Message;
 use urd_base::ids::Revision;
+use urd_engine::Checked;
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
@@ -19,6 +20,7 @@ use urd_proto::etcdserverpb::{
 
 use super::change_id::ChangeId;
 use super::encoding::header;
+use super::failure::separate;
 use super::mvcc::KeyWriter;
 use super::scan::Scan;
 use super::view::View;
@@ -48,10 +50,10 @@ pub(super) struct DeferredRead {
 }
 
 impl DeferredRead {
-    pub(super) fn scan(&self, view: &View) -> Scan {
+    pub(super) fn scan(&self, view: &View) -> Checked<Scan> {
         assert!(self.until.main <= view.revision(), "invariant: the view contains the request");
-        Scan::new(view, &self.request, self.until)
-            .expect("invariant: all operations were checked before the first one ran")
+        let scan = separate(Scan::new(view, &self.request, self.until))?;
+        Ok(scan.expect("invariant: all operations were checked before the first one ran"))
     }
 }
 
@@ -90,9 +92,9 @@ impl Drafting {
         writer: &mut KeyWriter<'_>,
         request: &PutRequest,
         work: &mut usize,
-    ) -> PutResponse {
+    ) -> Checked<PutResponse> {
         let before = writer.last_change();
-        let has_previous = writer.put(request, work);
+        let has_previous = writer.put(request, work)?;
         if request.prev_kv && has_previous {
             self.defer_read(
                 RangeRequest { key: request.key.clone(), ..RangeRequest::default() },
@@ -100,7 +102,7 @@ impl Drafting {
             );
         }
         self.end_operation();
-        PutResponse { header: header(writer.revision()), prev_kv: None }
+        Ok(PutResponse { header: header(writer.revision()), prev_kv: None })
     }
 
     /// Deletes the keys of a range, and postpones the read for `prev_kv`. `Pending` if the budget `work` runs out first.
@@ -109,10 +111,10 @@ impl Drafting {
         writer: &mut KeyWriter<'_>,
         request: &DeleteRangeRequest,
         work: &mut usize,
-    ) -> Poll<DeleteRangeResponse> {
+    ) -> Poll<Checked<DeleteRangeResponse>> {
         let (before, changes) =
             *self.before_deletion.get_or_insert((writer.last_change(), writer.changes()));
-        ready!(writer.delete_range(request, work));
+        ready!(writer.delete_range(request, work))?;
         self.before_deletion = None;
         let deleted = i64::from(writer.changes() - changes);
         if request.prev_kv && deleted > 0 {
@@ -122,7 +124,7 @@ impl Drafting {
         }
         self.end_operation();
         let header = header(writer.revision());
-        Poll::Ready(DeleteRangeResponse { header, deleted, prev_kvs: Vec::new() })
+        Poll::Ready(Ok(DeleteRangeResponse { header, deleted, prev_kvs: Vec::new() }))
     }
 
     /// Records that the current operation's response needs the key-values of `request`, as they were after the change `until`.

@@ -3,12 +3,13 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
 use urd_base::ids::{LeaseId, Revision};
+use urd_engine::Checked;
 use urd_proto::etcdserverpb::range_request::SortTarget;
 use urd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use urd_proto::mvccpb::KeyValue;
 
-use super::record::{KeyRecord, Live};
-use super::value::StoredValue;
+use super::record::{Live, Loaded};
+use super::value::{StoredValue, ValueLength};
 
 /// Tag of `RangeResponse.kvs`: field 2, length-delimited.
 pub(super) const KVS_TAG: u8 = 2 << 3 | 2;
@@ -47,41 +48,47 @@ impl KeyValueShape {
         }
     }
 
-    pub(super) fn value<'a>(self, record: KeyRecord<'a>) -> StoredValue<'a> {
-        if self == Self::Whole { record.value } else { StoredValue::EMPTY }
+    /// Reads the value of `live` if this shape has it. Otherwise the result has an empty value.
+    #[inline]
+    pub(super) fn load<'a>(self, live: &Live<'a>) -> Checked<Loaded<'a>> {
+        if self == Self::Whole { live.load() } else { Ok(live.with_value(StoredValue::EMPTY)) }
     }
 
-    pub(super) fn lease(self, record: KeyRecord<'_>) -> LeaseId {
-        if self == Self::Index { LeaseId(0) } else { record.lease }
+    pub(super) fn lease(self, lease: LeaseId) -> LeaseId {
+        if self == Self::Index { LeaseId(0) } else { lease }
     }
 }
 
 /// Copies a stored version into a `KeyValue` message, with the fields that `shape` selects.
-pub(super) fn key_value(live: &Live<'_>, shape: KeyValueShape) -> KeyValue {
+pub(super) fn key_value(live: &Loaded<'_>, shape: KeyValueShape) -> KeyValue {
     KeyValue {
         key: Bytes::copy_from_slice(live.key),
         create_revision: live.record.create_revision.0,
         mod_revision: live.mod_revision().0,
         version: live.record.version,
-        value: shape.value(live.record).to_bytes(),
-        lease: shape.lease(live.record).0,
+        value: if shape == KeyValueShape::Whole {
+            live.record.value.to_bytes()
+        } else {
+            Bytes::new()
+        },
+        lease: shape.lease(live.record.lease).0,
     }
 }
 
 /// A `KeyValue` message that is encoded directly from the engine's bytes.
-pub(super) struct KeyValueFields<'a> {
-    live: &'a Live<'a>,
-    value: StoredValue<'a>,
+pub(super) struct KeyValueFields<'a, V = StoredValue<'a>> {
+    live: &'a Live<'a, V>,
     /// Uncompressed length of the value.
     value_bytes: usize,
     lease: LeaseId,
 }
 
-impl<'a> KeyValueFields<'a> {
-    pub(super) fn of(live: &'a Live<'a>, shape: KeyValueShape) -> Self {
-        let value = shape.value(live.record);
-        let lease = shape.lease(live.record);
-        Self { live, value, value_bytes: value.len(), lease }
+impl<'a, V: ValueLength> KeyValueFields<'a, V> {
+    pub(super) fn of(live: &'a Live<'a, V>, shape: KeyValueShape) -> Self {
+        let value_bytes =
+            if shape == KeyValueShape::Whole { live.record.value.length() } else { 0 };
+        let lease = shape.lease(live.record.lease);
+        Self { live, value_bytes, lease }
     }
 
     pub(super) fn encoded_len(&self) -> usize {
@@ -129,10 +136,6 @@ impl<'a> KeyValueFields<'a> {
         }
     }
 
-    pub(super) fn value(&self) -> StoredValue<'a> {
-        self.value
-    }
-
     /// Whether the value is longer than [`LONG_VALUE_BYTES`].
     pub(super) fn is_long(&self) -> bool {
         self.value_bytes > LONG_VALUE_BYTES
@@ -141,12 +144,6 @@ impl<'a> KeyValueFields<'a> {
     /// Encodes the lease, the only field of a `KeyValue` that follows the value.
     pub(super) fn encode_tail(&self, out: &mut impl BufMut) {
         encode_number(LEASE_TAG, self.lease.0, out);
-    }
-
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        self.encode_head(out);
-        self.value.write(out);
-        self.encode_tail(out);
     }
 
     /// Protobuf tags and values of the integer fields of `KeyValue`, in field order. The last, `lease`, is encoded after `value`.
@@ -158,6 +155,18 @@ impl<'a> KeyValueFields<'a> {
             (VERSION_TAG, record.version),
             (LEASE_TAG, self.lease.0),
         ]
+    }
+}
+
+impl<'a> KeyValueFields<'a> {
+    pub(super) fn value(&self) -> StoredValue<'a> {
+        if self.value_bytes == 0 { StoredValue::EMPTY } else { self.live.record.value }
+    }
+
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        self.encode_head(out);
+        self.value().write(out);
+        self.encode_tail(out);
     }
 }
 

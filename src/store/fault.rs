@@ -9,26 +9,32 @@ use urd_engine::Damage;
 pub struct StoreFault {
     text: String,
     is_newer: bool,
+    damage: Option<Box<Damage>>,
 }
 
 impl StoreFault {
     pub(super) fn new(text: &str) -> Self {
-        Self { text: text.to_owned(), is_newer: false }
+        Self { text: text.to_owned(), is_newer: false, damage: None }
     }
 
     /// The error for undamaged data that a newer release wrote, and that this release cannot read.
     pub(super) fn newer(text: &str) -> Self {
-        Self { text: format!("{text}: {NEWER}"), is_newer: true }
+        Self { text: format!("{text}: {NEWER}"), is_newer: true, damage: None }
     }
 
     /// Whether the store is unreadable because a newer release wrote it, rather than because of damage.
     pub fn is_newer(&self) -> bool {
         self.is_newer
     }
+
+    /// The damaged bytes, if a read has failed. `None` if the data were read, and are inconsistent.
+    pub fn damage(&self) -> Option<&Damage> {
+        self.damage.as_deref()
+    }
 }
 
 impl From<Box<Damage>> for StoreFault {
     fn from(damage: Box<Damage>) -> Self {
-        Self::new(&damage.to_string())
+        Self { text: damage.to_string(), is_newer: false, damage: Some(damage) }
     }
 }

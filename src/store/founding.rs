@@ -4,6 +4,7 @@ use urd_base::history::{ClusterHistory, LogId, Origin, Timeline};
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::random::SplitMix64;
 use urd_base::version::{Feature, UNDERSTOOD};
+use urd_engine::Checked;
 
 use super::keys;
 use super::members::{FIRST_INDEX, FIRST_TERM, Member, remove, write};
@@ -12,31 +13,32 @@ use super::v2::Numbers;
 
 impl Store {
     /// Gives an empty store the initial members of a new cluster, at index 1 and term 1.
-    pub fn bootstrap(&mut self, members: &[Member]) {
+    pub fn bootstrap(&mut self, members: &[Member]) -> Checked<()> {
         assert!(
             self.applied() == Index(0) && self.state.members.is_empty(),
             "invariant: the store is empty"
         );
-        self.set_members(members);
+        self.set_members(members)?;
         self.state.v2 = Numbers::of_cluster(members.len());
         self.begin_at(FIRST_INDEX, FIRST_TERM);
         self.publish();
+        Ok(())
     }
 
     /// Replaces all members, and forgets the removed ones, to begin a new cluster with this store. Readers see the change at
     /// once. Sets the highest cluster version of this release, which all new members must understand. The data
     /// [leave their timeline](Store::branch_off).
-    pub fn begin_cluster(&mut self, members: &[Member]) {
-        self.engine.remove_range(keys::MEMBERS_BEGIN, keys::MEMBERS_END);
-        self.engine.insert(keys::VERSION_KEY, &[UNDERSTOOD.highest.0]);
-        self.engine.remove(keys::DOWNGRADE_KEY);
+    pub fn begin_cluster(&mut self, members: &[Member]) -> Checked<()> {
+        self.engine.remove_range(keys::MEMBERS_BEGIN, keys::MEMBERS_END)?;
+        self.engine.insert(keys::VERSION_KEY, &[UNDERSTOOD.highest.0])?;
+        self.engine.remove(keys::DOWNGRADE_KEY)?;
         if self.state.v2 == Numbers::default() {
             self.state.v2 = Numbers::of_cluster(members.len());
         }
         for member in members {
-            write(&mut self.engine, member);
+            write(&mut self.engine, member)?;
         }
-        self.branch_off();
+        self.branch_off()
     }
 
     /// Sets up a store converted from etcd's files with etcd's members, to continue the raft log after `index` and `term`. The
@@ -47,74 +49,70 @@ impl Store {
         removed: &[MemberId],
         index: Index,
         term: Term,
-    ) {
+    ) -> Checked<()> {
         for id in removed {
-            remove(&mut self.engine, *id);
+            remove(&mut self.engine, *id)?;
         }
-        self.engine.insert(keys::VERSION_KEY, &[Feature::EntriesOfEtcd.needs().0]);
+        self.engine.insert(keys::VERSION_KEY, &[Feature::EntriesOfEtcd.needs().0])?;
         self.begin_at(index, term);
-        self.set_members(members);
+        self.set_members(members)
     }
 
     /// Sets and publishes the members of a store that has none: a new store, or one from a release that did not store members.
-    pub fn set_members(&mut self, members: &[Member]) {
+    pub fn set_members(&mut self, members: &[Member]) -> Checked<()> {
         assert!(self.state.members.is_empty(), "invariant: the store has no members");
         for member in members {
-            write(&mut self.engine, member);
+            write(&mut self.engine, member)?;
         }
-        self.publish_members();
+        self.publish_members()
     }
 
     /// Keeps `member` as the only member, marks the others as removed, and begins a timeline and a log, whose ids are drawn from
     /// `random`. No raft entry records this change, so the caller must make a checkpoint before any other write.
-    pub fn force_new_cluster(&mut self, member: &Member, random: u64) {
+    pub fn force_new_cluster(&mut self, member: &Member, random: u64) -> Checked<()> {
         for other in self.state.members.to_vec().iter().filter(|other| other.id != member.id) {
-            remove(&mut self.engine, MemberId(other.id));
+            remove(&mut self.engine, MemberId(other.id))?;
         }
-        self.engine.remove(&keys::removed(MemberId(member.id)));
+        self.engine.remove(&keys::removed(MemberId(member.id)))?;
         let member = Member { is_learner: false, urd_auto_promote: false, ..member.clone() };
-        write(&mut self.engine, &member);
-        self.branch_off();
+        write(&mut self.engine, &member)?;
+        self.branch_off()?;
         let mut random = SplitMix64::new(random);
         let drawn = Origin::from_random(random.draw());
         let origin = self.members().history().map_or(drawn, |history| history.origin);
-        self.found(LogId {
-            origin,
-            timeline: Timeline::from_random(random.draw()),
-            is_late: false,
-        });
+        self.found(LogId { origin, timeline: Timeline::from_random(random.draw()), is_late: false })
     }
 
     /// Gives data from a backup the history that the backup names.
-    pub fn restore_history(&mut self, history: &ClusterHistory) {
-        self.engine.insert(keys::HISTORY_KEY, &history.encode());
-        self.publish_members();
+    pub fn restore_history(&mut self, history: &ClusterHistory) -> Checked<()> {
+        self.engine.insert(keys::HISTORY_KEY, &history.encode())?;
+        self.publish_members()
     }
 
     /// Ends the timeline of restored data at their last entry, and forgets the log and the disks that they came from. The next
     /// timeline is [pending](Timeline::PENDING) until [`Store::found`]. Later calls leave the branch where it is.
-    pub fn branch_off(&mut self) {
+    pub fn branch_off(&mut self) -> Checked<()> {
         if let Some(history) = self.members().history()
             && history.timeline != Timeline::PENDING
         {
             let pending = history.branch(Timeline::PENDING, self.applied(), self.revision());
-            self.engine.insert(keys::HISTORY_KEY, &pending.encode());
+            self.engine.insert(keys::HISTORY_KEY, &pending.encode())?;
         }
-        self.engine.remove_range(keys::LOG_ID_KEY, keys::DISKS_END);
-        self.publish_members();
+        self.engine.remove_range(keys::LOG_ID_KEY, keys::DISKS_END)?;
+        self.publish_members()
     }
 
     /// Gives the first state of a cluster the log that its founders have agreed on. No raft entry records this change: each
     /// founder makes it. The cluster has at least the version of `Feature::Histories` from here on.
-    pub fn found(&mut self, log: LogId) {
+    pub fn found(&mut self, log: LogId) -> Checked<()> {
         assert!(self.members().log().is_none(), "invariant: a log is founded once");
         let branches = self.members().history().map(|it| it.branches.clone()).unwrap_or_default();
         let history = ClusterHistory { origin: log.origin, timeline: log.timeline, branches };
         let version = self.members().version().max(Feature::Histories.needs());
-        self.engine.insert(keys::VERSION_KEY, &[version.0]);
-        self.engine.insert(keys::HISTORY_KEY, &history.encode());
-        self.engine.insert(keys::LOG_ID_KEY, &log.encode());
-        self.publish_members();
+        self.engine.insert(keys::VERSION_KEY, &[version.0])?;
+        self.engine.insert(keys::HISTORY_KEY, &history.encode())?;
+        self.engine.insert(keys::LOG_ID_KEY, &log.encode())?;
+        self.publish_members()
     }
 
     /// Sets the applied index and term of a new store. Its raft log will begin after that entry.
@@ -125,8 +123,9 @@ impl Store {
     }
 
     /// Makes changed records of the members and of the history visible to readers.
-    fn publish_members(&mut self) {
-        self.state.read_members(&self.engine);
+    fn publish_members(&mut self) -> Checked<()> {
+        self.state.read_members(&self.engine)?;
         self.publish();
+        Ok(())
     }
 }

@@ -20,11 +20,11 @@ use bytes::{BufMut, BytesMut};
 use crc32c::{crc32c, crc32c_append};
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
-use urd_engine::{HistoryChange, ReplacedVersions};
+use urd_engine::{Checked, HistoryChange, ReplacedVersions};
 
 use super::change_id::ChangeId;
 use super::encoding::{KeyValueFields, KeyValueShape, encode_key};
-use super::record::Live;
+use super::record::Loaded;
 use super::view::View;
 use super::walk::{Direction, KeyBounds, Walk, WalkProgress};
 
@@ -66,10 +66,12 @@ pub struct HashScan {
 impl View {
     /// The hash of all revisions up to `revision` (0: the newest), equal to etcd's for the same history. [`HashScan`] does the
     /// same in slices.
-    pub fn hash_kv(&self, revision: Revision) -> Result<HashKv, Rejected> {
-        let mut scan = HashScan::new(self.clone(), revision)?;
-        let hash = scan.step(usize::MAX);
-        Ok(hash.expect("invariant: the budget is unbounded"))
+    pub fn hash_kv(&self, revision: Revision) -> Checked<Result<HashKv, Rejected>> {
+        let hash = match HashScan::new(self.clone(), revision) {
+            Ok(mut scan) => scan.step(usize::MAX)?,
+            Err(rejected) => return Ok(Err(rejected)),
+        };
+        Ok(Ok(hash.expect("invariant: the budget is unbounded")))
     }
 }
 
@@ -112,54 +114,58 @@ impl HashScan {
     }
 
     /// Continues the HashKV over about `budget_bytes` of the store. Returns `None` until the hash is complete.
-    pub fn step(&mut self, mut budget_bytes: usize) -> Option<HashKv> {
+    pub fn step(&mut self, mut budget_bytes: usize) -> Checked<Option<HashKv>> {
         let view = self.view.clone();
         if self.replaced.is_none() {
-            let kept = self.find_kept(&view, &mut budget_bytes)?;
+            let Some(kept) = self.find_kept(&view, &mut budget_bytes)? else { return Ok(None) };
             let unsigned = |revision: Revision| revision.0.max(0).cast_unsigned();
             self.replaced = Some(ReplacedVersions::new(unsigned(self.compacted), unsigned(kept)));
         }
-        if !self.hash_slice(&view, budget_bytes) {
-            return None;
+        if !self.hash_slice(&view, budget_bytes)? {
+            return Ok(None);
         }
-        Some(HashKv { hash: self.hash, compact_revision: self.compacted, revision: self.revision })
+        Ok(Some(HashKv {
+            hash: self.hash,
+            compact_revision: self.compacted,
+            revision: self.revision,
+        }))
     }
 
     /// Of the key versions up to the compacted revision, HashKV includes only those still current at a certain revision. Returns
     /// that revision: the requested one, or the compacted one if the requested one has no live key. `None` if `budget` runs out.
-    fn find_kept(&mut self, view: &View, budget: &mut usize) -> Option<Revision> {
+    fn find_kept(&mut self, view: &View, budget: &mut usize) -> Checked<Option<Revision>> {
         let compacted = self.compacted;
         if compacted < Revision(0) || self.revision < Revision(0) {
             // Skip the search for a live key: with nothing compacted or a negative revision, HashKV hashes no compacted version.
-            return Some(compacted);
+            return Ok(Some(compacted));
         }
         let mut kept = compacted;
         let progress = self.search.run(view.snapshot(), budget, |_| {
             kept = self.revision;
-            ControlFlow::Break(())
-        });
-        if progress == WalkProgress::Done { Some(kept) } else { None }
+            Ok(ControlFlow::Break(()))
+        })?;
+        Ok(if progress == WalkProgress::Done { Some(kept) } else { None })
     }
 
     /// Hashes changes until `budget` is spent. True if the hash is complete.
-    fn hash_slice(&mut self, view: &View, mut budget: usize) -> bool {
+    fn hash_slice(&mut self, view: &View, mut budget: usize) -> Checked<bool> {
         let Self { revision, compacted, replaced, hash, next, buffer, .. } = self;
         let reader = view.snapshot();
         let replaced = replaced.as_mut().expect("invariant: the search has ended");
-        if !reader.collect_replaced(replaced, &mut budget) {
-            return false;
+        if !reader.collect_replaced(replaced, &mut budget)? {
+            return Ok(false);
         }
-        let mut changes = reader.changes((*next).into());
-        while let Some(id) = changes.peek().map(ChangeId::from).filter(|id| id.main <= *revision) {
+        let mut changes = reader.changes((*next).into())?;
+        while let Some(id) = changes.peek()?.map(ChangeId::from).filter(|id| id.main <= *revision) {
             if budget == 0 {
                 *next = id;
-                return false;
+                return Ok(false);
             }
             budget = budget.saturating_sub(CHANGE_COST_BYTES);
             if replaced.skip(&mut changes) {
                 continue;
             }
-            let change = changes.next().expect("invariant: it was peeked");
+            let change = changes.try_next()?.expect("invariant: it was peeked");
             if id.main > *compacted || change.is_live {
                 let before = buffer.len();
                 encode_change(id, &change, buffer);
@@ -171,7 +177,7 @@ impl HashScan {
             }
         }
         *hash = crc32c_append(*hash, &std::mem::take(buffer));
-        true
+        Ok(true)
     }
 }
 
@@ -180,7 +186,7 @@ fn encode_change(id: ChangeId, change: &HistoryChange<'_>, out: &mut BytesMut) {
     out.put_i64(id.main.0);
     out.put_u8(b'_');
     out.put_u64(id.sub.into());
-    match Live::of_change(change) {
+    match Loaded::of_change(change) {
         Some(live) => KeyValueFields::of(&live, KeyValueShape::Whole).encode(out),
         None => {
             out.put_u8(b't');
@@ -205,7 +211,7 @@ impl StoreHash {
     }
 
     /// Hashes about `budget_bytes` more of the store's tables and history. Returns `None` until the hash is complete.
-    pub fn step(&mut self, mut budget_bytes: usize) -> Option<u32> {
+    pub fn step(&mut self, mut budget_bytes: usize) -> Checked<Option<u32>> {
         let Self { view, hash, next, next_change } = self;
         // Adds `parts` to the hash. Returns false, and adds nothing, once the budget is spent.
         let mut add = |parts: &[&[u8]]| {
@@ -219,19 +225,21 @@ impl StoreHash {
             true
         };
         if let Some(from) = next.take() {
-            for (key, value) in view.snapshot().cursor_at(&from) {
+            let mut cursor = view.snapshot().cursor_at(&from)?;
+            while let Some((key, value)) = cursor.try_next()? {
                 if !add(&[key, value]) {
                     *next = Some(key.to_vec());
-                    return None;
+                    return Ok(None);
                 }
             }
         }
-        for change in view.snapshot().changes(*next_change) {
+        let mut cursor = view.snapshot().changes(*next_change)?;
+        while let Some(change) = cursor.try_next()? {
             if !add(&[&change.id.revision.to_be_bytes(), change.key, change.head, change.value]) {
                 *next_change = change.id;
-                return None;
+                return Ok(None);
             }
         }
-        Some(*hash)
+        Ok(Some(*hash))
     }
 }

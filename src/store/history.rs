@@ -15,7 +15,7 @@ use crc32c::crc32c_append;
 use serde::{Deserialize, Serialize};
 use urd_base::history::{ClusterHistory, DiskId, LogId, Origin, Timeline};
 use urd_base::ids::{MemberId, Revision};
-use urd_engine::{Engine, EngineReader};
+use urd_engine::{Checked, Engine, EngineReader};
 
 use super::keys;
 use super::view::View;
@@ -83,30 +83,32 @@ impl Identify {
         self.disks.iter().filter_map(known)
     }
 
-    pub(super) fn apply(&self, engine: &mut Engine, recorded: &Recorded) {
+    pub(super) fn apply(&self, engine: &mut Engine, recorded: &Recorded) -> Checked<()> {
         let current = recorded.history.as_ref().map_or(0, |history| history.timeline.0);
         if let Some(next) = self.next_history()
             && current == self.after
         {
-            engine.insert(keys::HISTORY_KEY, &next.encode());
+            engine.insert(keys::HISTORY_KEY, &next.encode())?;
             if recorded.log.is_none() {
                 let log = LogId { origin: next.origin, timeline: next.timeline, is_late: true };
-                engine.insert(keys::LOG_ID_KEY, &log.encode());
+                engine.insert(keys::LOG_ID_KEY, &log.encode())?;
             }
         }
         if let Some(Mark { index, term, number }) = self.mark {
             if let Some(oldest) = recorded.marks.first()
                 && recorded.marks.len() >= MARKS_MAX
             {
-                engine.remove(&keys::mark(oldest.index));
+                engine.remove(&keys::mark(oldest.index))?;
             }
-            engine.insert(&keys::mark(index), &[term.to_be_bytes(), number.to_be_bytes()].concat());
+            engine
+                .insert(&keys::mark(index), &[term.to_be_bytes(), number.to_be_bytes()].concat())?;
         }
         for (member, disk) in self.disks() {
             if !recorded.disks.contains_key(&member) {
-                write_disk(engine, member, disk);
+                write_disk(engine, member, disk)?;
             }
         }
+        Ok(())
     }
 }
 
@@ -124,35 +126,37 @@ pub struct Recorded {
 
 impl Recorded {
     /// Reads the tables. `None` if a record is invalid.
-    pub(super) fn read(reader: &EngineReader) -> Option<Self> {
+    pub(super) fn read(reader: &EngineReader) -> Checked<Option<Self>> {
         let mut recorded = Self::default();
-        if let Some(bytes) = reader.get(keys::HISTORY_KEY) {
-            recorded.history = Some(ClusterHistory::decode(bytes)?);
+        if let Some(bytes) = reader.get(keys::HISTORY_KEY)? {
+            let Some(history) = ClusterHistory::decode(bytes) else { return Ok(None) };
+            recorded.history = Some(history);
         }
-        if let Some(bytes) = reader.get(keys::LOG_ID_KEY) {
-            recorded.log = Some(LogId::decode(bytes)?);
+        if let Some(bytes) = reader.get(keys::LOG_ID_KEY)? {
+            let Some(log) = LogId::decode(bytes) else { return Ok(None) };
+            recorded.log = Some(log);
         }
-        for (key, value) in reader.cursor_at(&keys::mark(0)) {
+        let mut records = reader.cursor_at(&keys::mark(0))?;
+        while let Some((key, value)) = records.try_next()? {
             let Some(index) = keys::mark_key(key) else { break };
-            let (term, number) = value.split_first_chunk::<8>()?;
-            let term = u64::from_be_bytes(*term);
-            recorded.marks.push(Mark {
-                index,
-                term,
-                number: u64::from_be_bytes(number.try_into().ok()?),
-            });
+            let (&[term, number], []) = value.as_chunks::<8>() else { return Ok(None) };
+            let term = u64::from_be_bytes(term);
+            recorded.marks.push(Mark { index, term, number: u64::from_be_bytes(number) });
         }
-        for (key, value) in reader.cursor_at(&keys::disk(MemberId(0))) {
+        let mut records = reader.cursor_at(&keys::disk(MemberId(0)))?;
+        while let Some((key, value)) = records.try_next()? {
             let Some(member) = keys::disk_key(key) else { break };
-            let disk = DiskId::unless_zero(u64::from_le_bytes(value.try_into().ok()?))?;
+            let disk = value.try_into().ok().map(u64::from_le_bytes).and_then(DiskId::unless_zero);
+            let Some(disk) = disk else { return Ok(None) };
             recorded.disks.insert(member, disk);
         }
-        Some(recorded)
+        Ok(Some(recorded))
     }
 }
 
-pub(super) fn write_disk(engine: &mut Engine, member: MemberId, disk: DiskId) {
-    engine.insert(&keys::disk(member), &disk.0.to_le_bytes());
+pub(super) fn write_disk(engine: &mut Engine, member: MemberId, disk: DiskId) -> Checked<()> {
+    engine.insert(&keys::disk(member), &disk.0.to_le_bytes())?;
+    Ok(())
 }
 
 /// Describes restored data. Members with equal seeds were restored from the same backup, and in the same way.
@@ -170,21 +174,23 @@ pub struct Seed {
 
 impl View {
     /// Reads all data. The result does not depend on how far compacted changes are removed.
-    pub fn seed(&self) -> Seed {
-        let keys = self.hash_kv(Revision(0)).expect("invariant: the newest revision can be hashed");
+    pub fn seed(&self) -> Checked<Seed> {
+        let keys =
+            self.hash_kv(Revision(0))?.expect("invariant: the newest revision can be hashed");
         let mut tables = 0;
-        for (key, value) in self.snapshot().cursor_at(&[]) {
+        let mut records = self.snapshot().cursor_at(&[])?;
+        while let Some((key, value)) = records.try_next()? {
             if key != keys::META_KEY {
                 tables = crc32c_append(crc32c_append(tables, key), value);
             }
         }
-        Seed {
+        Ok(Seed {
             origin: self.members().history().map(|history| history.origin),
             index: self.applied().0,
             term: self.term().0,
             revision: keys.revision.0,
             compacted: keys.compact_revision.0,
             hashes: [keys.hash, tables],
-        }
+        })
     }
 }

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use urd_engine::Checked;
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 
@@ -16,7 +17,7 @@ use super::change_id::ChangeId;
 use super::draft::{DeferredRead, OPERATION_BYTES, ResponseDraft};
 use super::encoding::{KVS_TAG, KeyValueFields, KeyValueShape};
 use super::range_scan::RangeScan;
-use super::record::Live;
+use super::record::{Live, Loaded};
 use super::scan::{RangeSink, Scan, ScanEnd, ScanMeasure};
 use super::view::View;
 use super::work::{self, spend};
@@ -81,15 +82,19 @@ impl LargeRead {
     }
 
     /// Adds up the response's length until about `budget_bytes` have been read. True once the length is known.
-    pub fn measure(&mut self, mut budget_bytes: usize) -> bool {
+    pub fn measure(&mut self, mut budget_bytes: usize) -> Checked<bool> {
         let snapshot = self.view.snapshot();
-        while let Some((operation, mut scan, mut measure)) = self.current.take().or_else(|| {
-            let read = self.waiting.next()?;
-            Some((read.operation, Box::new(read.scan(&self.view)), ScanMeasure::default()))
-        }) {
-            let Some(end) = scan.measure(snapshot, &mut budget_bytes, &mut measure) else {
+        loop {
+            if self.current.is_none()
+                && let Some(read) = self.waiting.next()
+            {
+                let scan = Box::new(read.scan(&self.view)?);
+                self.current = Some((read.operation, scan, ScanMeasure::default()));
+            }
+            let Some((operation, mut scan, mut measure)) = self.current.take() else { break };
+            let Some(end) = scan.measure(snapshot, &mut budget_bytes, &mut measure)? else {
                 self.current = Some((operation, scan, measure));
-                return false;
+                return Ok(false);
             };
             let bytes = measure.bytes.0;
             self.bytes += bytes;
@@ -100,7 +105,7 @@ impl LargeRead {
                 break;
             }
         }
-        self.waiting.len() == 0
+        Ok(self.waiting.len() == 0)
     }
 
     /// Encoded size of the key-values measured so far: a lower bound of the large response's length.
@@ -258,7 +263,7 @@ impl LargeMessage {
 
     /// Encodes the next `space` bytes of the large response, or more by up to one short key-value. Returns fewer bytes, or none,
     /// if the range scan has spent its budget on records that it skips.
-    pub fn part(&mut self, space: usize) -> Bytes {
+    pub fn part(&mut self, space: usize) -> Checked<Bytes> {
         let mut out = BytesMut::with_capacity(space);
         let view = &self.view;
         let mut work = PART_WORK_BYTES;
@@ -275,12 +280,16 @@ impl LargeMessage {
                 }
                 Piece::Range { left: 0, .. } => drop(self.pieces.pop_front()),
                 Piece::Range { left, .. } if self.long.is_some() => {
-                    self.long.take_if(|long| long.copy(view, space - before, &mut out));
+                    if let Some(long) = &mut self.long
+                        && long.copy(view, space - before, &mut out)?
+                    {
+                        self.long = None;
+                    }
                     *left -= (out.len() - before) as u64;
                 }
                 Piece::Range { scan, tag, left } => {
                     let mut sink = Part { out: &mut out, space, tag: *tag, long: &mut self.long };
-                    let end = scan.step(view.snapshot(), &mut work, &mut sink);
+                    let end = scan.step(view.snapshot(), &mut work, &mut sink)?;
                     *left -= (out.len() - before) as u64;
                     if self.long.is_none() && *left > 0 {
                         assert!(end.is_none(), "invariant: a range is as long as it was measured");
@@ -293,7 +302,7 @@ impl LargeMessage {
             }
         }
         self.left -= out.len() as u64;
-        out.freeze()
+        Ok(out.freeze())
     }
 }
 
@@ -306,25 +315,25 @@ struct Part<'a> {
 }
 
 impl RangeSink for Part<'_> {
-    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> usize {
+    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> Checked<usize> {
         let fields = KeyValueFields::of(live, shape);
         let begin = self.out.len();
         if fields.is_long() && self.out.len() + fields.field_len() > self.space {
             fields.encode_until_value(self.out);
             self.out[begin] = self.tag;
             *self.long = Some(LongValue { id: live.id, made: 0, decompressed: None });
-            return usize::MAX;
+            return Ok(usize::MAX);
         }
-        let bytes = self.out.push(live, shape);
+        let bytes = self.out.push(live, shape)?;
         self.out[begin] = self.tag;
-        if self.out.len() < self.space { bytes } else { usize::MAX }
+        Ok(if self.out.len() < self.space { bytes } else { usize::MAX })
     }
 }
 
 impl LongValue {
     /// Appends up to `space` more bytes of a long value to `out`. Returns true once its key-value is completely encoded.
-    fn copy(&mut self, view: &View, space: usize, out: &mut BytesMut) -> bool {
-        let live = Live::known(view.snapshot(), self.id);
+    fn copy(&mut self, view: &View, space: usize, out: &mut BytesMut) -> Checked<bool> {
+        let live = Loaded::known(view.snapshot(), self.id)?;
         let fields = KeyValueFields::of(&live, KeyValueShape::Whole);
         let value = fields.value();
         let made = self.made;
@@ -349,6 +358,6 @@ impl LongValue {
         if is_over {
             fields.encode_tail(out);
         }
-        is_over
+        Ok(is_over)
     }
 }

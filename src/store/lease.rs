@@ -15,7 +15,7 @@
 
 use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::{Index, LeaseId};
-use urd_engine::{Engine, EngineReader};
+use urd_engine::{Checked, Engine, EngineReader, TableCursor};
 
 use super::keys;
 use super::view::View;
@@ -82,16 +82,16 @@ pub enum LeaseChange {
     HoldEnded,
 }
 
-pub(super) fn find(reader: &EngineReader, id: LeaseId) -> Option<Lease> {
-    reader.get(&keys::lease(id)).map(Lease::read)
+pub(super) fn find(reader: &EngineReader, id: LeaseId) -> Checked<Option<Lease>> {
+    Ok(reader.get(&keys::lease(id))?.map(Lease::read))
 }
 
-pub(super) fn insert(engine: &mut Engine, id: LeaseId, lease: &Lease) {
-    engine.insert(&keys::lease(id), &lease.encode());
+pub(super) fn insert(engine: &mut Engine, id: LeaseId, lease: &Lease) -> Checked<()> {
+    engine.insert(&keys::lease(id), &lease.encode())
 }
 
 /// Removes the record of a lease, which must have no attached keys. False if the lease does not exist.
-pub(super) fn remove(engine: &mut Engine, id: LeaseId) -> bool {
+pub(super) fn remove(engine: &mut Engine, id: LeaseId) -> Checked<bool> {
     engine.remove(&keys::lease(id))
 }
 
@@ -100,15 +100,24 @@ pub(super) fn attached<'a>(
     reader: &'a EngineReader,
     id: LeaseId,
     from: &[u8],
-) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+) -> Checked<AttachedKeys<'a>> {
     let mut place = Vec::new();
     keys::attached(&mut place, id, from);
-    let records = reader.cursor_in(&place, keys::attached_end(id));
-    records.map_while(|(key, _)| Some(keys::attached_key(key)?.1))
+    reader.cursor_in(&place, keys::attached_end(id)).map(AttachedKeys)
+}
+
+/// Reads the keys that are attached to a lease, in their order.
+pub(super) struct AttachedKeys<'a>(TableCursor<'a>);
+
+impl<'a> AttachedKeys<'a> {
+    pub(super) fn try_next(&mut self) -> Checked<Option<&'a [u8]>> {
+        let record = self.0.try_next()?;
+        Ok(record.and_then(|(key, _)| keys::attached_key(key)).map(|(_, user_key)| user_key))
+    }
 }
 
 impl View {
-    pub fn lease(&self, id: LeaseId) -> Option<Lease> {
+    pub fn lease(&self, id: LeaseId) -> Checked<Option<Lease>> {
         find(self.snapshot(), id)
     }
 
@@ -118,15 +127,17 @@ impl View {
         from: LeaseId,
         leases_max: usize,
         mut show: impl FnMut(LeaseId, Lease),
-    ) -> Option<LeaseId> {
-        for (shown, (key, value)) in self.snapshot().cursor_at(&keys::lease(from)).enumerate() {
-            let id = keys::lease_key(key)?;
+    ) -> Checked<Option<LeaseId>> {
+        let mut records = self.snapshot().cursor_at(&keys::lease(from))?;
+        for shown in 0.. {
+            let Some((key, value)) = records.try_next()? else { break };
+            let Some(id) = keys::lease_key(key) else { break };
             if shown == leases_max {
-                return Some(id);
+                return Ok(Some(id));
             }
             show(id, Lease::read(value));
         }
-        None
+        Ok(None)
     }
 
     /// Calls `show` for the keys attached to a lease, from `from` on in key order, up to about `bytes_max` bytes of keys. Returns
@@ -137,40 +148,46 @@ impl View {
         from: &[u8],
         bytes_max: usize,
         mut show: impl FnMut(&[u8]),
-    ) -> Option<Vec<u8>> {
+    ) -> Checked<Option<Vec<u8>>> {
         let mut bytes = 0;
-        for user_key in attached(self.snapshot(), id, from) {
+        let mut user_keys = attached(self.snapshot(), id, from)?;
+        while let Some(user_key) = user_keys.try_next()? {
             if bytes >= bytes_max {
-                return Some(user_key.to_vec());
+                return Ok(Some(user_key.to_vec()));
             }
             bytes += user_key.len() + ATTACHED_COST_BYTES;
             show(user_key);
         }
-        None
+        Ok(None)
     }
 
     /// Counts the keys attached to a lease, up to `max`.
-    pub fn count_attached(&self, id: LeaseId, max: usize) -> usize {
-        attached(self.snapshot(), id, &[]).take(max).count()
+    pub fn count_attached(&self, id: LeaseId, max: usize) -> Checked<usize> {
+        let mut user_keys = attached(self.snapshot(), id, &[])?;
+        let mut count = 0;
+        while count < max && user_keys.try_next()?.is_some() {
+            count += 1;
+        }
+        Ok(count)
     }
 
     /// Whether a lease came from etcd in a migration, and may not expire yet.
-    pub fn is_held(&self, id: LeaseId) -> bool {
-        self.hold()
-            .is_some_and(|hold| self.lease(id).is_some_and(|lease| hold.covers(lease.granted)))
+    pub fn is_held(&self, id: LeaseId) -> Checked<bool> {
+        let Some(hold) = self.hold() else { return Ok(false) };
+        Ok(self.lease(id)?.is_some_and(|lease| hold.covers(lease.granted)))
     }
 
     /// The ids of the leases that came from etcd in a migration and may not expire yet, ascending. This reads all leases.
-    pub fn held_leases(&self) -> Vec<LeaseId> {
+    pub fn held_leases(&self) -> Checked<Vec<LeaseId>> {
         let mut held = Vec::new();
         if let Some(hold) = self.hold() {
             self.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
                 if hold.covers(lease.granted) {
                     held.push(id);
                 }
-            });
+            })?;
         }
-        held
+        Ok(held)
     }
 }
 

@@ -7,7 +7,7 @@
 //! - `store`: owns all parts, and lends them to the modules below. `founding`: its changes outside of entries. `state`: the
 //!   data that it keeps decoded.
 //! - `application`: applies an entry, in slices of `work` if it is long. `apply`: applies one of its requests. `estimate`: how
-//!   long it may be. `outcome`: its results.
+//!   long it may be. `outcome`: its results. `failure`: keeps them apart from damage.
 //! - `keys`, `record`, `meta`: the records in the engine. `check`: checks them.
 //! - `value`, `compressed`, `compression`, `dictionary`: long values are stored compressed.
 //! - `mvcc`: puts and deletions. `txn`, `compare`: transactions. [`lease`], `lease_requests`: leases. [`members`],
@@ -36,6 +36,8 @@
 //!   order of a hash map, nor on where its slices end.
 //! - Entries are applied once, in the order of the log. Views and checkpoints have whole entries, and the position of the last.
 //! - A rejected request changes no key.
+//! - [`Damage`] is never an outcome or a rejection: it is the outer error of a [`Checked`]. After it, a scan must be dropped, and
+//!   a store that was applying an entry stays [unfinished](Store::is_applying) for ever.
 //! - Changes are removed only up to the compacted revision, which is at most the newest one.
 
 pub mod auth;
@@ -65,6 +67,7 @@ mod dictionary;
 mod draft;
 mod encoding;
 mod estimate;
+mod failure;
 mod fault;
 mod founding;
 mod hash;
@@ -105,7 +108,7 @@ pub use meta::Stamp;
 pub use outcome::{CommandOutcome, CommandResponse};
 pub use prefetch::{LookUp, prefetch};
 pub use range_scan::{RangeScan, RangeStart, RangeStep, RangeTail};
-pub use record::KeyRecord;
+pub use record::{KeyRecord, VersionRecord};
 pub use store::Store;
 pub use tables::ExportedTable;
 pub use txn::{TxnRead, has_writes, is_read_only, is_serializable};
@@ -113,4 +116,4 @@ pub use value::StoredValue;
 pub use versions::{StoredVersion, for_each_change, for_each_version};
 pub use view::View;
 
-pub use urd_engine::EngineStatistics;
+pub use urd_engine::{Checked, Damage, EngineStatistics};

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost::Message;
 use urd_base::ids::{Index, LeaseId, Revision, Term};
 use urd_base::limits::RECEIVED_NUMBER_MAX;
-use urd_engine::Engine;
+use urd_engine::{Checked, Damage, Engine};
 use urd_proto::authpb;
 use urd_proto::etcdserverpb::AlarmMember;
 
@@ -55,6 +55,12 @@ pub enum LoadError<E> {
     Change { revision: Revision, sub: i64, reason: &'static str },
     /// The newly built store fails its checks when it is opened, which is a bug.
     Store(StoreFault),
+}
+
+impl<E> From<Box<Damage>> for LoadError<E> {
+    fn from(damage: Box<Damage>) -> Self {
+        Self::Store(damage.into())
+    }
 }
 
 /// The leases, alarms, users, roles and v2 records of a store that is built from imported data.
@@ -204,38 +210,40 @@ impl Loader {
             let lease = if orphans.0.contains(&at) { Lease::NONE } else { put.lease };
             KeyRecord { lease, value: for_record(put.value, compressed), ..put }
         });
-        let (place, previous) = engine.look_up_for_write(change.key);
+        let (place, previous) = engine.look_up_for_write(change.key)?;
         let previous = previous.and_then(|entry| Live::of_entry(engine, entry));
         let former_lease = previous.map_or(Lease::NONE, |it| it.record.lease);
         let lease = put.map_or(Lease::NONE, |it| it.lease);
         append(engine, place, at, change.key, put.as_ref(), head);
         if former_lease != lease && former_lease != Lease::NONE {
             keys::attached(attached, former_lease, change.key);
-            engine.remove(attached);
+            engine.remove(attached)?;
         }
         if former_lease != lease && lease != Lease::NONE {
             keys::attached(attached, lease, change.key);
-            engine.insert(attached, &[]);
+            engine.insert(attached, &[])?;
         }
         if put.is_some_and(|put| put.value.form() != ValueForm::Plain) {
-            engine.insert(keys::COMPRESSED_KEY, &[]);
+            engine.insert(keys::COMPRESSED_KEY, &[])?;
         }
         Ok(())
     }
 
     /// Looks for keys with a lease that `contents` lack. If there are any, returns the orphans for a new loader.
-    pub fn find_orphans(&self, contents: &ImportedTables) -> Option<Orphans> {
+    pub fn find_orphans(&self, contents: &ImportedTables) -> Checked<Option<Orphans>> {
         let mut orphans = self.orphans.clone();
         let mut first = Vec::new();
         keys::attached(&mut first, LeaseId(i64::MIN), &[]);
-        let attached = self.engine.cursor_in(&first, keys::attached_end(LeaseId(i64::MAX)));
-        for (lease, key) in attached.map_while(|(record, _)| keys::attached_key(record)) {
+        let mut attached = self.engine.cursor_in(&first, keys::attached_end(LeaseId(i64::MAX)))?;
+        while let Some((record, _)) = attached.try_next()?
+            && let Some((lease, key)) = keys::attached_key(record)
+        {
             if !contents.leases.contains(&lease) {
-                let (_, newest) = self.engine.look_up_for_write(key);
+                let (_, newest) = self.engine.look_up_for_write(key)?;
                 orphans.0.insert(newest.expect("invariant: an attached key is live").id.into());
             }
         }
-        if orphans.0.len() > self.orphans.0.len() { Some(orphans) } else { None }
+        Ok(if orphans.0.len() > self.orphans.0.len() { Some(orphans) } else { None })
     }
 
     /// Adds the smaller tables. `contents` must have the lease of each live key that is no known orphan.
@@ -246,7 +254,7 @@ impl Loader {
     ) -> Result<Store, StoreFault> {
         let mut engine = self.engine;
         for (key, record) in &contents.records {
-            engine.insert(key, record);
+            engine.insert(key, record)?;
         }
         let meta = Meta {
             applied: position.index,
@@ -255,7 +263,7 @@ impl Loader {
             compacted: position.compacted.unwrap_or(Revision(-1)),
             ..Meta::default()
         };
-        engine.insert(keys::META_KEY, &meta.encode());
+        engine.insert(keys::META_KEY, &meta.encode())?;
         engine.publish();
         Store::open(engine)
     }

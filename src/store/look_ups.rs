@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use urd_engine::{Engine, Residence};
+use urd_engine::{Checked, Engine, Residence};
 
 use super::command::Batch;
 use super::prefetch::LookUp;
@@ -28,13 +28,19 @@ impl LookUps {
     }
 
     /// Gives the engine the look-ups for the puts from command `first` on. Does the look-ups if no other thread has.
-    pub(super) fn prepare(&mut self, engine: &mut Engine, batch: &Batch, first: usize) {
+    pub(super) fn prepare(
+        &mut self,
+        engine: &mut Engine,
+        batch: &Batch,
+        first: usize,
+    ) -> Checked<()> {
         let LookUp { commands, found } =
             match self.offered.pop_front_if(|it| it.commands.start == first) {
                 Some(offered) => offered,
                 None => LookUp::of(engine, batch, first..batch.len(), Residence::Memory),
             };
         self.done = commands.end;
-        engine.cache_look_ups(found);
+        engine.cache_look_ups(found?);
+        Ok(())
     }
 }

@@ -20,7 +20,7 @@ pub use urd_proto::etcdserverpb::Member;
 use urd_base::history::{ClusterHistory, LogId};
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::version::{self, ETCD_CLUSTER_VERSION, UNDERSTOOD, Version};
-use urd_engine::{Engine, EngineReader};
+use urd_engine::{Checked, Engine, EngineReader};
 
 use super::fault::StoreFault;
 use super::history::Recorded;
@@ -36,29 +36,43 @@ pub struct Members {
     version: Version,
     downgrade: Option<String>,
     recorded: Recorded,
+    /// The ids of the removed members, in ascending order.
+    removed: Vec<MemberId>,
 }
 
 impl Members {
     /// Reads the members, the cluster version and the downgrade target from the tables. `None` if a record is invalid.
-    pub(super) fn read(reader: &EngineReader) -> Option<Self> {
+    pub(super) fn read(reader: &EngineReader) -> Checked<Option<Self>> {
         let mut members = Vec::new();
-        for (key, value) in reader.cursor_at(&keys::member(MemberId(0))) {
+        let mut records = reader.cursor_at(&keys::member(MemberId(0)))?;
+        while let Some((key, value)) = records.try_next()? {
             let Some(id) = keys::member_key(key) else { break };
-            let member = Member::decode(value).ok()?;
+            let Ok(member) = Member::decode(value) else { return Ok(None) };
             if member.id != id.0 {
-                return None;
+                return Ok(None);
             }
             members.push(member);
         }
-        let version = match reader.get(keys::VERSION_KEY) {
-            Some(value) => Version(*value.first()?),
+        let version = match reader.get(keys::VERSION_KEY)? {
+            Some([]) => return Ok(None),
+            Some([number, ..]) => Version(*number),
             None => version::FIRST,
         };
-        let downgrade = match reader.get(keys::DOWNGRADE_KEY) {
-            Some(target) => Some(String::from_utf8(target.to_vec()).ok()?),
+        let downgrade = match reader.get(keys::DOWNGRADE_KEY)? {
+            Some(target) => match std::str::from_utf8(target) {
+                Ok(target) => Some(target.to_owned()),
+                Err(_) => return Ok(None),
+            },
             None => None,
         };
-        Some(Self { list: members, version, downgrade, recorded: Recorded::read(reader)? })
+        let mut removed = Vec::new();
+        let mut records = reader.cursor_at(&keys::removed(MemberId(0)))?;
+        while let Some((key, _)) = records.try_next()? {
+            let Some(id) = keys::removed_key(key) else { break };
+            removed.push(id);
+        }
+        let recorded = Recorded::read(reader)?;
+        Ok(recorded.map(|recorded| Self { list: members, version, downgrade, recorded, removed }))
     }
 
     /// The history, the id of the log and the members' disks.
@@ -107,6 +121,14 @@ impl Members {
         self.list.is_empty()
     }
 
+    pub(super) fn removed(&self) -> &[MemberId] {
+        &self.removed
+    }
+
+    pub(super) fn is_removed(&self, id: MemberId) -> bool {
+        self.removed.binary_search(&id).is_ok()
+    }
+
     pub fn get(&self, id: MemberId) -> Option<&Member> {
         self.list.iter().find(|member| member.id == id.0)
     }
@@ -135,12 +157,12 @@ impl Members {
     }
 
     /// Reports removed members that are still listed, and peer URLs that two members share, for the store's consistency check.
-    pub(super) fn faults(&self, reader: &EngineReader) -> Vec<String> {
+    pub(super) fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
         let mut urls = BTreeSet::new();
         for member in &self.list {
             let id = MemberId(member.id);
-            if is_removed(reader, id) {
+            if self.is_removed(id) {
                 faults.push(format!("member {id} was removed, and is there"));
             }
             // Deduplicate a member's own URLs first: as in etcd, it may name one twice.
@@ -163,22 +185,20 @@ pub fn has_run(member: &Member) -> bool {
     !member.client_ur_ls.is_empty()
 }
 
-pub(super) fn is_removed(reader: &EngineReader, id: MemberId) -> bool {
-    reader.get(&keys::removed(id)).is_some()
+pub(super) fn write(engine: &mut Engine, member: &Member) -> Checked<()> {
+    engine.insert(&keys::member(MemberId(member.id)), &member.encode_to_vec())?;
+    Ok(())
 }
 
-pub(super) fn write(engine: &mut Engine, member: &Member) {
-    engine.insert(&keys::member(MemberId(member.id)), &member.encode_to_vec());
-}
-
-pub(super) fn remove(engine: &mut Engine, id: MemberId) {
-    engine.remove(&keys::member(id));
-    engine.insert(&keys::removed(id), b"");
+pub(super) fn remove(engine: &mut Engine, id: MemberId) -> Checked<()> {
+    engine.remove(&keys::member(id))?;
+    engine.insert(&keys::removed(id), b"")?;
+    Ok(())
 }
 
 /// Reads the members of a store that may be damaged.
 pub(super) fn open(reader: &EngineReader) -> Result<Members, StoreFault> {
-    let members = Members::read(reader)
+    let members = Members::read(reader)?
         .ok_or_else(|| StoreFault::new("a member's record is not readable"))?;
     let found = members.version;
     let highest = UNDERSTOOD.highest;

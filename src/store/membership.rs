@@ -4,17 +4,18 @@ use urd_base::error::Rejected;
 use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
 use urd_base::version::Version;
-use urd_engine::Engine;
+use urd_engine::{Checked, Engine};
 use urd_proto::etcdserverpb::{
     DowngradeResponse, MemberAddResponse, MemberPromoteResponse, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
 };
 
 use super::command::{Command, Downgrade, MemberAdd};
+use super::failure::RequestFailure;
 use super::history::write_disk;
 use super::keys;
-use super::members::{Member, Members, is_removed, remove, write};
-use super::outcome::{CommandOutcome, CommandResponse};
+use super::members::{Member, Members, remove, write};
+use super::outcome::CommandResponse;
 use super::state::StoreState;
 use super::view::View;
 
@@ -29,26 +30,26 @@ impl Change<'_> {
         self.members.get(MemberId(id)).ok_or(Rejected::MemberNotFound)
     }
 
-    fn add(&mut self, request: &MemberAdd) -> Result<Member, Rejected> {
+    fn add(&mut self, request: &MemberAdd) -> Result<Member, RequestFailure> {
         let MemberAdd { id, ref peer_urls, is_learner, learners_max, auto_promotes, .. } = *request;
-        if id == 0 || is_removed(self.engine, MemberId(id)) {
-            return Err(Rejected::MemberNotFound);
+        if id == 0 || self.members.is_removed(MemberId(id)) {
+            return Err(Rejected::MemberNotFound.into());
         }
         if self.members.get(MemberId(id)).is_some() {
-            return Err(Rejected::MemberExists);
+            return Err(Rejected::MemberExists.into());
         }
         if self.members.have_url(request.replaces, peer_urls) {
-            return Err(Rejected::PeerUrlExists);
+            return Err(Rejected::PeerUrlExists.into());
         }
         let learners = self.members.iter().filter(|member| member.is_learner).count() as u64;
         if is_learner && learners >= learners_max {
-            return Err(Rejected::TooManyLearners);
+            return Err(Rejected::TooManyLearners.into());
         }
         if request.replaces != 0 {
             self.remove(request.replaces)?;
         }
         if let Some(disk) = DiskId::unless_zero(request.disk) {
-            write_disk(self.engine, MemberId(id), disk);
+            write_disk(self.engine, MemberId(id), disk)?;
         }
         let member = Member {
             id,
@@ -57,64 +58,65 @@ impl Change<'_> {
             urd_auto_promote: is_learner && auto_promotes,
             ..Member::default()
         };
-        write(self.engine, &member);
+        write(self.engine, &member)?;
         Ok(member)
     }
 
     /// Removes a member, unless it is the last voter: raft needs at least one.
-    fn remove(&mut self, id: u64) -> Result<(), Rejected> {
+    fn remove(&mut self, id: u64) -> Result<(), RequestFailure> {
         let member = self.find(id)?;
         if !member.is_learner && self.members.voters().count() == 1 {
-            return Err(Rejected::LastVoter);
+            return Err(Rejected::LastVoter.into());
         }
-        remove(self.engine, MemberId(id));
+        remove(self.engine, MemberId(id))?;
         Ok(())
     }
 
-    fn promote(&mut self, id: u64) -> Result<(), Rejected> {
+    fn promote(&mut self, id: u64) -> Result<(), RequestFailure> {
         let member = self.find(id)?;
         if !member.is_learner {
-            return Err(Rejected::MemberNotLearner);
+            return Err(Rejected::MemberNotLearner.into());
         }
         let member = Member { is_learner: false, urd_auto_promote: false, ..member.clone() };
-        write(self.engine, &member);
+        write(self.engine, &member)?;
         Ok(())
     }
 
-    fn update(&mut self, request: &MemberUpdateRequest) -> Result<(), Rejected> {
+    fn update(&mut self, request: &MemberUpdateRequest) -> Result<(), RequestFailure> {
         let member = self.find(request.id)?;
         if self.members.have_url(request.id, &request.peer_ur_ls) {
-            return Err(Rejected::PeerUrlExists);
+            return Err(Rejected::PeerUrlExists.into());
         }
         let member = Member { peer_ur_ls: request.peer_ur_ls.clone(), ..member.clone() };
-        write(self.engine, &member);
+        write(self.engine, &member)?;
         Ok(())
     }
 
-    fn raise_version(&mut self, to: Version) {
+    fn raise_version(&mut self, to: Version) -> Checked<()> {
         if to > self.members.version() {
-            self.engine.insert(keys::VERSION_KEY, &[to.0]);
+            self.engine.insert(keys::VERSION_KEY, &[to.0])?;
         }
+        Ok(())
     }
 
     /// Enables a downgrade, or ends it if the request has no target.
-    fn downgrade(&mut self, request: &Downgrade) -> Result<(), Rejected> {
+    fn downgrade(&mut self, request: &Downgrade) -> Result<(), RequestFailure> {
         if request.target.is_empty() {
-            self.engine.remove(keys::DOWNGRADE_KEY);
+            self.engine.remove(keys::DOWNGRADE_KEY)?;
         } else if self.members.downgrade().is_some() {
-            return Err(Rejected::DowngradeInProgress);
+            return Err(Rejected::DowngradeInProgress.into());
         } else {
-            self.engine.insert(keys::DOWNGRADE_KEY, request.target.as_bytes());
+            self.engine.insert(keys::DOWNGRADE_KEY, request.target.as_bytes())?;
         }
         Ok(())
     }
 
-    fn publish(&mut self, published: &Member) -> Result<(), Rejected> {
+    fn publish(&mut self, published: &Member) -> Result<(), RequestFailure> {
         let member = self.find(published.id)?;
         let name = published.name.clone();
         let client_ur_ls = published.client_ur_ls.clone();
         let member = Member { name, client_ur_ls, ..member.clone() };
-        write(self.engine, &member);
+        write(self.engine, &member)?;
         Ok(())
     }
 }
@@ -124,7 +126,7 @@ pub(super) fn apply(
     engine: &mut Engine,
     state: &mut StoreState,
     command: &Command,
-) -> CommandOutcome {
+) -> Result<CommandResponse, RequestFailure> {
     let mut change = Change { engine, members: &state.members };
     // Responses about members carry no revision. The API layer fills in the header.
     let header = None;
@@ -150,11 +152,11 @@ pub(super) fn apply(
             CommandResponse::MemberPublish
         }
         Command::ClusterVersion(request) => {
-            change.raise_version(request.version());
+            change.raise_version(request.version())?;
             CommandResponse::ClusterVersion
         }
         Command::Identify(request) => {
-            request.apply(change.engine, change.members.recorded());
+            request.apply(change.engine, change.members.recorded())?;
             CommandResponse::ClusterVersion
         }
         Command::Downgrade(request) => {
@@ -165,7 +167,7 @@ pub(super) fn apply(
         }
         _ => unreachable!("invariant: the caller hands over requests about members"),
     };
-    state.read_members(engine);
+    state.read_members(engine)?;
     match &mut response {
         CommandResponse::MemberAdd(MemberAddResponse { members, .. })
         | CommandResponse::MemberRemove(MemberRemoveResponse { members, .. })
@@ -180,6 +182,6 @@ pub(super) fn apply(
 
 impl View {
     pub fn is_removed(&self, id: MemberId) -> bool {
-        is_removed(self.snapshot(), id)
+        self.members().is_removed(id)
     }
 }

@@ -11,15 +11,16 @@ use std::task::Poll;
 
 use urd_base::error::Rejected;
 use urd_base::ids::{LeaseId, Revision};
-use urd_engine::{Engine, EngineReader, InsertionPoint};
+use urd_engine::{Checked, Engine, EngineReader, InsertionPoint};
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
 use super::change_id::ChangeId;
 use super::compressed::ValueEncoding;
+use super::failure::RequestFailure;
 use super::keys;
 use super::lease::{self, Lease};
-use super::record::{KeyRecord, Live};
-use super::value::StoredValue;
+use super::record::{KeyRecord, Live, VersionRecord};
+use super::value::{StoredValue, UnreadValue};
 use super::walk::{KeyBounds, newest, walk_newest};
 use super::work::{self, spend};
 
@@ -89,9 +90,9 @@ impl<'a> KeyWriter<'a> {
     }
 
     /// Applies a put that [`check_put`] has accepted. Returns whether the key existed.
-    pub(super) fn put(&mut self, request: &PutRequest, work: &mut usize) -> bool {
+    pub(super) fn put(&mut self, request: &PutRequest, work: &mut usize) -> Checked<bool> {
         let at = self.next_change();
-        let (place, previous) = self.place(&request.key);
+        let (place, previous) = self.place(&request.key)?;
         let lease_before = previous.map_or(Lease::NONE, |previous| previous.lease);
         let lease = if request.ignore_lease { lease_before } else { LeaseId(request.lease) };
         let (create_revision, version) =
@@ -100,8 +101,8 @@ impl<'a> KeyWriter<'a> {
         let kept;
         let value = match previous {
             Some(previous) if request.ignore_value => {
-                kept = previous.value.stored_bytes().to_vec();
-                StoredValue::stored(previous.value.form(), &kept)
+                kept = previous.value.read()?.stored_bytes().to_vec();
+                StoredValue::stored(previous.value.form, &kept)
             }
             _ => self.values.of(request),
         };
@@ -109,22 +110,34 @@ impl<'a> KeyWriter<'a> {
         let existed = previous.is_some();
         let record = KeyRecord { create_revision, version, lease, value };
         self.write(place, lease_before, at, &request.key, Some(&record));
-        existed
+        Ok(existed)
     }
 
     /// Writes a change with the revision and version that a migration's source gave it. Earlier versions of the key may be
     /// missing. `at` must be later than all stored changes. Without a record, the change is a deletion.
-    pub(super) fn copy(&mut self, at: ChangeId, key: &[u8], record: Option<&KeyRecord<'_>>) {
-        let (place, previous) = self.place(key);
+    pub(super) fn copy(
+        &mut self,
+        at: ChangeId,
+        key: &[u8],
+        record: Option<&KeyRecord<'_>>,
+    ) -> Checked<()> {
+        let (place, previous) = self.place(key)?;
         let lease_before = previous.map_or(Lease::NONE, |previous| previous.lease);
         self.write(place, lease_before, at, key, record);
+        Ok(())
     }
 
     /// Looks up a key. Returns the index position at which to insert its next change, and its newest version if the key exists.
     #[inline]
-    fn place(&self, key: &[u8]) -> (InsertionPoint, Option<KeyRecord<'_>>) {
-        let (place, entry) = self.engine.look_up_for_write(key);
-        (place, entry.and_then(|entry| Live::of_entry(self.engine, entry)).map(|live| live.record))
+    fn place(
+        &self,
+        key: &[u8],
+    ) -> Checked<(InsertionPoint, Option<VersionRecord<UnreadValue<'_>>>)> {
+        let (place, entry) = self.engine.look_up_for_write(key)?;
+        Ok((
+            place,
+            entry.and_then(|entry| Live::of_entry(self.engine, entry)).map(|live| live.record),
+        ))
     }
 
     /// Appends a change, and moves the key from its previous lease to the new one.
@@ -150,27 +163,28 @@ impl<'a> KeyWriter<'a> {
         &mut self,
         request: &DeleteRangeRequest,
         work: &mut usize,
-    ) -> Poll<()> {
+    ) -> Poll<Checked<()>> {
         let mut bounds = KeyBounds::new(&request.key, &request.range_end);
         spend(work, work::OPERATION);
         self.delete_rounds(work, |engine, victims, work| {
             walk_newest(engine, &mut bounds, work, |live| {
-                ControlFlow::Continue(victims.push(&live))
+                Ok(ControlFlow::Continue(victims.push(&live)))
             })
         })
     }
 
     /// Deletes the keys attached to a lease, in key order. `Pending` if the budget `work` runs out first.
-    pub(super) fn delete_attached(&mut self, id: LeaseId, work: &mut usize) -> Poll<()> {
+    pub(super) fn delete_attached(&mut self, id: LeaseId, work: &mut usize) -> Poll<Checked<()>> {
         self.delete_rounds(work, |engine, victims, work| {
-            for user_key in lease::attached(engine, id, &[]) {
+            let mut attached = lease::attached(engine, id, &[])?;
+            while let Some(user_key) = attached.try_next()? {
                 if *work == 0 && !victims.is_empty() {
                     return Poll::Pending;
                 }
-                let units = newest(engine, user_key).map(|live| victims.push(&live));
+                let units = newest(engine, user_key)?.map(|live| victims.push(&live));
                 spend(work, units.expect("invariant: an attached key is live"));
             }
-            Poll::Ready(())
+            Poll::Ready(Ok(()))
         })
     }
 
@@ -178,17 +192,17 @@ impl<'a> KeyWriter<'a> {
     fn delete_rounds(
         &mut self,
         work: &mut usize,
-        mut collect: impl FnMut(&EngineReader, &mut Victims, &mut usize) -> Poll<()>,
-    ) -> Poll<()> {
+        mut collect: impl FnMut(&EngineReader, &mut Victims, &mut usize) -> Poll<Checked<()>>,
+    ) -> Poll<Checked<()>> {
         loop {
             let given = ROUND_WORK.min(*work);
             let mut victims = Victims::default();
             let mut left = given;
-            let progress = collect(self.engine, &mut victims, &mut left);
-            self.delete_all(&victims);
+            let progress = collect(self.engine, &mut victims, &mut left)?;
+            self.delete_all(&victims)?;
             spend(work, given - left);
             if progress.is_ready() || *work == 0 {
-                return progress;
+                return progress.map(Ok);
             }
         }
     }
@@ -197,17 +211,20 @@ impl<'a> KeyWriter<'a> {
     fn set_attached(&mut self, lease: LeaseId, user_key: &[u8], is_attached: bool) {
         if lease != Lease::NONE {
             keys::attached(&mut self.scratch.key, lease, user_key);
-            self.engine.set_unchecked(&self.scratch.key, is_attached);
+            let record: Option<&[u8]> = Some(&[]);
+            let (before, after) = if is_attached { (None, record) } else { (record, None) };
+            self.engine.set_known(&self.scratch.key, before, after);
         }
     }
 
-    fn delete_all(&mut self, victims: &Victims) {
+    fn delete_all(&mut self, victims: &Victims) -> Checked<()> {
         for key in victims.iter() {
             let at = self.next_change();
-            let (place, previous) = self.place(key);
+            let (place, previous) = self.place(key)?;
             let lease = previous.expect("invariant: a key that was found is live").lease;
             self.write(place, lease, at, key, None);
         }
+        Ok(())
     }
 }
 
@@ -228,14 +245,14 @@ pub(super) fn append(
 }
 
 /// Checks that a put's lease exists, and that its key exists if the put has `ignore_value` or `ignore_lease`.
-pub(super) fn check_put(reader: &EngineReader, request: &PutRequest) -> Result<(), Rejected> {
+pub(super) fn check_put(reader: &EngineReader, request: &PutRequest) -> Result<(), RequestFailure> {
     let id = LeaseId(request.lease);
-    if id != Lease::NONE && lease::find(reader, id).is_none() {
-        return Err(Rejected::LeaseNotFound);
+    if id != Lease::NONE && lease::find(reader, id)?.is_none() {
+        return Err(Rejected::LeaseNotFound.into());
     }
     let needs_previous = request.ignore_value || request.ignore_lease;
-    if needs_previous && newest(reader, &request.key).is_none() {
-        return Err(Rejected::KeyNotFound);
+    if needs_previous && newest(reader, &request.key)?.is_none() {
+        return Err(Rejected::KeyNotFound.into());
     }
     Ok(())
 }

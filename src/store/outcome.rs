@@ -1,6 +1,7 @@
 //! The outcomes of applied requests, and how a [`ResponseDraft`] becomes a whole response.
 
 use urd_base::error::Rejected;
+use urd_engine::Checked;
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{
     AlarmResponse, CompactionResponse, DeleteRangeResponse, DowngradeResponse, LeaseGrantResponse,
@@ -72,16 +73,19 @@ fn whole(response: Operation) -> CommandResponse {
 
 impl ResponseDraft {
     /// Fills in the response's key-values from `view`. Returns `Err(self)` if that costs more than copying about `work` bytes.
-    #[expect(clippy::result_large_err, reason = "the draft is moved on, whatever the result")]
-    pub fn complete(mut self, view: &View, mut work: usize) -> Result<CommandResponse, Self> {
+    pub fn complete(
+        mut self,
+        view: &View,
+        mut work: usize,
+    ) -> Checked<Result<CommandResponse, Self>> {
         let mut found = Vec::new();
         for read in &self.reads {
             if work == 0 {
-                return Err(self);
+                return Ok(Err(self));
             }
             let mut kvs = Vec::new();
-            let Some(end) = read.scan(view).step(view.snapshot(), &mut work, &mut kvs) else {
-                return Err(self);
+            let Some(end) = read.scan(view)?.step(view.snapshot(), &mut work, &mut kvs)? else {
+                return Ok(Err(self));
             };
             spend(&mut work, work::OPERATION);
             found.push((read.operation, kvs, end));
@@ -105,7 +109,7 @@ impl ResponseDraft {
             number += 1;
         });
         debug_assert!(found.next().is_none(), "invariant: each read belongs to an operation");
-        Ok(whole(self.response))
+        Ok(Ok(whole(self.response)))
     }
 }
 
@@ -119,8 +123,8 @@ fn for_each_operation(response: &mut Operation, visit: &mut impl FnMut(&mut Oper
 
 impl View {
     /// Fills in all key-values of a draft response at once. Call it on the first view published after the request was applied.
-    pub fn complete(&self, response: CommandResponse) -> CommandResponse {
-        let CommandResponse::Draft(draft) = response else { return response };
-        draft.complete(self, usize::MAX).expect("invariant: work is left")
+    pub fn complete(&self, response: CommandResponse) -> Checked<CommandResponse> {
+        let CommandResponse::Draft(draft) = response else { return Ok(response) };
+        Ok(draft.complete(self, usize::MAX)?.expect("invariant: work is left"))
     }
 }

@@ -10,7 +10,7 @@ use std::hint::black_box;
 use std::ops::{ControlFlow, Range};
 
 use urd_base::ids::LeaseId;
-use urd_engine::{CachedLookUps, EngineReader, Residence};
+use urd_engine::{CachedLookUps, Checked, EngineReader, Residence};
 use urd_proto::etcdserverpb::compare::CompareTarget;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
@@ -32,7 +32,7 @@ const KEYS_TOGETHER: usize = 128;
 #[derive(Debug)]
 pub struct LookUp {
     pub(super) commands: Range<usize>,
-    pub(super) found: CachedLookUps,
+    pub(super) found: Checked<CachedLookUps>,
 }
 
 impl LookUp {
@@ -52,7 +52,8 @@ impl LookUp {
 
 /// Prefetches about `budget` bytes of the pages that applying `command` reads. Keys of puts are left to a separate [`LookUp`].
 pub fn prefetch(view: &View, command: &Command, budget: usize) {
-    Prefetch { view, budget }.command(command);
+    // Damage is ignored: the real read meets it.
+    Prefetch { view, budget }.command(command).ok();
 }
 
 /// The keys that `commands` put if their transactions succeed, without the puts of nested transactions.
@@ -90,13 +91,15 @@ impl View {
 
     /// Asks the kernel to read the index leaves of all keys that `commands` put, so that the disk reads them in parallel.
     pub fn request_leaves(&self, commands: &[Command]) {
-        self.snapshot().request_keys(put_keys(commands));
+        // Damage is ignored: the real read meets it.
+        self.snapshot().request_keys(put_keys(commands)).ok();
     }
 
     /// Prefetches the records of `leases`, and up to `keys_max` attached keys of each.
     pub fn prefetch_leases(&self, leases: &[LeaseId], keys_max: usize) {
         for &id in leases {
-            black_box((self.lease(id), self.count_attached(id, keys_max)));
+            // Damage is ignored: the real read meets it.
+            black_box((self.lease(id).ok(), self.count_attached(id, keys_max).ok()));
         }
     }
 }
@@ -107,24 +110,24 @@ struct Prefetch<'a> {
 }
 
 impl Prefetch<'_> {
-    fn command(&mut self, command: &Command) {
+    fn command(&mut self, command: &Command) -> Checked<()> {
         match command {
             Command::Put(request) | Command::CompressedPut(request) if !request.ignore_value => {
-                self.lease(LeaseId(request.lease));
+                self.lease(LeaseId(request.lease))?;
             }
-            Command::Put(request) | Command::CompressedPut(request) => self.put(request),
-            Command::DeleteRange(request) => self.walk(&request.key, &request.range_end, false),
-            Command::Txn(request) | Command::CompressedTxn(request) => self.txn(request),
-            Command::LeaseGrant(request) => self.lease(LeaseId(request.id)),
-            Command::LeaseRevoke(request) => self.revocation(LeaseId(request.id)),
+            Command::Put(request) | Command::CompressedPut(request) => self.put(request)?,
+            Command::DeleteRange(request) => self.walk(&request.key, &request.range_end, false)?,
+            Command::Txn(request) | Command::CompressedTxn(request) => self.txn(request)?,
+            Command::LeaseGrant(request) => self.lease(LeaseId(request.id))?,
+            Command::LeaseRevoke(request) => self.revocation(LeaseId(request.id))?,
             Command::LeaseCheckpoints(request) => {
                 for checkpoint in &request.checkpoints {
-                    self.lease(LeaseId(checkpoint.id));
+                    self.lease(LeaseId(checkpoint.id))?;
                 }
             }
             Command::LeaseExpiry(request) => {
                 for &id in &request.leases {
-                    self.revocation(LeaseId(id));
+                    self.revocation(LeaseId(id))?;
                 }
             }
             // No prefetch for administrative commands: their tables (members, users, roles) are small, and stay in memory.
@@ -141,74 +144,82 @@ impl Prefetch<'_> {
             | Command::Auth(_)
             // Migration steps need no prefetch: the leader awaits each one's outcome, so slow disk reads only slow the migration.
             | Command::Mirror(_) => {}
-            Command::V2(request) => v2::prefetch(self.view, request, self.budget),
-            Command::V2Expiry(request) => v2::prefetch_expiry(self.view, request, self.budget),
+            Command::V2(request) => v2::prefetch(self.view, request, self.budget)?,
+            Command::V2Expiry(request) => v2::prefetch_expiry(self.view, request, self.budget)?,
         }
+        Ok(())
     }
 
-    fn put(&mut self, request: &PutRequest) {
-        self.newest(&request.key, request.ignore_value);
-        self.lease(LeaseId(request.lease));
+    fn put(&mut self, request: &PutRequest) -> Checked<()> {
+        self.newest(&request.key, request.ignore_value)?;
+        self.lease(LeaseId(request.lease))?;
+        Ok(())
     }
 
     /// Prefetches the newest version of a key, and with `whole` its value.
-    fn newest(&mut self, user_key: &[u8], whole: bool) {
+    fn newest(&mut self, user_key: &[u8], whole: bool) -> Checked<()> {
         if self.spend(LOOKUP_COST_BYTES) {
-            let live = black_box(newest(self.view.snapshot(), user_key));
+            let live = black_box(newest(self.view.snapshot(), user_key)?);
             if whole && let Some(live) = live {
-                black_box(live.record.value.stored_bytes());
+                black_box(live.record.value.read()?.stored_bytes());
             }
         }
+        Ok(())
     }
 
-    fn txn(&mut self, request: &TxnRequest) {
+    fn txn(&mut self, request: &TxnRequest) -> Checked<()> {
         for compare in &request.compare {
             let whole = compare.target == CompareTarget::Value as i32;
-            self.walk(&compare.key, &compare.range_end, whole);
+            self.walk(&compare.key, &compare.range_end, whole)?;
         }
         // Prefetch both branches: the choice depends on entries that are not applied yet.
         for op in request.success.iter().chain(&request.failure) {
             match &op.request {
-                Some(Request::RequestPut(put)) => self.put(put),
+                Some(Request::RequestPut(put)) => self.put(put)?,
                 Some(Request::RequestDeleteRange(delete)) => {
-                    self.walk(&delete.key, &delete.range_end, false);
+                    self.walk(&delete.key, &delete.range_end, false)?;
                 }
-                Some(Request::RequestTxn(nested)) => self.txn(nested),
+                Some(Request::RequestTxn(nested)) => self.txn(nested)?,
                 Some(Request::RequestRange(_)) | None => {}
             }
         }
+        Ok(())
     }
 
     /// Prefetches the keys of a range, and with `whole` their values.
-    fn walk(&mut self, key: &[u8], range_end: &[u8], whole: bool) {
+    fn walk(&mut self, key: &[u8], range_end: &[u8], whole: bool) -> Checked<()> {
         let reader = self.view.snapshot();
         let mut budget = self.budget;
         // Stop when the prefetch's byte budget is spent. The range's remaining keys are read when the request is applied.
         _ = walk_newest(reader, &mut KeyBounds::new(key, range_end), &mut budget, |live| {
-            let value = if whole { live.record.value.stored_bytes() } else { &[] };
+            let value = if whole { live.record.value.read()?.stored_bytes() } else { &[] };
             if self.spend(LOOKUP_COST_BYTES + value.len()) {
-                ControlFlow::Continue(LOOKUP_COST_BYTES + value.len())
+                Ok(ControlFlow::Continue(LOOKUP_COST_BYTES + value.len()))
             } else {
-                ControlFlow::Break(0)
+                Ok(ControlFlow::Break(0))
             }
-        });
+        })?;
+        Ok(())
     }
 
     /// Prefetches the record of a lease, or the pages where it would be.
-    fn lease(&mut self, id: LeaseId) {
+    fn lease(&mut self, id: LeaseId) -> Checked<()> {
         if id != Lease::NONE && self.spend(LOOKUP_COST_BYTES) {
-            black_box(self.view.lease(id));
+            black_box(self.view.lease(id)?);
         }
+        Ok(())
     }
 
-    fn revocation(&mut self, id: LeaseId) {
-        self.lease(id);
-        for user_key in attached(self.view.snapshot(), id, &[]) {
-            self.newest(user_key, false);
+    fn revocation(&mut self, id: LeaseId) -> Checked<()> {
+        self.lease(id)?;
+        let mut user_keys = attached(self.view.snapshot(), id, &[])?;
+        while let Some(user_key) = user_keys.try_next()? {
+            self.newest(user_key, false)?;
             if self.budget == 0 {
-                return;
+                return Ok(());
             }
         }
+        Ok(())
     }
 
     /// Subtracts `bytes` from the prefetch's budget. False if the budget was already spent.

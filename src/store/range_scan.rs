@@ -3,11 +3,13 @@
 use bytes::BytesMut;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
+use urd_engine::Checked;
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use urd_proto::mvccpb::KeyValue;
 
 use super::change_id::ChangeId;
 use super::encoding::{KeyValueFields, KeyValueShape, header, key_value};
+use super::failure::{RequestFailure, separate};
 use super::record::Live;
 use super::scan::{LengthSink, RangeSink, Scan, ScanEnd};
 use super::view::View;
@@ -50,8 +52,9 @@ pub struct RangeTail {
 
 impl RangeScan {
     /// Prepares a scan of the request's range. Fails for compacted and future revisions.
-    pub fn new(view: View, request: &RangeRequest) -> Result<Self, Rejected> {
-        Ok(Self { scan: scan(&view, request)?, view })
+    pub fn new(view: View, request: &RangeRequest) -> Checked<Result<Self, Rejected>> {
+        let scan = separate(scan(&view, request))?;
+        Ok(scan.map(|scan| Self { scan, view }))
     }
 
     /// Runs the first [step](Self::step) of a range scan. Clones `view` only if more steps are needed, which is rare.
@@ -60,17 +63,20 @@ impl RangeScan {
         request: &RangeRequest,
         budget_bytes: usize,
         out: &mut BytesMut,
-    ) -> Result<RangeStart, Rejected> {
-        let mut scan = scan(view, request)?;
-        Ok(match step(view, &mut scan, budget_bytes, out) {
+    ) -> Checked<Result<RangeStart, Rejected>> {
+        let mut scan = match separate(scan(view, request))? {
+            Ok(scan) => scan,
+            Err(rejected) => return Ok(Err(rejected)),
+        };
+        Ok(Ok(match step(view, &mut scan, budget_bytes, out)? {
             RangeStep::More => RangeStart::More(Box::new(Self { view: view.clone(), scan })),
             RangeStep::Done(tail) => RangeStart::Done(tail),
-        })
+        }))
     }
 
     /// Appends key-values, as fields of a `RangeResponse`, until about `budget_bytes` are spent: bytes written, and a small
     /// cost for each record skipped. One key-value may exceed the budget.
-    pub fn step(&mut self, budget_bytes: usize, out: &mut BytesMut) -> RangeStep {
+    pub fn step(&mut self, budget_bytes: usize, out: &mut BytesMut) -> Checked<RangeStep> {
         step(&self.view, &mut self.scan, budget_bytes, out)
     }
 
@@ -85,55 +91,64 @@ impl RangeScan {
 }
 
 #[inline]
-fn scan(view: &View, request: &RangeRequest) -> Result<Scan, Rejected> {
+fn scan(view: &View, request: &RangeRequest) -> Result<Scan, RequestFailure> {
     let until = ChangeId::last_of(view.meta().readable(Revision(request.revision))?);
     Scan::new(view, request, until)
 }
 
-fn step(view: &View, scan: &mut Scan, mut budget_bytes: usize, out: &mut BytesMut) -> RangeStep {
-    match scan.step(view.snapshot(), &mut budget_bytes, out) {
+fn step(
+    view: &View,
+    scan: &mut Scan,
+    mut budget_bytes: usize,
+    out: &mut BytesMut,
+) -> Checked<RangeStep> {
+    Ok(match scan.step(view.snapshot(), &mut budget_bytes, out)? {
         None => RangeStep::More,
         Some(ScanEnd { more, count }) => {
             RangeStep::Done(RangeTail { revision: view.revision(), more, count })
         }
-    }
+    })
 }
 
 impl View {
     /// Reads a whole range at once. Use [`RangeScan`] for ranges of unknown size.
-    pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Rejected> {
+    pub fn range(&self, request: &RangeRequest) -> Checked<Result<RangeResponse, Rejected>> {
         let mut kvs = Vec::new();
         let mut budget = usize::MAX;
-        let end = scan(self, request)?.step(self.snapshot(), &mut budget, &mut kvs);
+        let end = match separate(scan(self, request))? {
+            Ok(mut scan) => scan.step(self.snapshot(), &mut budget, &mut kvs)?,
+            Err(rejected) => return Ok(Err(rejected)),
+        };
         let ScanEnd { more, count } = end.expect("invariant: the budget is unbounded");
-        Ok(RangeResponse { header: header(self.revision()), kvs, more, count })
+        Ok(Ok(RangeResponse { header: header(self.revision()), kvs, more, count }))
     }
 }
 
 impl RangeSink for Vec<KeyValue> {
-    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> usize {
-        let kv = key_value(live, shape);
+    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> Checked<usize> {
+        let kv = key_value(&shape.load(live)?, shape);
         let bytes = kv.key.len() + kv.value.len();
         self.push(kv);
-        bytes
+        Ok(bytes)
     }
 }
 
 impl RangeSink for BytesMut {
-    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> usize {
+    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> Checked<usize> {
         let before = self.len();
-        let fields = KeyValueFields::of(live, shape);
+        let live = shape.load(live)?;
+        let fields = KeyValueFields::of(&live, shape);
         fields.encode_length(self);
         fields.encode(self);
-        self.len() - before
+        Ok(self.len() - before)
     }
 }
 
 impl RangeSink for LengthSink {
-    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> usize {
+    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> Checked<usize> {
         let bytes = KeyValueFields::of(live, shape).field_len();
         self.0 += bytes as u64;
         // Cap the charge to the scan step's byte budget: measuring a response's size reads only the lengths of values.
-        bytes.min(MEASURED_BYTES_MAX)
+        Ok(bytes.min(MEASURED_BYTES_MAX))
     }
 }

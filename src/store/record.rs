@@ -12,10 +12,10 @@
 
 use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::{LeaseId, Revision};
-use urd_engine::{EngineReader, HistoryChange, IndexEntry};
+use urd_engine::{Checked, EngineReader, HistoryChange, IndexEntry};
 
 use super::change_id::ChangeId;
-use super::value::{StoredValue, ValueForm};
+use super::value::{StoredValue, UnreadValue, ValueForm};
 
 const HAS_LEASE: u8 = 1 << 1;
 const FORM_SHIFT: u32 = 2;
@@ -23,22 +23,28 @@ const SOUND: &str = "invariant: a head was checked before it was stored";
 
 /// One version of a key, as a put wrote it: create revision, version, lease and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeyRecord<'a> {
+pub struct VersionRecord<V> {
     pub create_revision: Revision,
     /// Counts the puts since the key was created, from 1.
     pub version: i64,
     /// The id of the key's lease, or [`Lease::NONE`](crate::lease::Lease::NONE).
     pub lease: LeaseId,
-    pub value: StoredValue<'a>,
+    pub value: V,
 }
+
+/// One version of a key, with the bytes of its value.
+pub type KeyRecord<'a> = VersionRecord<StoredValue<'a>>;
 
 /// A key-value as a put wrote it, never a tombstone, with the id of that change.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Live<'a> {
+pub(super) struct Live<'a, V = UnreadValue<'a>> {
     pub(super) key: &'a [u8],
     pub(super) id: ChangeId,
-    pub(super) record: KeyRecord<'a>,
+    pub(super) record: VersionRecord<V>,
 }
+
+/// A key-value with the bytes of its value.
+pub(super) type Loaded<'a> = Live<'a, StoredValue<'a>>;
 
 impl<'a> Live<'a> {
     /// Decodes the key-value of an index entry; `None` for a deletion. The value is read from the history on demand.
@@ -50,12 +56,27 @@ impl<'a> Live<'a> {
         let id = ChangeId::from(entry.id);
         let value = |form, mut rest: &[u8]| {
             let len = decode_varint(&mut rest).expect(SOUND) as usize;
-            StoredValue::in_history(form, len, reader, entry.id)
+            UnreadValue { form, len, reader, id: entry.id }
         };
-        let record = KeyRecord::read(id, entry.payload, value).expect(SOUND);
+        let record = VersionRecord::read(id, entry.payload, value).expect(SOUND);
         Some(Self { key: entry.key, id, record })
     }
 
+    /// This key-value with the bytes of its value, from the history.
+    #[inline]
+    pub(super) fn load(&self) -> Checked<Loaded<'a>> {
+        Ok(self.with_value(self.record.value.read()?))
+    }
+
+    #[inline]
+    pub(super) fn with_value(&self, value: StoredValue<'a>) -> Loaded<'a> {
+        let VersionRecord { create_revision, version, lease, .. } = self.record;
+        let record = KeyRecord { create_revision, version, lease, value };
+        Loaded { key: self.key, id: self.id, record }
+    }
+}
+
+impl<'a> Loaded<'a> {
     /// Decodes the key-value that a change in the history wrote; `None` for a deletion.
     #[inline]
     pub(super) fn of_change(change: &HistoryChange<'a>) -> Option<Self> {
@@ -69,11 +90,13 @@ impl<'a> Live<'a> {
     }
 
     /// Reads the key-value that change `id` wrote. Panics if `reader` lacks that change, or if it is a deletion.
-    pub(super) fn known(reader: &'a EngineReader, id: ChangeId) -> Self {
-        let live = reader.change(id.into()).and_then(|change| Self::of_change(&change));
-        live.expect("invariant: a snapshot keeps its versions")
+    pub(super) fn known(reader: &'a EngineReader, id: ChangeId) -> Checked<Self> {
+        let live = reader.change(id.into())?.and_then(|change| Self::of_change(&change));
+        Ok(live.expect("invariant: a snapshot keeps its versions"))
     }
+}
 
+impl<V> Live<'_, V> {
     pub(super) fn mod_revision(&self) -> Revision {
         self.id.main
     }
@@ -92,14 +115,14 @@ pub(super) fn is_sound(change: &HistoryChange<'_>) -> bool {
     !change.is_live || record.is_some_and(is_whole)
 }
 
-impl<'a> KeyRecord<'a> {
+impl<V> VersionRecord<V> {
     /// Decodes the metadata of the key-value that change `at` wrote: flags, create revision, version and lease. The closure
     /// `value` builds the value, and gets the bytes after the metadata. `None` if the metadata are invalid.
     #[inline]
-    pub(super) fn read(
+    pub(super) fn read<'a>(
         at: ChangeId,
         bytes: &'a [u8],
-        value: impl FnOnce(ValueForm, &'a [u8]) -> StoredValue<'a>,
+        value: impl FnOnce(ValueForm, &'a [u8]) -> V,
     ) -> Option<Self> {
         let (&flags, mut rest) = bytes.split_first()?;
         let mut number = || decode_varint(&mut rest).ok().map(u64::cast_signed);
@@ -109,7 +132,9 @@ impl<'a> KeyRecord<'a> {
         let value = value(ValueForm::from_number(flags >> FORM_SHIFT)?, rest);
         Some(Self { create_revision: Revision(at.main.0 - age), version, lease, value })
     }
+}
 
+impl KeyRecord<'_> {
     /// Clears `buffer` and encodes the key-value's metadata into it: flags, create revision, version and lease.
     #[inline]
     pub(super) fn write_numbers(&self, at: ChangeId, buffer: &mut Vec<u8>) {

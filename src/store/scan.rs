@@ -15,13 +15,14 @@ use std::ops::ControlFlow;
 
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
-use urd_engine::EngineReader;
+use urd_engine::{Checked, EngineReader};
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::change_id::ChangeId;
 use super::count::Counter;
 use super::encoding::KeyValueShape;
+use super::failure::RequestFailure;
 use super::record::Live;
 use super::sorted::Sorted;
 use super::view::View;
@@ -30,7 +31,7 @@ use super::walk::{Direction, KeyBounds, Walk, WalkProgress};
 /// Accepts the key-values of a range.
 pub(super) trait RangeSink {
     /// Accepts a key-value, and returns its cost in bytes for the scan's budget.
-    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> usize;
+    fn push(&mut self, live: &Live<'_>, shape: KeyValueShape) -> Checked<usize>;
 }
 
 /// A sink that adds up the bytes that key-values take in a `RangeResponse`.
@@ -120,7 +121,7 @@ impl Scan {
         view: &View,
         request: &RangeRequest,
         until: ChangeId,
-    ) -> Result<Self, Rejected> {
+    ) -> Result<Self, RequestFailure> {
         let order = SortOrder::try_from(request.sort_order);
         let order = order.map_err(|_| Rejected::InvalidSortOption)?;
         let target = SortTarget::try_from(request.sort_target);
@@ -133,7 +134,7 @@ impl Scan {
             Counter::walked()
         } else if until == ChangeId::last_of(view.revision()) {
             let (from, to) = bounds.range();
-            Counter::known(reader.count(from, to))
+            Counter::known(reader.count(from, to)?)
         } else {
             Counter::old(view.recent_counts(), &bounds, until)
         };
@@ -176,15 +177,15 @@ impl Scan {
         reader: &EngineReader,
         budget: &mut usize,
         sink: &mut impl RangeSink,
-    ) -> Option<ScanEnd> {
-        let end = self.walk_to_end(reader, budget, sink)?;
+    ) -> Checked<Option<ScanEnd>> {
+        let Some(end) = self.walk_to_end(reader, budget, sink)? else { return Ok(None) };
         if let Order::Sorted(sorted) = &mut self.order
-            && sorted.visit(reader, budget, |live| sink.push(live, self.shape))
+            && sorted.visit(reader, budget, |live| sink.push(live, self.shape))?
                 == WalkProgress::More
         {
-            return None;
+            return Ok(None);
         }
-        Some(end)
+        Ok(Some(end))
     }
 
     /// Visits and counts the range's keys, and sorts them if requested. `None` if `budget` runs out first: call it again.
@@ -193,20 +194,20 @@ impl Scan {
         reader: &EngineReader,
         budget: &mut usize,
         sink: &mut impl RangeSink,
-    ) -> Option<ScanEnd> {
-        self.walked = self.walked || self.walk_slice(reader, budget, sink) == WalkProgress::Done;
+    ) -> Checked<Option<ScanEnd>> {
+        self.walked = self.walked || self.walk_slice(reader, budget, sink)? == WalkProgress::Done;
         if !self.walked {
-            return None;
+            return Ok(None);
         }
-        let count = self.counter.finish(reader, budget)?;
+        let Some(count) = self.counter.finish(reader, budget)? else { return Ok(None) };
         let count = i64::try_from(count).expect("invariant: fewer keys than i64::MAX");
         let Order::Sorted(sorted) = &mut self.order else {
-            return Some(ScanEnd { more: self.more, count });
+            return Ok(Some(ScanEnd { more: self.more, count }));
         };
         if sorted.settle(budget) != WalkProgress::Done {
-            return None;
+            return Ok(None);
         }
-        Some(ScanEnd { more: sorted.has_dropped(), count })
+        Ok(Some(ScanEnd { more: sorted.has_dropped(), count }))
     }
 
     /// Estimated memory of the keys and values that a sorted range keeps.
@@ -224,19 +225,23 @@ impl Scan {
         reader: &EngineReader,
         budget: &mut usize,
         measure: &mut ScanMeasure,
-    ) -> Option<ScanEnd> {
+    ) -> Checked<Option<ScanEnd>> {
         if matches!(self.order, Order::ByKey) {
             let ahead = measure.ahead.get_or_insert_with(|| Box::new(self.clone()));
             ahead.walk.reads_values = false;
-            let end = ahead.step(reader, budget, &mut measure.bytes)?;
+            let Some(end) = ahead.step(reader, budget, &mut measure.bytes)? else {
+                return Ok(None);
+            };
             self.counter = Counter::known(end.count.cast_unsigned());
-            return Some(end);
+            return Ok(Some(end));
         }
-        let end = self.walk_to_end(reader, budget, &mut measure.bytes)?;
+        let Some(end) = self.walk_to_end(reader, budget, &mut measure.bytes)? else {
+            return Ok(None);
+        };
         if let Order::Sorted(sorted) = &self.order {
             measure.bytes.0 = sorted.bytes();
         }
-        Some(end)
+        Ok(Some(end))
     }
 
     fn walk_slice(
@@ -244,7 +249,7 @@ impl Scan {
         reader: &EngineReader,
         budget: &mut usize,
         sink: &mut impl RangeSink,
-    ) -> WalkProgress {
+    ) -> Checked<WalkProgress> {
         let Self { walk, shape, filter, order, limit, take, taken, counter, more, .. } = self;
         walk.run(reader, budget, |live| {
             counter.add_walked();
@@ -253,18 +258,18 @@ impl Scan {
             if !finished && filter.passes(&live) {
                 *taken += 1;
                 match order {
-                    Order::Sorted(sorted) => bytes = sorted.insert(&live, *limit, *shape),
+                    Order::Sorted(sorted) => bytes = sorted.insert(&live, *limit, *shape)?,
                     Order::ByKey if limit.is_some_and(|limit| *taken > limit) => {
                         *more = true;
                         *take = Some(0);
                         finished = true;
                     }
-                    Order::ByKey => bytes = sink.push(&live, *shape),
+                    Order::ByKey => bytes = sink.push(&live, *shape)?,
                 }
             }
             match finished && !counter.is_walked() {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(bytes),
+                true => Ok(ControlFlow::Break(())),
+                false => Ok(ControlFlow::Continue(bytes)),
             }
         })
     }

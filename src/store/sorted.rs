@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-use urd_engine::EngineReader;
+use urd_engine::{Checked, EngineReader};
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::change_id::ChangeId;
@@ -73,14 +73,14 @@ impl Sorted {
         live: &Live<'_>,
         limit: Option<u64>,
         shape: KeyValueShape,
-    ) -> usize {
-        let place = (self.sort_key(live), self.inserted);
+    ) -> Checked<usize> {
+        let place = (self.sort_key(live)?, self.inserted);
         let value_bytes = place.0.value_bytes();
         self.inserted += 1;
         if limit.is_some_and(|limit| self.sorting.len() as u64 >= limit) {
             self.has_dropped = true;
             let Some(last) = self.sorting.last_entry().filter(|last| place < *last.key()) else {
-                return value_bytes;
+                return Ok(value_bytes);
             };
             let ((sort_key, _), SortedKey { key, bytes, .. }) = last.remove_entry();
             self.bytes -= bytes;
@@ -92,27 +92,27 @@ impl Sorted {
         self.held_bytes += SORTING_BYTES + key.len() + value_bytes;
         let work = KEY_WORK + key.len() + value_bytes;
         self.sorting.insert(place, SortedKey { key, id: live.id, bytes });
-        work
+        Ok(work)
     }
 
-    fn sort_key(&self, live: &Live<'_>) -> SortKey {
+    fn sort_key(&self, live: &Live<'_>) -> Checked<SortKey> {
         let number = match self.target {
             SortTarget::Version => live.record.version,
             SortTarget::Create => live.record.create_revision.0,
             // `SortTarget::Key` does not occur: ranges in key order need no sort.
             SortTarget::Mod | SortTarget::Key => live.mod_revision().0,
             SortTarget::Value => {
-                let value = live.record.value.with(|value| Box::from(value));
-                return match self.order {
+                let value = live.record.value.read()?.with(|value| Box::from(value));
+                return Ok(match self.order {
                     SortOrder::Descend => SortKey::ValueDescending(Reverse(value)),
                     _ => SortKey::Value(value),
-                };
+                });
             }
         };
-        match self.order {
+        Ok(match self.order {
             SortOrder::Descend => SortKey::NumberDescending(Reverse(number)),
             _ => SortKey::Number(number),
-        }
+        })
     }
 
     /// Prepares the sorted keys for `Sorted::visit`, and frees the values by which they were sorted. Call it after the last
@@ -135,18 +135,18 @@ impl Sorted {
         &mut self,
         reader: &EngineReader,
         budget: &mut usize,
-        mut visit: impl FnMut(&Live<'_>) -> usize,
-    ) -> WalkProgress {
+        mut visit: impl FnMut(&Live<'_>) -> Checked<usize>,
+    ) -> Checked<WalkProgress> {
         while let Some(SortedKey { key, id, bytes }) = self.sorted.pop_front() {
             self.bytes -= bytes;
             self.held_bytes -= SORTED_BYTES + key.len();
-            let live = find(reader, &key, id).expect("invariant: a snapshot keeps its versions");
-            spend(budget, visit(&live).saturating_add(KEY_WORK));
+            let live = find(reader, &key, id)?.expect("invariant: a snapshot keeps its versions");
+            spend(budget, visit(&live)?.saturating_add(KEY_WORK));
             if *budget == 0 && !self.sorted.is_empty() {
-                return WalkProgress::More;
+                return Ok(WalkProgress::More);
             }
         }
-        WalkProgress::Done
+        Ok(WalkProgress::Done)
     }
 
     /// Encoded size in the response of the key-values that [`Sorted::visit`] has still to visit.

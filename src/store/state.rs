@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use urd_engine::{Engine, EngineReader};
+use urd_engine::{Checked, Engine, EngineReader};
 
 use super::alarm::RaisedAlarms;
 use super::auth::{self, Auth};
@@ -36,27 +36,29 @@ impl StoreState {
             meta,
             members: Arc::new(members::open(reader)?),
             auth: Arc::new(auth::open(reader)?),
-            alarms: RaisedAlarms::read(reader),
+            alarms: RaisedAlarms::read(reader)?,
             v2: Numbers::open(reader)?,
             mirror: mirror::open(reader)?.map(Arc::new),
             hold: Hold::open(reader)?,
-            has_compressed: reader.get(COMPRESSED_KEY).is_some(),
+            has_compressed: reader.get(COMPRESSED_KEY)?.is_some(),
             recent_counts: Arc::default(),
         })
     }
 
     /// Decodes the members again, after their records have changed.
-    pub(super) fn read_members(&mut self, reader: &EngineReader) {
-        let members = Members::read(reader).expect("invariant: they were written here");
+    pub(super) fn read_members(&mut self, reader: &EngineReader) -> Checked<()> {
+        let members = Members::read(reader)?.expect("invariant: they were written here");
         self.members = Arc::new(members);
+        Ok(())
     }
 
     /// Records that the store may have compressed values.
-    pub(super) fn mark_compressed(&mut self, engine: &mut Engine) {
+    pub(super) fn mark_compressed(&mut self, engine: &mut Engine) -> Checked<()> {
         if !self.has_compressed {
             self.has_compressed = true;
-            engine.insert(COMPRESSED_KEY, &[]);
+            engine.insert(COMPRESSED_KEY, &[])?;
         }
+        Ok(())
     }
 
     /// Whether a migration is copying its source's snapshot. Compaction waits meanwhile: on an incomplete copy it could remove a

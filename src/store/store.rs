@@ -5,8 +5,8 @@ use std::task::Poll;
 
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_engine::{
-    AllowedJobs, Disk, Engine, EngineError, EngineJob, EngineReader, EngineStatistics, JobKind,
-    JobResult, JobStatistics,
+    AllowedJobs, Checked, Damage, Disk, Engine, EngineError, EngineJob, EngineReader,
+    EngineStatistics, JobKind, JobResult, JobStatistics,
 };
 
 use super::application::EntryProgress;
@@ -15,18 +15,19 @@ use super::auth::{self, Auth};
 use super::check::check;
 use super::command::Batch;
 use super::compactions::Compactions;
+use super::failure::separate;
 use super::fault::StoreFault;
 use super::keys::{META_KEY, V2_NUMBERS_KEY};
 use super::lease::LeaseChange;
 use super::look_ups::LookUps;
-use super::members::{self, Members};
+use super::members::Members;
 use super::meta::Meta;
 use super::mirror::{Hold, Mirror};
 use super::mvcc::Scratch;
 use super::outcome::CommandOutcome;
 use super::prefetch::LookUp;
 use super::state::StoreState;
-use super::v2::V2Importer;
+use super::v2::{Numbers, V2Importer};
 use super::view::{View, ViewParts};
 use super::work::at_once;
 
@@ -42,6 +43,12 @@ pub struct Store {
     scratch: Scratch,
     /// A long entry that is applied in part.
     paused: Option<Box<EntryProgress>>,
+    /// The damage that has interrupted an entry. The store then has a part of that entry, and must be dropped.
+    damage: Option<Box<Damage>>,
+    /// The record of the store's numbers in the engine. With it a publication reads no file, and cannot fail.
+    stored_meta: Option<Meta>,
+    /// The record of v2's numbers in the engine.
+    stored_v2: Option<Numbers>,
     look_ups: LookUps,
     /// The changes of leases that the last applied raft entry has made, in order.
     lease_changes: Vec<LeaseChange>,
@@ -58,12 +65,14 @@ impl Store {
     /// Opens the store that `engine` holds. Fails if its tables are damaged, or were written by a newer version.
     pub fn open(engine: Engine) -> Result<Self, StoreFault> {
         engine.verify_small_tables()?;
-        let mut meta = match engine.get(META_KEY) {
+        let mut meta = match engine.get(META_KEY)? {
             Some(numbers) => Meta::decode(numbers)
                 .ok_or_else(|| StoreFault::new("the store's numbers are not readable"))?,
             None if engine.statistics().records == 0 => return Ok(Self::of(engine)),
             None => return Err(StoreFault::new("there are records, but not the store's numbers")),
         };
+        let stored_meta = Some(meta);
+        let stored_v2 = engine.get(V2_NUMBERS_KEY)?.and_then(Numbers::decode);
         meta.finished_compaction = removed_until(&engine);
         if meta.finished_compaction > meta.compacted {
             return Err(StoreFault::new("changes are removed that are not compacted"));
@@ -71,7 +80,8 @@ impl Store {
         let state = StoreState::open(&engine, meta)?;
         // Assume that all compacted changes may be gone: the data may come from a member or an etcd that has removed them.
         let compactions = Compactions { started: meta.compacted, last: None };
-        let mut store = Self { engine, state, compactions, ..Self::default() };
+        let mut store =
+            Self { engine, state, compactions, stored_meta, stored_v2, ..Self::default() };
         store.publish_engine();
         Ok(store)
     }
@@ -84,31 +94,59 @@ impl Store {
 
     /// Applies one entry: its requests in order, with one outcome for each. Every entry is applied once and in the log's order.
     /// Readers see the changes after [`Store::publish`].
-    pub fn apply(&mut self, index: Index, term: Term, batch: &Batch) -> Vec<CommandOutcome> {
+    pub fn apply(
+        &mut self,
+        index: Index,
+        term: Term,
+        batch: &Batch,
+    ) -> Checked<Vec<CommandOutcome>> {
         at_once(|work| self.apply_slice(index, term, batch, work))
     }
 
     /// Applies a raft entry. Returns `Pending` when the budget `work` is spent: the next call must be for the same entry.
+    ///
+    /// # Errors
+    /// A file is damaged. The entry has no outcomes, and every later call fails in the same way.
     pub fn apply_slice(
         &mut self,
         index: Index,
         term: Term,
         batch: &Batch,
         work: &mut usize,
-    ) -> Poll<Vec<CommandOutcome>> {
+    ) -> Poll<Checked<Vec<CommandOutcome>>> {
+        self.check_intact()?;
+        self.advance(index, term, batch, work).map_err(|damage| self.interrupt(damage))
+    }
+
+    fn check_intact(&self) -> Checked<()> {
+        self.damage.clone().map_or(Ok(()), Err)
+    }
+
+    #[cold]
+    fn interrupt(&mut self, damage: Box<Damage>) -> Box<Damage> {
+        self.damage.insert(damage).clone()
+    }
+
+    fn advance(
+        &mut self,
+        index: Index,
+        term: Term,
+        batch: &Batch,
+        work: &mut usize,
+    ) -> Poll<Checked<Vec<CommandOutcome>>> {
         let mut application = if let Some(paused) = self.paused.take() {
             paused.assert_paused_in(index, batch);
             *paused
         } else {
-            self.begin_entry(index, term, batch);
+            self.begin_entry(index, term, batch)?;
             EntryProgress::new(index, batch)
         };
-        let outcomes = application.run(&mut self.applier(index, batch), batch, work);
+        let outcomes = application.run(&mut self.applier(index, batch), batch, work)?;
         match outcomes {
             Poll::Ready(_) => self.end_entry(index, term),
             Poll::Pending => self.paused = Some(Box::new(application)),
         }
-        outcomes
+        outcomes.map(Ok)
     }
 
     /// Applies the requests of an entry until the store has revision `until`, and skips the rest. Returns whether that revision
@@ -119,8 +157,19 @@ impl Store {
         term: Term,
         batch: &Batch,
         until: Revision,
-    ) -> bool {
-        self.begin_entry(index, term, batch);
+    ) -> Checked<bool> {
+        self.check_intact()?;
+        self.replay_until(index, term, batch, until).map_err(|damage| self.interrupt(damage))
+    }
+
+    fn replay_until(
+        &mut self,
+        index: Index,
+        term: Term,
+        batch: &Batch,
+        until: Revision,
+    ) -> Checked<bool> {
+        self.begin_entry(index, term, batch)?;
         let mut applier = self.applier(index, batch);
         for (command, caller) in batch.requests() {
             for part in command.revisions() {
@@ -128,16 +177,16 @@ impl Store {
                     break;
                 }
                 // The outcome is dropped: this is a replay, and the client got its response when the entry was first applied.
-                drop(at_once(|work| {
+                drop(separate(at_once(|work| {
                     applier.apply(&part, caller, &mut RequestProgress::default(), work)
-                }));
+                }))?);
             }
         }
         self.end_entry(index, term);
-        self.state.meta.revision >= until
+        Ok(self.state.meta.revision >= until)
     }
 
-    fn begin_entry(&mut self, index: Index, term: Term, batch: &Batch) {
+    fn begin_entry(&mut self, index: Index, term: Term, batch: &Batch) -> Checked<()> {
         let Meta { applied, term: applied_term, .. } = self.state.meta;
         assert!(!self.is_applying(), "invariant: entry {index} begins after the last has ended");
         assert!(index > applied, "invariant: entry {index} comes after entry {applied}");
@@ -149,9 +198,10 @@ impl Store {
         self.auth_changes.clear();
         if let Some(origin) = batch.origin() {
             for _ in 0..origin.v2_changes.min(2) {
-                self.v2_importer().add_event(None, false);
+                self.v2_importer().add_event(None, false)?;
             }
         }
+        Ok(())
     }
 
     fn applier(&mut self, index: Index, batch: &Batch) -> Applier<'_> {
@@ -181,8 +231,9 @@ impl Store {
     }
 
     /// Whether an entry is applied in part. Until its end the store must not be published, compacted or replaced.
+    /// An entry that has met damage never ends.
     pub fn is_applying(&self) -> bool {
-        self.paused.is_some()
+        self.paused.is_some() || self.damage.is_some()
     }
 
     /// Write access to v2's nodes and events, for an import from etcd's files.
@@ -300,9 +351,13 @@ impl Store {
             // Drop the cached key counts of ranges: a migration's initial copy adds keys at past revisions, which outdates them.
             self.state.recent_counts = Arc::default();
         }
-        self.engine.insert(META_KEY, &self.state.meta.encode());
+        let before = self.stored_meta.replace(self.state.meta).map(|it| it.encode());
+        let before = before.as_ref().map(|it| &it[..]);
+        self.engine.set_known(META_KEY, before, Some(&self.state.meta.encode()));
         if self.state.v2 != self.published.v2 {
-            self.engine.insert(V2_NUMBERS_KEY, &self.state.v2.encode());
+            let before = self.stored_v2.replace(self.state.v2).map(|it| it.encode());
+            let before = before.as_ref().map(|it| &it[..]);
+            self.engine.set_known(V2_NUMBERS_KEY, before, Some(&self.state.v2.encode()));
         }
         self.engine.publish();
         self.published.clone_from(&self.state);
@@ -338,7 +393,7 @@ impl Store {
 
     /// Whether a member was removed, as of the last applied entry.
     pub fn is_removed(&self, id: MemberId) -> bool {
-        members::is_removed(&self.engine, id)
+        self.state.members.is_removed(id)
     }
 
     /// The users and roles as of the last applied entry, published or not.
@@ -362,8 +417,9 @@ impl Store {
     }
 
     /// Inserts an arbitrary table record, so that tests can make a damaged store.
-    pub fn insert_raw(&mut self, key: &[u8], value: &[u8]) {
-        self.engine.insert(key, value);
+    pub fn insert_raw(&mut self, key: &[u8], value: &[u8]) -> Checked<()> {
+        self.engine.insert(key, value)?;
+        Ok(())
     }
 
     pub fn statistics(&self) -> EngineStatistics {

@@ -1,6 +1,7 @@
 //! Leases, users, roles and v2's records with the order and keys of etcd's buckets, for copies of the store in etcd's format.
 
 use urd_base::ids::{LeaseId, MemberId};
+use urd_engine::Checked;
 
 use super::keys;
 use super::view::View;
@@ -56,29 +57,29 @@ impl View {
         table: ExportedTable,
         from: &[u8],
         mut show: impl FnMut(&[u8], &[u8]) -> bool,
-    ) {
+    ) -> Checked<()> {
         let mut key = Vec::new();
-        let mut cursor = self.snapshot().cursor_at(&table.place(from));
+        let mut cursor = self.snapshot().cursor_at(&table.place(from))?;
         let mut is_first_half = table == ExportedTable::Leases && lease_of(from).0 >= 0;
         loop {
-            let found = cursor.next().filter(|(stored, _)| table.key(stored, &mut key).is_some());
+            let found =
+                cursor.try_next()?.filter(|(stored, _)| table.key(stored, &mut key).is_some());
             let Some((_, value)) = found else {
                 // After the highest lease id, continue with the negative ids: the engine sorts them first, and etcd last.
                 if !std::mem::take(&mut is_first_half) {
-                    return;
+                    return Ok(());
                 }
-                cursor.seek(&keys::lease(LeaseId(i64::MIN)));
+                cursor.seek(&keys::lease(LeaseId(i64::MIN)))?;
                 continue;
             };
             let is_end = table == ExportedTable::Leases && !is_first_half && lease_of(&key).0 >= 0;
             if is_end || !show(&key, value) {
-                return;
+                return Ok(());
             }
         }
     }
 
     pub fn removed_members(&self) -> Vec<MemberId> {
-        let records = self.snapshot().cursor_at(&keys::removed(MemberId(0)));
-        records.map_while(|(key, _)| keys::removed_key(key)).collect()
+        self.members().removed().to_vec()
     }
 }

@@ -4,6 +4,7 @@ mod auth;
 mod batches;
 mod checks;
 mod compressed;
+mod damage;
 mod encodings;
 mod generator;
 mod load;
@@ -24,6 +25,7 @@ use bytes::Bytes;
 use futures_lite::future::block_on;
 use urd_base::ids::{Index, Term};
 use urd_base::version::UNDERSTOOD;
+use urd_engine::{HistoryChange, HistoryCursor, TableCursor};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -59,7 +61,7 @@ impl Feed {
     /// Raises the cluster version without an entry, so that indexes stay those of the model.
     fn upgrade(&mut self) {
         let raise = Command::ClusterVersion(ClusterVersion::new(UNDERSTOOD.highest));
-        ok(membership::apply(&mut self.store.engine, &mut self.store.state, &raise));
+        membership::apply(&mut self.store.engine, &mut self.store.state, &raise).unwrap();
     }
 
     /// Applies an entry with one command, after encoding and decoding it.
@@ -73,7 +75,7 @@ impl Feed {
     fn apply_all(&mut self, commands: &[&Command]) -> Vec<CommandOutcome> {
         let outcomes = self.apply_in_slices(commands, usize::MAX, |_| {});
         let mut complete = |response| match response {
-            CommandResponse::Draft(_) => self.store.publish().complete(response),
+            CommandResponse::Draft(_) => self.store.publish().complete(response).unwrap(),
             whole => whole,
         };
         outcomes.into_iter().map(|outcome| outcome.map(&mut complete)).collect()
@@ -93,7 +95,10 @@ impl Feed {
         let batch = Batch::decode(batch.finish()).expect("own bytes");
         self.index = self.index.next();
         loop {
-            let outcomes = self.store.apply_slice(self.index, Term(1), &batch, &mut { work });
+            let outcomes = self
+                .store
+                .apply_slice(self.index, Term(1), &batch, &mut { work })
+                .map(Result::unwrap);
             after(&self.store);
             if let Poll::Ready(outcomes) = outcomes {
                 return outcomes;
@@ -169,4 +174,18 @@ fn op(request: Request) -> RequestOp {
 
 fn ok(outcome: CommandOutcome) -> CommandResponse {
     outcome.expect("the request is valid")
+}
+
+/// The records of a cursor over sound files.
+pub(crate) fn records(
+    cursor: crate::Checked<TableCursor<'_>>,
+) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let mut cursor = cursor.unwrap();
+    std::iter::from_fn(move || cursor.try_next().unwrap())
+}
+
+/// The changes of a cursor over sound files.
+fn history(cursor: crate::Checked<HistoryCursor<'_>>) -> impl Iterator<Item = HistoryChange<'_>> {
+    let mut cursor = cursor.unwrap();
+    std::iter::from_fn(move || cursor.try_next().unwrap())
 }

@@ -18,7 +18,7 @@ use std::task::{Poll, ready};
 use bytes::Bytes;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
-use urd_engine::EngineReader;
+use urd_engine::{Checked, EngineReader};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::response_op::Response;
 use urd_proto::etcdserverpb::{
@@ -29,6 +29,7 @@ use super::change_id::ChangeId;
 use super::compare::Compares;
 use super::draft::{Drafting, OPERATION_BYTES, ResponseDraft};
 use super::encoding::header;
+use super::failure::{RequestFailure, separate};
 use super::meta::Meta;
 use super::mvcc::{KeyWriter, check_put};
 use super::validate;
@@ -107,20 +108,20 @@ impl TxnProgress {
         limits_compares: bool,
         request: &TxnRequest,
         work: &mut usize,
-    ) -> Poll<Result<TxnResponse, Rejected>> {
+    ) -> Poll<Result<TxnResponse, RequestFailure>> {
         let before = Before { reader: writer.engine(), meta, limits_compares };
         ready!(self.choose(&before, request, 0, work))?;
         let mut operation = |request: &Request, work: &mut usize| {
-            Poll::Ready(match request {
+            Poll::Ready(Ok(match request {
                 Request::RequestRange(range) => drafting.range(range, writer.last_change(), work),
-                Request::RequestPut(put) => Response::ResponsePut(drafting.put(writer, put, work)),
+                Request::RequestPut(put) => Response::ResponsePut(drafting.put(writer, put, work)?),
                 Request::RequestDeleteRange(delete) => {
-                    Response::ResponseDeleteRange(ready!(drafting.delete(writer, delete, work)))
+                    Response::ResponseDeleteRange(ready!(drafting.delete(writer, delete, work))?)
                 }
                 Request::RequestTxn(_) => unreachable!("invariant: `run` descends into it"),
-            })
+            }))
         };
-        let response = ready!(self.run(request, 0, work, &mut operation));
+        let response = ready!(self.run(request, 0, work, &mut operation))?;
         Poll::Ready(Ok(TxnResponse { header: header(writer.revision()), ..response }))
     }
 
@@ -132,7 +133,7 @@ impl TxnProgress {
         request: &TxnRequest,
         depth: usize,
         work: &mut usize,
-    ) -> Poll<Result<(), Rejected>> {
+    ) -> Poll<Result<(), RequestFailure>> {
         if self.has_chosen {
             return Poll::Ready(Ok(()));
         }
@@ -164,14 +165,14 @@ impl TxnProgress {
         Poll::Ready(Ok(()))
     }
 
-    fn check(&mut self, before: &Before<'_>, operation: &Request) -> Result<(), Rejected> {
+    fn check(&mut self, before: &Before<'_>, operation: &Request) -> Result<(), RequestFailure> {
         let is_deleted = |key: &Bytes| self.deleted_from.as_ref().is_some_and(|from| from <= key);
         match operation {
             Request::RequestRange(range) => check_range(before.meta, range)?,
             Request::RequestPut(put) => {
                 check_put(before.reader, put)?;
                 if (put.ignore_value || put.ignore_lease) && is_deleted(&put.key) {
-                    return Err(Rejected::KeyNotFound);
+                    return Err(Rejected::KeyNotFound.into());
                 }
             }
             Request::RequestDeleteRange(delete)
@@ -190,8 +191,8 @@ impl TxnProgress {
         request: &TxnRequest,
         depth: usize,
         work: &mut usize,
-        operation: &mut impl FnMut(&Request, &mut usize) -> Poll<Response>,
-    ) -> Poll<TxnResponse> {
+        operation: &mut impl FnMut(&Request, &mut usize) -> Poll<Checked<Response>>,
+    ) -> Poll<Checked<TxnResponse>> {
         if depth == self.running.len() {
             let succeeded = self.path.pop_front().expect("invariant: each has chosen a branch");
             let responses = Vec::with_capacity(chosen(request, succeeded).len());
@@ -206,16 +207,16 @@ impl TxnProgress {
             }
             let response = match &op.request {
                 Some(Request::RequestTxn(nested)) => {
-                    let nested = ready!(self.run(nested, depth + 1, work, operation));
+                    let nested = ready!(self.run(nested, depth + 1, work, operation))?;
                     Some(Response::ResponseTxn(nested))
                 }
-                Some(request) => Some(ready!(operation(request, work))),
+                Some(request) => Some(ready!(operation(request, work))?),
                 None => None,
             };
             self.running[depth].responses.push(ResponseOp { response });
         }
         spend(work, work::OPERATION);
-        Poll::Ready(self.running.pop().expect("invariant: the response was begun above"))
+        Poll::Ready(Ok(self.running.pop().expect("invariant: the response was begun above")))
     }
 }
 
@@ -247,7 +248,14 @@ impl TxnRead {
     }
 
     /// Continues the read-only transaction for about `work` units of `store::work`. Do not call it again after `Ready`.
-    pub fn step(&mut self, mut work: usize) -> Poll<Result<ResponseDraft, Rejected>> {
+    pub fn step(&mut self, work: usize) -> Checked<Poll<Result<ResponseDraft, Rejected>>> {
+        match self.advance(work) {
+            Poll::Ready(result) => separate(result).map(Poll::Ready),
+            Poll::Pending => Ok(Poll::Pending),
+        }
+    }
+
+    fn advance(&mut self, mut work: usize) -> Poll<Result<ResponseDraft, RequestFailure>> {
         let Self { view, request, progress, drafting } = self;
         let reader = view.snapshot();
         let newest = view.revision();
@@ -257,9 +265,9 @@ impl TxnRead {
             let Request::RequestRange(range) = request else {
                 unreachable!("invariant: no writes")
             };
-            Poll::Ready(drafting.range(range, ChangeId::last_of(newest), work))
+            Poll::Ready(Ok(drafting.range(range, ChangeId::last_of(newest), work)))
         };
-        let response = ready!(progress.run(request, 0, &mut work, &mut operation));
+        let response = ready!(progress.run(request, 0, &mut work, &mut operation))?;
         let response = TxnResponse { header: header(newest), ..response };
         Poll::Ready(Ok(std::mem::take(drafting).finish(Response::ResponseTxn(response))))
     }

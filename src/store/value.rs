@@ -7,7 +7,7 @@
 use std::cell::Cell;
 
 use bytes::{Bytes, BytesMut};
-use urd_engine::{ChangeId, EngineReader};
+use urd_engine::{ChangeId, Checked, EngineReader};
 
 use super::compression;
 
@@ -33,32 +33,52 @@ impl ValueForm {
     }
 }
 
-/// A value that is borrowed from memory, or that is read from the history when its bytes are needed.
-#[derive(Clone, Copy, Debug)]
+/// A value whose stored bytes are in memory or were verified. Two are equal if they have the same compression and bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredValue<'a> {
     form: ValueForm,
-    source: Source<'a>,
+    bytes: &'a [u8],
 }
 
+/// The value of change `id`, of which the index has only the length. Its bytes are read from the history on demand.
 #[derive(Clone, Copy, Debug)]
-enum Source<'a> {
-    Stored(&'a [u8]),
-    /// The value of change `id`, read from the history on demand. `len` is its uncompressed length.
-    History {
-        len: usize,
-        reader: &'a EngineReader,
-        id: ChangeId,
-    },
+pub(super) struct UnreadValue<'a> {
+    pub(super) form: ValueForm,
+    /// The uncompressed length.
+    pub(super) len: usize,
+    pub(super) reader: &'a EngineReader,
+    pub(super) id: ChangeId,
 }
 
-/// Two values are equal if they have the same compression and the same stored bytes.
-impl PartialEq for StoredValue<'_> {
-    fn eq(&self, other: &Self) -> bool {
-        (self.form, self.stored_bytes()) == (other.form, other.stored_bytes())
+impl<'a> UnreadValue<'a> {
+    #[inline]
+    pub(super) fn read(self) -> Checked<StoredValue<'a>> {
+        if self.len == 0 {
+            return Ok(StoredValue::stored(self.form, &[]));
+        }
+        let change = self.reader.change(self.id)?;
+        let change = change.expect("invariant: the history has what the index names");
+        Ok(StoredValue::stored(self.form, change.value))
     }
 }
 
-impl Eq for StoredValue<'_> {}
+/// A value whose length is known without a read that can fail.
+pub(super) trait ValueLength: Copy {
+    /// The uncompressed length.
+    fn length(self) -> usize;
+}
+
+impl ValueLength for StoredValue<'_> {
+    fn length(self) -> usize {
+        self.len()
+    }
+}
+
+impl ValueLength for UnreadValue<'_> {
+    fn length(self) -> usize {
+        self.len
+    }
+}
 
 const SOUND: &str = "invariant: a compressed value was checked before it was stored";
 
@@ -72,25 +92,14 @@ impl<'a> StoredValue<'a> {
 
     /// Wraps the bytes of a value that is stored in `form`. They must be [sound](Value::is_sound).
     pub(super) const fn stored(form: ValueForm, bytes: &'a [u8]) -> Self {
-        Self { form, source: Source::Stored(bytes) }
-    }
-
-    /// The value of change `id`, which is read from `reader` on demand. `len` is its uncompressed length.
-    pub(super) fn in_history(
-        form: ValueForm,
-        len: usize,
-        reader: &'a EngineReader,
-        id: ChangeId,
-    ) -> Self {
-        Self { form, source: Source::History { len, reader, id } }
+        Self { form, bytes }
     }
 
     /// Uncompressed length of the value.
     pub fn len(self) -> usize {
-        match (self.source, self.form) {
-            (Source::History { len, .. }, _) => len,
-            (Source::Stored(bytes), ValueForm::Plain) => bytes.len(),
-            (Source::Stored(bytes), ValueForm::Zstd) => compression::value_len(bytes).expect(SOUND),
+        match self.form {
+            ValueForm::Plain => self.bytes.len(),
+            ValueForm::Zstd => compression::value_len(self.bytes).expect(SOUND),
         }
     }
 
@@ -145,13 +154,7 @@ impl<'a> StoredValue<'a> {
     }
 
     pub(super) fn stored_bytes(self) -> &'a [u8] {
-        match self.source {
-            Source::Stored(bytes) => bytes,
-            Source::History { len: 0, .. } => &[],
-            Source::History { reader, id, .. } => {
-                reader.change(id).expect("invariant: the history has what the index names").value
-            }
-        }
+        self.bytes
     }
 
     /// Whether the structure of a compressed value is valid.

@@ -3,9 +3,10 @@
 use std::ops::ControlFlow;
 
 use urd_base::ids::Revision;
+use urd_engine::Checked;
 
 use super::change_id::ChangeId;
-use super::record::{KeyRecord, Live};
+use super::record::{KeyRecord, Live, Loaded};
 use super::store::Store;
 use super::view::View;
 
@@ -25,16 +26,21 @@ pub fn for_each_version<B>(
     view: &View,
     prefix: &[u8],
     mut each: impl FnMut(StoredVersion<'_>) -> ControlFlow<B>,
-) -> ControlFlow<B> {
+) -> Checked<ControlFlow<B>> {
     let reader = view.snapshot();
-    reader.versions(prefix).take_while(|entry| entry.key.starts_with(prefix)).try_for_each(
-        |entry| {
-            let value = Live::of_entry(reader, entry).map(|live| live.record);
-            let mod_revision = Revision(entry.id.revision.cast_signed());
-            let sub = entry.id.sub;
-            each(StoredVersion { key: entry.key.to_vec(), mod_revision, sub, value })
-        },
-    )
+    let mut versions = reader.versions(prefix)?;
+    while let Some(entry) = versions.try_next()?
+        && entry.key.starts_with(prefix)
+    {
+        let live = Live::of_entry(reader, entry).map(|live| live.load()).transpose()?;
+        let value = live.map(|live| live.record);
+        let ChangeId { main: mod_revision, sub } = entry.id.into();
+        let flow = each(StoredVersion { key: entry.key.to_vec(), mod_revision, sub, value });
+        if flow.is_break() {
+            return Ok(flow);
+        }
+    }
+    Ok(ControlFlow::Continue(()))
 }
 
 /// Calls `each` for the changes from revision `first` on, in order, until it breaks. Unpublished changes are included.
@@ -42,10 +48,15 @@ pub fn for_each_change<B>(
     store: &Store,
     first: Revision,
     mut each: impl FnMut(StoredVersion<'_>) -> ControlFlow<B>,
-) -> ControlFlow<B> {
-    store.engine().changes(ChangeId::first_of(first).into()).try_for_each(|change| {
+) -> Checked<ControlFlow<B>> {
+    let mut changes = store.engine().changes(ChangeId::first_of(first).into())?;
+    while let Some(change) = changes.try_next()? {
         let ChangeId { main: mod_revision, sub } = change.id.into();
-        let value = Live::of_change(&change).map(|live| live.record);
-        each(StoredVersion { key: change.key.to_vec(), mod_revision, sub, value })
-    })
+        let value = Loaded::of_change(&change).map(|live| live.record);
+        let flow = each(StoredVersion { key: change.key.to_vec(), mod_revision, sub, value });
+        if flow.is_break() {
+            return Ok(flow);
+        }
+    }
+    Ok(ControlFlow::Continue(()))
 }

@@ -8,7 +8,7 @@ use std::task::Poll;
 
 use urd_base::ids::Revision;
 pub(super) use urd_engine::Direction;
-use urd_engine::{EngineReader, IndexEntry};
+use urd_engine::{Checked, EngineReader, IndexEntry};
 
 use super::change_id::ChangeId;
 use super::record::Live;
@@ -80,15 +80,15 @@ impl Walk {
         &mut self,
         reader: &EngineReader,
         budget: &mut usize,
-        mut visit: impl FnMut(Live<'_>) -> ControlFlow<(), usize>,
-    ) -> WalkProgress {
+        mut visit: impl FnMut(Live<'_>) -> Checked<ControlFlow<(), usize>>,
+    ) -> Checked<WalkProgress> {
         if !self.done && self.rest.is_one_key {
-            let flow = find(reader, &self.rest.from, self.until).map(&mut visit);
+            let flow = find(reader, &self.rest.from, self.until)?.map(&mut visit).transpose()?;
             spend(budget, flow.and_then(ControlFlow::continue_value).unwrap_or(0));
             self.done = true;
         }
-        self.done = self.done || self.run_range(reader, budget, visit);
-        if self.done { WalkProgress::Done } else { WalkProgress::More }
+        self.done = self.done || self.run_range(reader, budget, visit)?;
+        Ok(if self.done { WalkProgress::Done } else { WalkProgress::More })
     }
 
     /// Visits the keys of a range until `budget` is spent. Returns true if no key is left or `visit` has stopped the walk.
@@ -96,41 +96,45 @@ impl Walk {
         &mut self,
         reader: &EngineReader,
         budget: &mut usize,
-        mut visit: impl FnMut(Live<'_>) -> ControlFlow<(), usize>,
-    ) -> bool {
+        mut visit: impl FnMut(Live<'_>) -> Checked<ControlFlow<(), usize>>,
+    ) -> Checked<bool> {
         let (from, to) = self.rest.range();
         let until = self.until.into();
         let is_ascending = self.direction == Direction::Ascending;
-        let keys = if is_ascending {
-            reader.keys_from(from, until)
+        let mut keys = if is_ascending {
+            reader.keys_from(from, until)?
         } else {
-            reader.keys_before(to, until)
+            reader.keys_before(to, until)?
         };
         let is_within =
             |key: &[u8]| if is_ascending { to.is_none_or(|to| key < to) } else { key >= from };
-        let mut keys = keys.take_while(|(key, _)| is_within(key)).fuse();
         let mut batch = Vec::<(&[u8], Option<IndexEntry<'_>>)>::new();
         let mut size = 2;
         let mut last = None;
         let (next, last) = 'walk: loop {
             batch.clear();
-            batch.extend(keys.by_ref().take(size));
+            while batch.len() < size && keys.peek().is_some_and(is_within) {
+                batch.extend(keys.try_next()?);
+            }
             if batch.is_empty() {
-                return true;
+                return Ok(true);
             }
             size = BATCH_MAX.min(2 * size);
             if self.reads_values {
                 let live =
                     batch.iter().filter_map(|(_, entry)| entry.filter(|entry| entry.is_live));
-                reader.prefetch_changes(live.map(|entry| entry.id));
+                reader.prefetch_changes(live.map(|entry| entry.id))?;
             }
             for &(key, entry) in &batch {
                 if let (0, Some(last)) = (*budget, last.replace(key)) {
                     break 'walk (key, last);
                 }
-                let flow = entry.and_then(|entry| Live::of_entry(reader, entry)).map(&mut visit);
-                let ControlFlow::Continue(bytes) = flow.unwrap_or(ControlFlow::Continue(0)) else {
-                    return true;
+                let flow = match entry.and_then(|entry| Live::of_entry(reader, entry)) {
+                    Some(live) => visit(live)?,
+                    None => ControlFlow::Continue(0),
+                };
+                let ControlFlow::Continue(bytes) = flow else {
+                    return Ok(true);
                 };
                 spend(budget, bytes.saturating_add(KEY_COST_BYTES));
             }
@@ -139,7 +143,7 @@ impl Walk {
             Direction::Ascending => next.clone_into(&mut self.rest.from),
             Direction::Descending => last.clone_into(self.rest.to.get_or_insert_default()),
         }
-        false
+        Ok(false)
     }
 }
 
@@ -149,44 +153,50 @@ pub(super) fn walk_newest<'a>(
     reader: &'a EngineReader,
     rest: &mut KeyBounds,
     work: &mut usize,
-    mut visit: impl FnMut(Live<'a>) -> ControlFlow<usize, usize>,
-) -> Poll<()> {
-    let mut visit = |live, work: &mut usize| {
-        let flow = visit(live);
+    mut visit: impl FnMut(Live<'a>) -> Checked<ControlFlow<usize, usize>>,
+) -> Poll<Checked<()>> {
+    let mut visit = |live, work: &mut usize| -> Checked<bool> {
+        let flow = visit(live)?;
         let (ControlFlow::Continue(units) | ControlFlow::Break(units)) = flow;
         spend(work, units);
-        flow.is_continue()
+        Ok(flow.is_continue())
     };
     if rest.is_one_key {
-        newest(reader, &rest.from).map(|live| visit(live, work));
-        return Poll::Ready(());
+        if let Some(live) = newest(reader, &rest.from)? {
+            visit(live, work)?;
+        }
+        return Poll::Ready(Ok(()));
     }
-    let mut keys = reader.keys_from(&rest.from, urd_engine::ChangeId::MAX);
+    let mut keys = reader.keys_from(&rest.from, urd_engine::ChangeId::MAX)?;
     let mut is_first = true;
     while let Some(live) =
-        keys.next_live(rest.to.as_deref()).and_then(|it| Live::of_entry(reader, it))
+        keys.next_live(rest.to.as_deref())?.and_then(|it| Live::of_entry(reader, it))
     {
         if !std::mem::take(&mut is_first) && *work == 0 {
             live.key.clone_into(&mut rest.from);
             return Poll::Pending;
         }
-        if !visit(live, work) {
+        if !visit(live, work)? {
             break;
         }
     }
-    Poll::Ready(())
+    Poll::Ready(Ok(()))
 }
 
 /// The version of `key` that is visible right after the change `until`. `None` if the key did not exist then.
 #[inline]
-pub(super) fn find<'a>(reader: &'a EngineReader, key: &[u8], until: ChangeId) -> Option<Live<'a>> {
-    Live::of_entry(reader, reader.find(key, until.into())?)
+pub(super) fn find<'a>(
+    reader: &'a EngineReader,
+    key: &[u8],
+    until: ChangeId,
+) -> Checked<Option<Live<'a>>> {
+    Ok(reader.find(key, until.into())?.and_then(|entry| Live::of_entry(reader, entry)))
 }
 
 /// The newest version of a key, unless it is deleted.
 #[inline]
-pub(super) fn newest<'a>(reader: &'a EngineReader, key: &[u8]) -> Option<Live<'a>> {
-    Live::of_entry(reader, reader.find(key, urd_engine::ChangeId::MAX)?)
+pub(super) fn newest<'a>(reader: &'a EngineReader, key: &[u8]) -> Checked<Option<Live<'a>>> {
+    Ok(reader.find(key, urd_engine::ChangeId::MAX)?.and_then(|entry| Live::of_entry(reader, entry)))
 }
 
 /// Whether `change` is the newest of its key at `revision`, which must not be before the last finished compaction.
@@ -194,6 +204,8 @@ pub(super) fn is_newest(
     reader: &EngineReader,
     change: &urd_engine::HistoryChange<'_>,
     revision: Revision,
-) -> bool {
-    reader.find(change.key, ChangeId::last_of(revision).into()).is_some_and(|it| it.id == change.id)
+) -> Checked<bool> {
+    Ok(reader
+        .find(change.key, ChangeId::last_of(revision).into())?
+        .is_some_and(|it| it.id == change.id))
 }

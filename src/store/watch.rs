@@ -8,12 +8,13 @@ use std::ops::{ControlFlow, Range};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
 use urd_base::ids::Revision;
+use urd_engine::Checked;
 use urd_proto::mvccpb::event::EventType;
 use urd_proto::mvccpb::{Event, KeyValue};
 
 use super::change_id::ChangeId;
 use super::encoding::{KeyValueFields, KeyValueShape, encode_key, field_bytes, key_value};
-use super::record::Live;
+use super::record::Loaded;
 use super::view::View;
 use super::walk::find;
 
@@ -69,20 +70,20 @@ pub fn for_each_change(
     view: &View,
     revisions: Range<Revision>,
     mut budget_bytes: usize,
-    mut show: impl FnMut(WatchedChange<'_>) -> usize,
-) -> Revision {
+    mut show: impl FnMut(WatchedChange<'_>) -> Checked<usize>,
+) -> Checked<Revision> {
     let mut last = revisions.start;
     let stop =
         walk_changes(view, WatchPosition::first_of(revisions.start), revisions.end, |change| {
             if budget_bytes == 0 && change.revision() != last {
-                return ControlFlow::Break(());
+                return Ok(ControlFlow::Break(()));
             }
             last = change.revision();
             budget_bytes =
-                budget_bytes.saturating_sub(show(change).saturating_add(CHANGE_COST_BYTES));
-            ControlFlow::Continue(())
-        });
-    stop.map_or(view.revision().next().min(revisions.end), WatchPosition::revision)
+                budget_bytes.saturating_sub(show(change)?.saturating_add(CHANGE_COST_BYTES));
+            Ok(ControlFlow::Continue(()))
+        })?;
+    Ok(stop.map_or(view.revision().next().min(revisions.end), WatchPosition::revision))
 }
 
 /// Calls `show` for each change from `from` on and before revision `end`. Returns where `show` breaks, `None` if it never does.
@@ -90,17 +91,17 @@ pub fn walk_changes(
     view: &View,
     from: WatchPosition,
     end: Revision,
-    mut show: impl FnMut(WatchedChange<'_>) -> ControlFlow<()>,
-) -> Option<WatchPosition> {
-    let mut changes = view.snapshot().changes(from.0.into());
-    while changes.peek().is_some_and(|next| ChangeId::from(next).main < end) {
-        let stored = changes.next()?;
+    mut show: impl FnMut(WatchedChange<'_>) -> Checked<ControlFlow<()>>,
+) -> Checked<Option<WatchPosition>> {
+    let mut changes = view.snapshot().changes(from.0.into())?;
+    while changes.peek()?.is_some_and(|next| ChangeId::from(next).main < end) {
+        let stored = changes.try_next()?.expect("invariant: it was peeked");
         let id = stored.id.into();
-        if show(WatchedChange { key: stored.key, id, stored }).is_break() {
-            return Some(WatchPosition(id));
+        if show(WatchedChange { key: stored.key, id, stored })?.is_break() {
+            return Ok(Some(WatchPosition(id)));
         }
     }
-    None
+    Ok(None)
 }
 
 /// An event as a field of a `WatchResponse`. Its size is known before its values are copied or decompressed.
@@ -118,15 +119,15 @@ impl EventField<'_> {
         change: WatchedChange<'_>,
         prev_kv: bool,
         show: impl FnOnce(&EventField<'_>) -> T,
-    ) -> T {
-        let put = Live::of_change(&change.stored);
-        let previous = previous(view, change, prev_kv);
+    ) -> Checked<T> {
+        let put = Loaded::of_change(&change.stored);
+        let previous = previous(view, change, prev_kv)?;
         let fields = |live| KeyValueFields::of(live, KeyValueShape::Whole);
-        show(&EventField {
+        Ok(show(&EventField {
             change,
             kv: put.as_ref().map(fields),
             prev_kv: previous.as_ref().map(fields),
-        })
+        }))
     }
 
     /// Encoded size of the event in `WatchResponse.events`, with its protobuf tag and length.
@@ -172,20 +173,25 @@ impl EventField<'_> {
 }
 
 /// The `prev_kv` of a change's event. `None` if it is not requested, the key did not exist, or the revision before is compacted.
-fn previous<'a>(view: &'a View, change: WatchedChange<'_>, prev_kv: bool) -> Option<Live<'a>> {
+fn previous<'a>(
+    view: &'a View,
+    change: WatchedChange<'_>,
+    prev_kv: bool,
+) -> Checked<Option<Loaded<'a>>> {
     let revision = Revision(change.id.main.0 - 1);
     let is_readable = prev_kv && revision >= view.compacted() && change.stored.previous.is_some();
     if !is_readable {
-        return None;
+        return Ok(None);
     }
-    find(view.snapshot(), change.key, ChangeId::last_of(revision))
+    let live = find(view.snapshot(), change.key, ChangeId::last_of(revision))?;
+    live.map(|live| live.load()).transpose()
 }
 
 /// The event that watchers get for a change.
-pub fn event(view: &View, change: WatchedChange<'_>, prev_kv: bool) -> Event {
-    let copy = |live: Live<'_>| key_value(&live, KeyValueShape::Whole);
+pub fn event(view: &View, change: WatchedChange<'_>, prev_kv: bool) -> Checked<Event> {
+    let copy = |live: Loaded<'_>| key_value(&live, KeyValueShape::Whole);
     let kind = if change.is_delete() { EventType::Delete } else { EventType::Put };
-    let kv = Live::of_change(&change.stored).map_or_else(
+    let kv = Loaded::of_change(&change.stored).map_or_else(
         || KeyValue {
             key: Bytes::copy_from_slice(change.key),
             mod_revision: change.id.main.0,
@@ -193,5 +199,9 @@ pub fn event(view: &View, change: WatchedChange<'_>, prev_kv: bool) -> Event {
         },
         copy,
     );
-    Event { r#type: kind.into(), kv: Some(kv), prev_kv: previous(view, change, prev_kv).map(copy) }
+    Ok(Event {
+        r#type: kind.into(),
+        kv: Some(kv),
+        prev_kv: previous(view, change, prev_kv)?.map(copy),
+    })
 }

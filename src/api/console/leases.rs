@@ -18,11 +18,11 @@ use serde_json::{Value, json};
 use urd_base::ids::LeaseId;
 use urd_rpc::responses;
 use urd_rpc::status::Code;
-use urd_store::View;
+use urd_store::{Checked, View};
 
 use super::requests::number;
 use crate::http::user::{CallerRank, rank_of};
-use crate::node::LogAccess;
+use crate::node::{LogAccess, intact};
 use crate::v3::migration;
 
 const PAGE_LEASES: usize = 50;
@@ -54,10 +54,13 @@ pub(super) async fn serve<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) 
     let from = number(request, "from");
     let view = node.published().view.clone();
     let read = move || match id {
-        Some(id) => keys(&view, LeaseId(id)).to_string(),
-        None => page(&view, LeaseId(from.unwrap_or(i64::MIN))).to_string(),
+        Some(id) => keys(&view, LeaseId(id)).map(|keys| keys.to_string()),
+        None => page(&view, LeaseId(from.unwrap_or(i64::MIN))).map(|page| page.to_string()),
     };
-    responses::json(StatusCode::OK, node.compute(read).await)
+    match intact(&**node, node.compute(read).await) {
+        Ok(text) => responses::json(StatusCode::OK, text),
+        Err(_) => refuse(StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable, "a file is damaged"),
+    }
 }
 
 /// An error response with the same JSON fields as the gRPC gateway's errors.
@@ -66,12 +69,14 @@ fn refuse(status: StatusCode, code: Code, message: &str) -> Response<Bytes> {
 }
 
 /// One page of leases as JSON. Ids and TTLs are strings, as in the gateway: JavaScript's numbers have 53 bits.
-fn page(view: &View, from: LeaseId) -> Value {
+fn page(view: &View, from: LeaseId) -> Checked<Value> {
     let mut leases = Vec::new();
-    let next = view.for_each_lease(from, PAGE_LEASES, |id, lease| {
+    let mut listed = Vec::new();
+    let next = view.for_each_lease(from, PAGE_LEASES, |id, lease| listed.push((id, lease)))?;
+    for (id, lease) in listed {
         let mut first = None;
-        view.for_each_attached(id, &[], 1, |bytes| first = Some(key(bytes)));
-        let count = view.count_attached(id, COUNTED_KEYS_MAX + 1);
+        view.for_each_attached(id, &[], 1, |bytes| first = Some(key(bytes)))?;
+        let count = view.count_attached(id, COUNTED_KEYS_MAX + 1)?;
         leases.push(json!({
             "id": id.0.to_string(),
             "granted_ttl": lease.ttl.to_string(),
@@ -79,14 +84,14 @@ fn page(view: &View, from: LeaseId) -> Value {
             "more": count > COUNTED_KEYS_MAX,
             "first": first,
         }));
-    });
-    json!({"leases": leases, "next": next.map(|id| id.0.to_string())})
+    }
+    Ok(json!({"leases": leases, "next": next.map(|id| id.0.to_string())}))
 }
 
-fn keys(view: &View, id: LeaseId) -> Value {
+fn keys(view: &View, id: LeaseId) -> Checked<Value> {
     let mut keys = Vec::new();
-    let next = view.for_each_attached(id, &[], LISTED_BYTES_MAX, |bytes| keys.push(key(bytes)));
-    json!({"keys": keys, "more": next.is_some()})
+    let next = view.for_each_attached(id, &[], LISTED_BYTES_MAX, |bytes| keys.push(key(bytes)))?;
+    Ok(json!({"keys": keys, "more": next.is_some()}))
 }
 
 fn key(bytes: &[u8]) -> Value {

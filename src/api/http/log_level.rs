@@ -43,7 +43,7 @@ async fn is_root<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
         return false;
     }
     if !node.is_auth_enabled() {
-        return v2::is_root(node, request).await;
+        return v2::is_root(node, request).await == Ok(true);
     }
     let is_root = || known_rank(&**node, request) == CallerRank::Root;
     // A new auth token may not have reached this shard yet, so check again after a linearizable read, which waits for it.

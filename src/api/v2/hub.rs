@@ -12,8 +12,8 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use slab::Slab;
-use urd_store::View;
 use urd_store::v2::{FoundEvent, Interest};
+use urd_store::{Checked, View};
 
 use super::json;
 
@@ -149,7 +149,7 @@ impl V2WatchHub {
     }
 
     /// Queues a bounded number of new v2 events for their watches. Returns whether `view` has more events to deliver.
-    pub(super) fn deliver(&mut self, view: &View) -> bool {
+    pub(super) fn deliver(&mut self, view: &View) -> Checked<bool> {
         let auth = V2AuthStamp {
             is_v3_enabled: view.auth().is_enabled(),
             v3_revision: view.auth().revision(),
@@ -161,9 +161,10 @@ impl V2WatchHub {
         }
         let read = view.v2_for_each_event(self.next, EVENTS_PER_SLICE, |seen| {
             self.send(&seen);
+            self.next = seen.index() + 1;
             true
         });
-        match read {
+        Ok(match read.inspect_err(|_| self.miss_unread())? {
             Ok(next) => {
                 self.next = next;
                 next <= view.v2_index()
@@ -172,7 +173,7 @@ impl V2WatchHub {
                 self.miss_all(view.v2_index() + 1);
                 false
             }
-        }
+        })
     }
 
     fn send(&mut self, seen: &FoundEvent<'_>) {
@@ -212,6 +213,14 @@ impl V2WatchHub {
         self.next = next;
         for (_, watch) in &mut self.watches {
             watch.missed.get_or_insert(Missed::All);
+            watch.wake();
+        }
+    }
+
+    /// Makes each watch read the history itself, from the first event that the hub has not read. So it meets the same damage.
+    fn miss_unread(&mut self) {
+        for (_, watch) in &mut self.watches {
+            watch.missed.get_or_insert(Missed::Since(watch.since.max(self.next)));
             watch.wake();
         }
     }
@@ -278,12 +287,12 @@ mod tests {
             let batch = Batch::decode(batch.finish()).unwrap();
             let index = self.store.applied().next();
             let term = self.store.term();
-            self.store.apply(index, term, &batch);
+            self.store.apply(index, term, &batch).unwrap();
             self.store.publish();
         }
 
         fn deliver(&mut self) {
-            while self.hub.deliver(&self.store.view()) {}
+            while self.hub.deliver(&self.store.view()).unwrap() {}
         }
 
         /// The paths of the events that a watch has got, and why it has to read the history.

@@ -21,7 +21,7 @@ use super::auth::access;
 use super::guard::{Admission, Denied, NEEDS_ROOT};
 use super::json;
 use super::parameters::{KeyParameters, error_of};
-use super::refusal::INSUFFICIENT;
+use super::refusal::{INSUFFICIENT, v2_intact};
 use super::watch::V2WatchBody;
 use crate::node::{LogAccess, Tasks, WatchAccess, lend, linearizable, next_turn};
 use crate::quota;
@@ -52,22 +52,23 @@ pub(super) async fn serve<N: LogAccess + WatchAccess>(
         Ok((path, ..)) if path.is_too_long() => {
             Err(error_of(ErrorCode::InvalidField, "the key is too long"))
         }
-        Ok((_, parameters, _))
-            if !access::is_permitted(node, request, named, parameters.recursive).await =>
-        {
-            Err(error_of(ErrorCode::Unauthorized, INSUFFICIENT))
+        Ok((path, parameters, admission)) => {
+            match access::is_permitted(node, request, named, parameters.recursive).await {
+                Err(status) => Err(internal(&status)),
+                Ok(false) => Err(error_of(ErrorCode::Unauthorized, INSUFFICIENT)),
+                Ok(true) => match request.method() {
+                    &Method::GET if parameters.wait && !parameters.quorum => {
+                        wait(node, path, &parameters, admission)
+                    }
+                    &Method::GET | &Method::HEAD => {
+                        let quorum = parameters.quorum && request.method() == Method::GET;
+                        let share = Share { user: None, connection };
+                        read(node, path, &parameters, quorum, &share, &admission).await
+                    }
+                    method => write(node, method, &path, &parameters, &admission).await,
+                },
+            }
         }
-        Ok((path, parameters, admission)) => match request.method() {
-            &Method::GET if parameters.wait && !parameters.quorum => {
-                wait(node, path, &parameters, admission)
-            }
-            &Method::GET | &Method::HEAD => {
-                let quorum = parameters.quorum && request.method() == Method::GET;
-                let share = Share { user: None, connection };
-                read(node, path, &parameters, quorum, &share, &admission).await
-            }
-            method => write(node, method, &path, &parameters, &admission).await,
-        },
     };
     let mut response = outcome.unwrap_or_else(|error| refusal(&error).map(Body::Whole));
     responses::add_cluster(node.state().identity.cluster, &mut response);
@@ -116,14 +117,15 @@ async fn list<N: Tasks>(
 ) -> Result<(V2Event, usize), Error> {
     let view = published.view.clone();
     let now = node.unix_nanoseconds();
-    let mut listing = node.aside(move || V2Listing::new(view, &path, recursive, now)).await?;
+    let listing = node.aside(move || V2Listing::new(view, &path, recursive, now)).await;
+    let mut listing = v2_intact(&**node, listing)??;
     loop {
         let found;
         (listing, found) = node.aside(lend(listing, |it| it.step(V2_NODES_PER_SLICE))).await;
         if listing.bytes() > limits::RESPONSE_BYTES_MAX {
             return Err(too_large());
         }
-        match found {
+        match v2_intact(&**node, found)? {
             // The parameter `sorted` needs no work: a listing's nodes are always sorted.
             Some(event) => return Ok((event, listing.bytes())),
             None if !held.try_set(listing.held_bytes()) => return Err(no_memory()),

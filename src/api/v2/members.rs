@@ -35,8 +35,10 @@ pub(super) async fn serve<N: LogAccess>(
     if ![Method::GET, Method::POST, Method::DELETE, Method::PUT].contains(method) {
         return responses::method_not_allowed("GET,POST,DELETE,PUT");
     }
-    if *method != Method::GET && !access::is_root(node, request).await {
-        return V2Refusal::unauthorized().into_response();
+    if *method != Method::GET
+        && let Err(refusal) = access::require_root(node, request).await
+    {
+        return refusal.into_response();
     }
     let outcome = match *method {
         Method::GET => get(&**node, rest),

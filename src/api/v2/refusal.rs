@@ -4,8 +4,10 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use urd_base::ids::ClusterId;
 use urd_rpc::responses;
+use urd_store::{Checked, v2};
 
 use super::json;
+use crate::node::{StateAccess, intact};
 
 pub(super) type V2Result = Result<Response<Bytes>, V2Refusal>;
 
@@ -43,3 +45,12 @@ pub(super) fn finish(cluster: ClusterId, outcome: V2Result) -> Response<Bytes> {
 
 /// Error text of a v2 request whose caller lacks the required permission.
 pub(super) const INSUFFICIENT: &str = "Insufficient credentials";
+
+/// Reports the damage that `read` has met, if any, and turns it into an error of v2's keys with status 500.
+pub(super) fn v2_intact<N: StateAccess, T>(node: &N, read: Checked<T>) -> Result<T, v2::Error> {
+    intact(node, read).map_err(|status| v2::Error {
+        code: v2::ErrorCode::RaftInternal,
+        cause: status.message.into_owned(),
+        index: 0,
+    })
+}

@@ -16,7 +16,8 @@ use urd_store::v2::{Error, EventSearch, Interest, V2Path};
 use super::guard::Admission;
 use super::hub::Missed;
 use super::json;
-use crate::node::{StateAccess, Tasks, WatchAccess};
+use super::refusal::v2_intact;
+use crate::node::{StateAccess, Tasks, WatchAccess, intact};
 
 /// Most events of the v2 history that a watch searches before it yields to other tasks.
 const EVENTS_PER_SLICE: usize = 1024;
@@ -24,7 +25,7 @@ const EVENTS_PER_SLICE: usize = 1024;
 /// Sends a limited number of new v2 events to this shard's watches. Returns true if events remain for another call.
 pub fn deliver_events<N: StateAccess>(node: &N) -> bool {
     let mut hub = node.state().v2_watchers.borrow_mut();
-    !hub.is_empty() && hub.deliver(&node.published().view)
+    !hub.is_empty() && intact(node, hub.deliver(&node.published().view)) == Ok(true)
 }
 
 /// The response body of a v2 request with `wait=true`: it waits for the next event, or with `stream=true` sends each event.
@@ -66,7 +67,10 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         if watch.next > index {
             watch.enter(index);
         } else {
-            node.published().view.v2_event_since(&watch.interest, watch.next, 1)?;
+            v2_intact(
+                &**node,
+                node.published().view.v2_event_since(&watch.interest, watch.next, 1),
+            )??;
         }
         Ok(watch)
     }
@@ -101,7 +105,8 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
     fn seek(&mut self, context: &Context<'_>) -> Poll<Result<Option<(u64, Bytes)>, Error>> {
         let published = self.node.published();
         let view = &published.view;
-        match view.v2_event_since(&self.interest, self.next, EVENTS_PER_SLICE)? {
+        let sought = view.v2_event_since(&self.interest, self.next, EVENTS_PER_SLICE);
+        match v2_intact(&*self.node, sought)?? {
             EventSearch::Found(event) => {
                 Poll::Ready(Ok(Some((event.index, Bytes::from(json::event(&event, false))))))
             }

@@ -27,7 +27,7 @@ use super::access;
 use super::migration::renewal;
 use super::requests::decode;
 use super::waits::end_without_leader;
-use crate::node::{LeaderAccess, after};
+use crate::node::{LeaderAccess, after, intact};
 use crate::required_auth;
 
 /// Keep-alives that a stream handles before other tasks run.
@@ -134,10 +134,11 @@ impl<N: LeaderAccess> KeepAlives<N> {
         let node = &*self.node;
         let credentials = &self.credentials;
         let caller = access::identify(node, auth, credentials);
-        let permitted = caller.clone().and_then(|caller| {
-            let caller = caller.ok_or(Rejected::UserNameEmpty)?;
-            view.permit_lease_renewal(Some(&caller), id)
-        });
+        let permitted = match &caller {
+            Ok(Some(caller)) => intact(node, view.permit_lease_renewal(Some(caller), id))?,
+            Ok(None) => Err(Rejected::UserNameEmpty),
+            Err(rejected) => Err(*rejected),
+        };
         permitted.map_err(|rejected| {
             let caller = caller.ok().flatten();
             access::refused(node, Method::LeaseKeepAlive, credentials, caller.as_ref(), rejected)

@@ -25,14 +25,16 @@ use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{Code, REQUEST_TOO_LARGE, Status};
 use urd_store::command::CommandKind;
 use urd_store::{
-    self as store, LargeRead, RangeScan, RangeStart, RangeStep, RangeTail, View, compressed,
-    validate,
+    self as store, Checked, LargeRead, RangeScan, RangeStart, RangeStep, RangeTail, View,
+    compressed, validate,
 };
 
 use super::answers::answer_later;
 use super::large::{self, ResponseOrigin};
 use super::requests::{decode, decode_txn, decode_valid};
-use crate::node::{LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, lend};
+use crate::node::{
+    DAMAGED, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, accepted, intact, lend,
+};
 use crate::quota;
 use crate::read::WaitingRead;
 
@@ -201,10 +203,13 @@ pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<d
 
 /// Scans and encodes the first key-values of a range. A small range is complete after that.
 #[inline]
-fn begin_range(view: &View, request: &RangeRequest) -> Result<(RangeStart, Encoded), Rejected> {
+fn begin_range(
+    view: &View,
+    request: &RangeRequest,
+) -> Checked<Result<(RangeStart, Encoded), Rejected>> {
     let mut encoded = Encoded::with_capacity(RANGE_FIRST_BYTES);
     let begun = RangeScan::begin(view, request, limits::RANGE_AT_ONCE_BYTES, encoded.buffer())?;
-    Ok((begun, encoded))
+    Ok(begun.map(|begun| (begun, encoded)))
 }
 
 /// Sends a range's response if the first scan has completed it, or else queues the rest as a large read.
@@ -213,14 +218,14 @@ fn go_on_with_range<N: Upkeep>(
     node: &Rc<N>,
     published: Arc<Published>,
     request: &RangeRequest,
-    begun: Result<(RangeStart, Encoded), Rejected>,
+    begun: Checked<Result<(RangeStart, Encoded), Rejected>>,
     start: Instant,
     reply: Box<dyn Reply>,
 ) {
-    match begun {
-        Err(rejected) => {
+    match accepted(&**node, begun) {
+        Err(status) => {
             node.measure(MeasuredRead::Range { is_success: false }, start.elapsed());
-            reply.fail(rejected.into());
+            reply.fail(status);
         }
         Ok((RangeStart::Done(tail), mut encoded)) => {
             node.measure(MeasuredRead::Range { is_success: true }, start.elapsed());
@@ -279,6 +284,7 @@ fn read_on_in_turn<N: Tasks>(
             scan.step(limits::RANGE_SLICE_BYTES, encoded.buffer())
         });
         let ((scan, mut encoded), step) = working.aside(slice).await;
+        let Ok(step) = intact(&*working, step) else { return reply.fail(DAMAGED) };
         if let RangeStep::Done(tail) = &step {
             encoded.append(&range_tail(&*working, &published, tail));
             let details = || SlowCallDetails::of_range(&request, Some(tail.count));
@@ -301,9 +307,9 @@ fn read_in_parts<N: Tasks>(
 ) {
     let read = match begun {
         Some((scan, encoded)) => LargeRead::range(scan, encoded.into_payload()),
-        None => match RangeScan::new(published.view.clone(), &request) {
+        None => match accepted(&**node, RangeScan::new(published.view.clone(), &request)) {
             Ok(scan) => LargeRead::range(scan, Bytes::new()),
-            Err(rejected) => return reply.fail(rejected.into()),
+            Err(status) => return reply.fail(status),
         },
     };
     let header = node.header(published);
@@ -325,9 +331,10 @@ pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<
     let view = published.view.clone();
     let working = Rc::clone(node);
     node.spawn(async move {
-        let mut scan = match working.aside(move || RangeScan::new(view, &request)).await {
+        let scan = working.aside(move || RangeScan::new(view, &request)).await;
+        let mut scan = match accepted(&*working, scan) {
             Ok(scan) => scan,
-            Err(rejected) => return reply.fail(rejected.into()),
+            Err(status) => return reply.fail(status),
         };
         let mut stream = reply.stream();
         let mut credit = Credit::default();
@@ -343,6 +350,7 @@ pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<
                     (scan, piece, step)
                 })
                 .await;
+            let Ok(step) = intact(&*working, step) else { return stream.finish(DAMAGED) };
             if let RangeStep::Done(tail) = &step {
                 let tail = range_tail(&*working, &published, tail);
                 tail.encode(&mut piece).expect("invariant: a BytesMut grows as needed");

@@ -19,7 +19,7 @@ use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::{LargeMessage, LargeRead};
 
-use crate::node::{Tasks, lend};
+use crate::node::{DAMAGED, Tasks, intact, lend};
 
 /// Bytes of key-values that one step counts to find a large response's size. Twice an encoding step, because counting is faster.
 const MEASURE_BYTES: usize = 2 * limits::RANGE_SLICE_BYTES;
@@ -40,6 +40,7 @@ enum Unsent {
     Cancelled,
     TooLarge,
     NoMemory,
+    Damaged,
 }
 
 impl Unsent {
@@ -47,6 +48,7 @@ impl Unsent {
         let max = limits::RESPONSE_BYTES_MAX;
         let text = match (self, origin) {
             (Self::Cancelled, _) => return CANCELLED,
+            (Self::Damaged, _) => return DAMAGED,
             (Self::TooLarge, ResponseOrigin::Read) => format!(
                 "etcdserver: the range is larger than {max} bytes; ask for it in pages (limit)"
             ),
@@ -98,7 +100,11 @@ pub(super) fn answer<N: Tasks>(
         // Stop timing the call for the slow-call log now: the time to send the response depends on the client.
         let took = Some(begun.elapsed());
         let mut stream = reply.stream();
-        let message = send(&*working, read.into_message(header), &mut *stream, &share).await;
+        let sent = send(&*working, read.into_message(header), &mut *stream, &share).await;
+        let message = match sent {
+            Ok(message) => message,
+            Err(status) => return stream.finish(status),
+        };
         if message.left() > 0 {
             drop(stream);
             return discard(&*working, message, held_bytes).await;
@@ -126,6 +132,9 @@ async fn measure<N: Tasks>(
         node.state().turns.next(share).await;
         let is_measured;
         (read, is_measured) = node.aside(lend(read, |read| read.measure(MEASURE_BYTES))).await;
+        let Ok(is_measured) = intact(node, is_measured) else {
+            return (read, Err(Unsent::Damaged));
+        };
         let measured = if reply.cancelled() {
             Err(Unsent::Cancelled)
         } else if read.bytes() > limits::RESPONSE_BYTES_MAX as u64 {
@@ -160,7 +169,7 @@ async fn send<N: Tasks>(
     mut message: LargeMessage,
     stream: &mut dyn ReplyStream,
     share: &Share,
-) -> LargeMessage {
+) -> Result<LargeMessage, Status> {
     let bytes =
         u32::try_from(message.left()).expect("invariant: the size of the response is limited");
     stream.begin_message(bytes);
@@ -174,6 +183,7 @@ async fn send<N: Tasks>(
         let capacity = capacity.min(granted);
         let part;
         (message, part) = node.aside(lend(message, move |message| message.part(capacity))).await;
+        let part = intact(node, part)?;
         sent += part.len() as u64;
         assert_eq!(
             sent + message.left(),
@@ -184,5 +194,5 @@ async fn send<N: Tasks>(
             stream.send_part(part);
         }
     }
-    message
+    Ok(message)
 }

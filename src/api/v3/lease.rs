@@ -19,11 +19,11 @@ use urd_rpc::reply::{Reply, callback_for};
 use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::command::CommandKind;
 use urd_store::lease::Lease;
-use urd_store::{View, validate};
+use urd_store::{Checked, View, validate};
 
 use super::migration::hold;
 use super::requests::{decode, decode_valid};
-use crate::node::{LeaderAccess, Tasks, lend, linearizable, next_turn};
+use crate::node::{LeaderAccess, Tasks, accepted, intact, lend, linearizable, next_turn};
 use crate::quota;
 
 /// The TTL that `LeaseTimeToLive` reports for a lease that does not exist.
@@ -64,11 +64,13 @@ fn grant_chosen<N: LeaderAccess>(node: &Rc<N>, request: LeaseGrantRequest, reply
 }
 
 pub fn revoke<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    match decode::<LeaseRevokeRequest>(message) {
-        Ok(LeaseRevokeRequest { id }) if node.published().view.is_held(LeaseId(id)) => {
-            hold::revoke(node, LeaseId(id), message.clone(), reply);
-        }
-        Ok(_) => node.propose(CommandKind::LeaseRevoke, message, reply),
+    let id = match decode::<LeaseRevokeRequest>(message) {
+        Ok(request) => LeaseId(request.id),
+        Err(status) => return reply.fail(status),
+    };
+    match intact(&**node, node.published().view.is_held(id)) {
+        Ok(true) => hold::revoke(node, id, message.clone(), reply),
+        Ok(false) => node.propose(CommandKind::LeaseRevoke, message, reply),
         Err(status) => reply.fail(status),
     }
 }
@@ -100,11 +102,11 @@ async fn describe<N: LeaderAccess>(
     if node.published().leader != Some(node.state().identity.member) {
         linearizable(node).await?;
     }
-    let remaining = hold::remaining(&**node, id, remaining).await;
+    let remaining = hold::remaining(&**node, id, remaining).await?;
     let published = node.published();
     // Look the lease up locally: if it has ended since the leader reported its TTL, the response has TTL -1.
     let view = published.view.clone();
-    let found = remaining.zip(node.aside(move || view.lease(id)).await);
+    let found = remaining.zip(intact(&**node, node.aside(move || view.lease(id)).await)?);
     let (ttl, granted_ttl) = found.map_or((NO_TTL, 0), |(ttl, lease)| (ttl, lease.ttl));
     let encoded = Encoded::new(&LeaseTimeToLiveResponse {
         header: Some(node.header(&published)),
@@ -118,7 +120,7 @@ async fn describe<N: LeaderAccess>(
     }
     let reader = reply.reader(published.view.auth().revision());
     let view = published.view.clone();
-    node.aside(move || view.permit_lease_keys(reader.as_ref(), id)).await?;
+    accepted(&**node, node.aside(move || view.permit_lease_keys(reader.as_ref(), id)).await)?;
     let view = published.view.clone();
     let slice = move |from: Vec<u8>, out: &mut Encoded| {
         view.for_each_attached(id, &from, limits::RANGE_SLICE_BYTES, |key| {
@@ -140,8 +142,8 @@ pub fn leases<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     node.spawn(async move {
         let published = working.published();
         let header = working.header(&published);
-        if let Err(rejected) = permit_list(&*working, &published.view, &*reply).await {
-            return reply.fail(rejected.into());
+        if let Err(status) = permit_list(&*working, &published.view, &*reply).await {
+            return reply.fail(status);
         }
         let encoded =
             Encoded::new(&LeaseLeasesResponse { header: Some(header), leases: Vec::new() });
@@ -150,9 +152,9 @@ pub fn leases<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
             let mut leases = Vec::new();
             let next = view.for_each_lease(from, LEASES_PER_SLICE, |id, _| {
                 leases.push(LeaseStatus { id: id.0 });
-            });
+            })?;
             out.append(&LeaseLeasesResponse { header: None, leases });
-            next
+            Ok(next)
         };
         let response = in_slices(&*working, &*reply, encoded, LeaseId(i64::MIN), slice).await;
         reply.respond(response);
@@ -164,12 +166,12 @@ pub(super) async fn permit_list<N: Tasks>(
     node: &N,
     view: &View,
     reply: &dyn Reply,
-) -> Result<(), Rejected> {
+) -> Result<(), Status> {
     let auth = view.auth();
     let reader = reply.reader(auth.revision());
     match auth.check_root(reader.as_ref()) {
         Ok(()) => return Ok(()),
-        Err(Rejected::UserNameEmpty) => return Err(Rejected::UserNameEmpty),
+        Err(Rejected::UserNameEmpty) => return Err(Rejected::UserNameEmpty.into()),
         Err(_) => {}
     }
     let mut place = Some(LeaseId(i64::MIN));
@@ -177,13 +179,15 @@ pub(super) async fn permit_list<N: Tasks>(
         let view = view.clone();
         let reader = reader.clone();
         let slice = move || {
-            let mut permitted = Ok(());
+            let mut permitted = Ok(Ok(()));
             let next = view.for_each_lease(from, LEASES_PER_CHECK, |id, _| {
-                permitted = permitted.and_then(|()| view.permit_lease_keys(reader.as_ref(), id));
-            });
-            permitted.map(|()| next)
+                if permitted == Ok(Ok(())) {
+                    permitted = view.permit_lease_keys(reader.as_ref(), id);
+                }
+            })?;
+            Ok(permitted?.map(|()| next))
         };
-        place = node.aside(slice).await?;
+        place = accepted(node, node.aside(slice).await)?;
         // Let other work run. A timeout of this wait is ignored, and the permission check goes on.
         next_turn(node, &reply.share()).await.ok();
     }
@@ -197,11 +201,12 @@ async fn in_slices<N: Tasks, P: Send + 'static>(
     reply: &dyn Reply,
     mut encoded: Encoded,
     begin: P,
-    mut slice: impl FnMut(P, &mut Encoded) -> Option<P> + Send + 'static,
+    mut slice: impl FnMut(P, &mut Encoded) -> Checked<Option<P>> + Send + 'static,
 ) -> Result<Encoded, Status> {
-    let mut next;
-    ((slice, encoded), next) =
+    let first;
+    ((slice, encoded), first) =
         node.aside(lend((slice, encoded), move |(slice, out)| slice(begin, out))).await;
+    let mut next = intact(node, first)?;
     if next.is_none() {
         return Ok(encoded);
     }
@@ -223,8 +228,13 @@ async fn in_slices<N: Tasks, P: Send + 'static>(
             break Err(status);
         }
         let Some(place) = next else { break Ok(encoded) };
-        ((slice, encoded), next) =
+        let sliced;
+        ((slice, encoded), sliced) =
             node.aside(lend((slice, encoded), move |(slice, out)| slice(place, out))).await;
+        match intact(node, sliced) {
+            Ok(after) => next = after,
+            Err(status) => break Err(status),
+        }
     };
     large.set(large.get() - 1);
     response

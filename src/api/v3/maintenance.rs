@@ -23,11 +23,12 @@ use urd_rpc::method::Method;
 use urd_rpc::reply::{Reply, unless_cancelled};
 use urd_rpc::status::{CANCELLED, Status};
 use urd_store::command::CommandKind;
-use urd_store::{HashScan, StoreHash};
+use urd_store::{Checked, HashScan, StoreHash};
 
 use super::requests::decode;
 use crate::node::{
-    ApiNode, LeaderAccess, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, lend, linearizable,
+    ApiNode, LeaderAccess, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, intact, lend,
+    linearizable,
 };
 use crate::scrubs::ScrubState;
 
@@ -188,7 +189,7 @@ async fn hash<N: Upkeep>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result
         let start = Instant::now();
         let mut scan = StoreHash::new(published.view.clone());
         let step = move || scan.step(limits::HASH_SLICE_BYTES);
-        let hash = in_slices(node, &reply.share(), step).await;
+        let hash = in_slices(node, &reply.share(), step).await?;
         node.measure(MeasuredRead::Hash, start.elapsed());
         Ok(Encoded::new(&HashResponse { header: Some(node.header(&published)), hash }))
     };
@@ -220,7 +221,7 @@ pub(super) async fn hash_history<N: Upkeep>(
         Some(hash) => hash,
         None => {
             let mut scan = HashScan::new(published.view.clone(), revision)?;
-            in_slices(node, share, move || scan.step(limits::HASH_SLICE_BYTES)).await
+            in_slices(node, share, move || scan.step(limits::HASH_SLICE_BYTES)).await?
         }
     };
     node.measure(MeasuredRead::HashKv, start.elapsed());
@@ -236,13 +237,13 @@ pub(super) async fn hash_history<N: Upkeep>(
 async fn in_slices<N: Tasks, T: Send + 'static>(
     node: &N,
     share: &Share,
-    mut step: impl FnMut() -> Option<T> + Send + 'static,
-) -> T {
+    mut step: impl FnMut() -> Checked<Option<T>> + Send + 'static,
+) -> Result<T, Status> {
     loop {
         let result;
         (step, result) = node.aside(lend(step, |step| step())).await;
-        if let Some(result) = result {
-            return result;
+        if let Some(result) = intact(node, result)? {
+            return Ok(result);
         }
         node.state().turns.next(share).await;
     }

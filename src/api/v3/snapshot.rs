@@ -18,10 +18,11 @@ use urd_rpc::encoded::Encoded;
 use urd_rpc::fair::Share;
 use urd_rpc::reply::{Cancelled, Reply, ReplyStream};
 use urd_rpc::status::{CANCELLED, Code, Status};
+use urd_store::Checked;
 use urd_store::mirror::Phase;
 
 use super::requests::decode;
-use crate::node::{Tasks, Upkeep, after, lend};
+use crate::node::{Tasks, Upkeep, after, intact, lend};
 
 /// Number of records that the export for `Maintenance.Snapshot` reads in one step. Its thread does other work between steps.
 const SNAPSHOT_STEP_RECORDS: usize = 20_000;
@@ -79,6 +80,7 @@ async fn measure<N: Tasks>(
         let is_measured;
         (plan, is_measured) =
             node.compute(lend(plan, |plan| plan.step(SNAPSHOT_STEP_RECORDS))).await;
+        let is_measured = intact(node, is_measured)?;
         if reply.cancelled() {
             return Err(CANCELLED);
         }
@@ -100,7 +102,13 @@ async fn send<N: Tasks>(
 ) -> Result<Status, Cancelled> {
     let make_next = |export: EtcdExport| node.compute(lend(export, next_message));
     let mut next = Box::pin(make_next(export));
-    while let (export, Some(message)) = next.await {
+    loop {
+        let (export, message) = next.await;
+        let message = match intact(node, message) {
+            Ok(Some(message)) => message,
+            Ok(None) => return Ok(Status::OK),
+            Err(status) => return Ok(status),
+        };
         next = Box::pin(make_next(export));
         if let Some(status) = wait_for_capacity(node, stream).await? {
             return Ok(status);
@@ -108,7 +116,6 @@ async fn send<N: Tasks>(
         node.state().turns.next(share).await;
         stream.send(message);
     }
-    Ok(Status::OK)
 }
 
 /// Waits until the client can take more of the snapshot (`None`). Returns a final status if it stalls or the server stops.
@@ -129,8 +136,8 @@ async fn wait_for_capacity<N: Tasks>(
 }
 
 /// Encodes the snapshot's next chunk as a `SnapshotResponse`, without copying its `blob`. `None` after the last chunk.
-fn next_message(export: &mut EtcdExport) -> Option<Encoded> {
-    let blob_bytes = export.next_bytes()?;
+fn next_message(export: &mut EtcdExport) -> Checked<Option<Encoded>> {
+    let Some(blob_bytes) = export.next_bytes() else { return Ok(None) };
     let mut message = Encoded::with_capacity(HEAD_BYTES + blob_bytes);
     message.append(&SnapshotResponse {
         remaining_bytes: export.remaining_after_next(),
@@ -142,11 +149,11 @@ fn next_message(export: &mut EtcdExport) -> Option<Encoded> {
     encode_varint(blob_bytes as u64, buffer);
     buffer.reserve(blob_bytes);
     let begin = buffer.len();
-    export.write_next(buffer);
+    export.write_next(buffer)?;
     debug_assert_eq!(
         buffer.len() - begin,
         blob_bytes,
         "invariant: a blob has its announced length"
     );
-    Some(message)
+    Ok(Some(message))
 }

@@ -15,11 +15,13 @@ use urd_rpc::fair::HeldMemory;
 use urd_rpc::reply::{CallEvent, Reply};
 use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{CANCELLED, Status};
-use urd_store::{CommandOutcome, CommandResponse, LargeRead, ResponseDraft, TxnRead, View};
+use urd_store::{
+    Checked, CommandOutcome, CommandResponse, LargeRead, ResponseDraft, TxnRead, View,
+};
 
 use super::answers::{self, answer_later};
 use super::large::{self, ResponseOrigin};
-use crate::node::{Tasks, Upkeep};
+use crate::node::{DAMAGED, Tasks, Upkeep, accepted, intact};
 use crate::operations::Operations;
 
 /// Sends the outcome of a put, a deletion or a transaction. `view` is the view in which the write was published.
@@ -53,8 +55,8 @@ pub fn answer_read<N: Upkeep>(node: &Rc<N>, request: TxnRequest, reply: Box<dyn 
     let view = node.published().view.clone();
     if view.auth().is_enabled() {
         let reader = reply.reader(view.auth().revision());
-        if let Err(rejected) = view.permit_txn(reader.as_ref(), &request) {
-            return reply.fail(rejected.into());
+        if let Err(status) = accepted(&**node, view.permit_txn(reader.as_ref(), &request)) {
+            return reply.fail(status);
         }
     }
     let read = TxnRead::new(view, request);
@@ -62,6 +64,7 @@ pub fn answer_read<N: Upkeep>(node: &Rc<N>, request: TxnRequest, reply: Box<dyn 
         node,
         move || step(read),
         |node, (read, draft)| {
+            let Ok(draft) = intact(&**node, draft) else { return reply.fail(DAMAGED) };
             if let Poll::Ready(draft) = draft {
                 return answer_drafted(node, read, draft, reply);
             }
@@ -76,7 +79,7 @@ pub fn answer_read<N: Upkeep>(node: &Rc<N>, request: TxnRequest, reply: Box<dyn 
     );
 }
 
-fn step(mut read: TxnRead) -> (TxnRead, Poll<Result<ResponseDraft, Rejected>>) {
+fn step(mut read: TxnRead) -> (TxnRead, Checked<Poll<Result<ResponseDraft, Rejected>>>) {
     let draft = read.step(RANGE_SLICE_BYTES);
     (read, draft)
 }
@@ -97,7 +100,7 @@ async fn draft_in_turns<N: Tasks>(
         turns.next(&share).await;
         let draft;
         (read, draft) = node.aside(move || step(read)).await;
-        if let Poll::Ready(draft) = draft {
+        if let Poll::Ready(draft) = intact(node, draft)? {
             return Ok((read, draft));
         }
     }
@@ -139,6 +142,7 @@ fn answer_draft<N: Tasks>(
     let work = if reply.congested() { 0 } else { RANGE_SLICE_BYTES };
     let complete = move || (draft.complete(&view, work), view);
     read_then(node, complete, move |node, (response, view)| {
+        let Ok(response) = intact(&**node, response) else { return reply.fail(DAMAGED) };
         let published = node.published();
         match response {
             Ok(response) => {

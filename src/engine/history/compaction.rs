@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use super::segment::{SLOT_BYTES, cost};
 use super::{DeadRecords, History, HistoryPart};
-use crate::blob::Checked;
 use crate::change::ChangeId;
 use crate::cpu::yield_cpu;
+use crate::damage::Checked;
 use crate::sizes::EngineSizes;
 
 /// While old key versions are marked as dead, the one that is this many further on is prefetched into the CPU's cache.

@@ -16,9 +16,9 @@ pub use self::segment::HistoryChange;
 use self::segment::{ENTRY_BYTES, FOOTER_BYTES};
 use self::segment::{PendingRecords, SPAN_MAX};
 pub(crate) use self::segment::{Records, SLOT_BYTES, Segment, cost};
-use crate::blob::{Blob, Checked};
+use crate::blob::Blob;
 use crate::change::ChangeId;
-use crate::damage::insist;
+use crate::damage::{Checked, of_heap};
 use crate::sizes::EngineSizes;
 
 /// The records of a segment that compactions have removed (dead records). They take space until the segment is rewritten.
@@ -171,9 +171,9 @@ impl History {
             self.pending.take(full_bytes + full_bytes / 8)
         } else {
             let joined = self.young[first..].iter().map(|part| part.segment.records());
-            insist(segment::join(&joined.chain([self.pending.records()]).collect::<Vec<_>>()))
+            of_heap(segment::join(&joined.chain([self.pending.records()]).collect::<Vec<_>>()))
         };
-        let segment = insist(Segment::open(Blob::in_memory(body)));
+        let segment = of_heap(Segment::open(Blob::in_memory(body)));
         debug_assert_eq!(segment.last, last, "invariant: a new segment ends with the last change");
         self.young.truncate(first);
         self.young.push(HistoryPart::new(segment));
@@ -248,14 +248,14 @@ impl History {
 
     /// The segment and the index of the record `id`, unless it is missing or compacted.
     #[inline]
-    pub(crate) fn find(&self, id: ChangeId) -> Option<(Records<'_>, usize)> {
-        let (number, index) = insist(self.locate(id));
-        let (records, part, _) = self.get(number)?;
-        let is_there = index < records.len() && insist(records.id(index)) == id;
+    pub(crate) fn find(&self, id: ChangeId) -> Checked<Option<(Records<'_>, usize)>> {
+        let (number, index) = self.locate(id)?;
+        let Some((records, part, _)) = self.get(number) else { return Ok(None) };
+        let is_there = index < records.len() && records.id(index)? == id;
         if !is_there || part.is_some_and(|part| part.is_dead(index)) {
-            return None;
+            return Ok(None);
         }
-        Some((records, index))
+        Ok(Some((records, index)))
     }
 
     /// The bytes of a record, even a compacted one that is still in its segment. `None` if it is missing or damaged.
@@ -269,9 +269,9 @@ impl History {
         if change.id == id { Some(record) } else { None }
     }
 
-    pub(crate) fn changes(&self, from: ChangeId) -> HistoryCursor<'_> {
-        let (number, index) = insist(self.locate(from));
-        HistoryCursor { history: self, number, index }
+    pub(crate) fn changes(&self, from: ChangeId) -> Checked<HistoryCursor<'_>> {
+        let (number, index) = self.locate(from)?;
+        Ok(HistoryCursor { history: self, number, index })
     }
 }
 
@@ -301,18 +301,16 @@ impl<'a> HistoryCursor<'a> {
 
     /// The id of the next change, without reading its record. `None` at the end of the history.
     #[inline]
-    pub fn peek(&mut self) -> Option<ChangeId> {
-        self.find().map(|records| insist(records.id(self.index)))
+    pub fn peek(&mut self) -> Checked<Option<ChangeId>> {
+        self.find().map(|records| records.id(self.index)).transpose()
     }
-}
 
-impl<'a> Iterator for HistoryCursor<'a> {
-    type Item = HistoryChange<'a>;
-
+    /// The next change. `None` at the end of the history.
     #[inline]
-    fn next(&mut self) -> Option<HistoryChange<'a>> {
-        let records = self.find()?;
+    pub fn try_next(&mut self) -> Checked<Option<HistoryChange<'a>>> {
+        let Some(records) = self.find() else { return Ok(None) };
+        let (change, _) = records.read_next(self.index)?;
         self.index += 1;
-        Some(insist(records.read_next(self.index - 1)).0)
+        Ok(Some(change))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{History, HistoryCursor};
 use crate::change::ChangeId;
-use crate::damage::insist;
+use crate::damage::Checked;
 
 /// Number of old key versions that are looked up in the history together, so that their CPU cache misses overlap.
 const BATCH: usize = 32;
@@ -29,17 +29,19 @@ impl ReplacedVersions {
     }
 
     /// Scans `history` for overwritten or deleted key versions until `budget` bytes are spent. Returns true at the scan's end.
-    pub(crate) fn collect(&mut self, history: &History, budget: &mut usize) -> bool {
-        let Some(next) = self.next.take() else { return true };
+    pub(crate) fn collect(&mut self, history: &History, budget: &mut usize) -> Checked<bool> {
+        let Some(next) = self.next else { return Ok(true) };
         // Skip the compacted revisions: the versions that their changes replaced are already removed.
-        let mut changes = history.changes(next.max(ChangeId::first_of(history.compacted_before)));
+        let mut changes =
+            history.changes(next.max(ChangeId::first_of(history.compacted_before)))?;
+        let mut paused_at = None;
         let mut versions = Vec::with_capacity(BATCH);
-        while let Some(id) = changes.peek().filter(|id| id.revision <= self.changes_until) {
+        while let Some(id) = changes.peek()?.filter(|id| id.revision <= self.changes_until) {
             if *budget == 0 {
-                self.next = Some(id);
+                paused_at = Some(id);
                 break;
             }
-            let change = changes.next().expect("invariant: it was peeked");
+            let change = changes.try_next()?.expect("invariant: it was peeked");
             *budget = budget.saturating_sub(CHANGE_BYTES + change.value.len());
             if let Some(id) = change.previous.filter(|id| id.revision <= self.versions_until) {
                 history.load_slot(id);
@@ -47,26 +49,29 @@ impl ReplacedVersions {
             }
             if versions.len() == BATCH {
                 for id in versions.drain(..) {
-                    self.add(history, id);
+                    self.add(history, id)?;
                 }
             }
         }
         for id in versions {
-            self.add(history, id);
+            self.add(history, id)?;
         }
-        self.next.is_none()
+        self.next = paused_at;
+        Ok(paused_at.is_none())
     }
 
-    fn add(&mut self, history: &History, id: ChangeId) {
-        let (number, index) = insist(history.locate(id));
+    fn add(&mut self, history: &History, id: ChangeId) -> Checked<()> {
+        let (number, index) = history.locate(id)?;
         let found = history.get(number).map(|(records, ..)| records);
-        let found = found.filter(|it| index < it.len() && insist(it.id(index)) == id);
-        let records =
-            found.expect("invariant: a version is kept until a compaction reaches its successor");
+        let records = match found {
+            Some(records) if index < records.len() && records.id(index)? == id => records,
+            _ => panic!("invariant: a version is kept until a compaction reaches its successor"),
+        };
         self.segments.resize_with(self.segments.len().max(number + 1), Vec::new);
         let bits = &mut self.segments[number];
         bits.resize(records.len().div_ceil(64), 0);
         bits[index / 64] |= 1 << (index % 64);
+        Ok(())
     }
 
     /// Skips the next of `changes` only if its version was replaced later, and then returns true. Call [`HistoryCursor::peek`]

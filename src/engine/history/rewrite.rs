@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::HistoryPart;
 use super::segment::{SPAN_MAX, Slots};
-use crate::blob::Checked;
+use crate::damage::Checked;
 use crate::sizes::EngineSizes;
 
 pub(crate) struct Rewrite {

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use crate::blob::{Blob, Checked};
+use crate::blob::Blob;
 use crate::change::ChangeId;
-use crate::damage::Damage;
+use crate::damage::{Checked, Damage};
 use crate::map::load_ahead;
 use crate::numbers::{ByteReader, put_numbers, put_varint};
 

@@ -2,6 +2,7 @@
 
 use super::Index;
 use crate::change::ChangeId;
+use crate::damage::{Checked, of_heap};
 use crate::run::{KeyBounds, Run, WeightSum};
 
 /// The progress of a resumable count of keys. All its steps must read the same snapshot.
@@ -23,51 +24,51 @@ impl Index {
         to: Option<&[u8]>,
         until: ChangeId,
         budget: &mut usize,
-    ) -> Option<u64> {
+    ) -> Checked<Option<u64>> {
         if to.is_some_and(|to| to <= from) {
-            return Some(0);
+            return Ok(Some(0));
         }
         let from = if from.is_empty() { None } else { Some(from) };
         let bounds = KeyBounds { from, to };
         let mut sum = WeightSum { until, budget, done: count.done, sum: count.sum };
         for (number, run) in self.runs.iter().enumerate().skip(count.runs) {
-            if !sum.add_run(run, bounds) {
+            if !sum.add_run(run, bounds)? {
                 let is_complete = sum.done > run.footer.root;
                 *count = if is_complete {
                     CountProgress { runs: number + 1, done: 0, sum: sum.sum }
                 } else {
                     CountProgress { runs: number, done: sum.done, sum: sum.sum }
                 };
-                return None;
+                return Ok(None);
             }
             sum.done = 0;
         }
-        sum.add_leaf(&self.pending(), bounds);
-        Some(sum.sum.try_into().expect("invariant: a key is deleted only while it is live"))
+        of_heap(sum.add_leaf(&self.pending(), bounds));
+        Ok(Some(sum.sum.try_into().expect("invariant: a key is deleted only while it is live")))
     }
 
     /// The number of keys in `from..to` that exist after the newest change. A `to` of `None` means no upper bound.
-    pub(crate) fn count(&self, from: &[u8], to: Option<&[u8]>) -> u64 {
+    pub(crate) fn count(&self, from: &[u8], to: Option<&[u8]>) -> Checked<u64> {
         let mut budget = usize::MAX;
         let count =
-            self.count_some(&mut CountProgress::default(), from, to, ChangeId::MAX, &mut budget);
-        count.expect("invariant: the budget is unbounded")
+            self.count_some(&mut CountProgress::default(), from, to, ChangeId::MAX, &mut budget)?;
+        Ok(count.expect("invariant: the budget is unbounded"))
     }
 
     /// The last key `k` of `run` for which `from..k` has no live key in the whole index. `None` if `run` has no such key.
-    pub(super) fn last_dead<'a>(&self, run: &'a Run, from: &[u8]) -> Option<&'a [u8]> {
+    pub(super) fn last_dead<'a>(&self, run: &'a Run, from: &[u8]) -> Checked<Option<&'a [u8]>> {
         let last = run.last_where(|node| {
             let mut low = 0;
             let mut high = node.len();
             while low < high {
                 let middle = (low + high) / 2;
-                match self.count(from, Some(node.entry(middle).key)) {
+                match self.count(from, Some(node.entry(middle)?.key))? {
                     0 => low = middle + 1,
                     _ => high = middle,
                 }
             }
-            low
-        });
-        last.map(|entry| entry.key)
+            Ok(low)
+        })?;
+        Ok(last.map(|entry| entry.key))
     }
 }

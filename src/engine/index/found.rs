@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::change::ChangeId;
+use crate::damage::Checked;
 use crate::run::filter::KeyHash;
 use crate::run::{IndexEntry, Residence, Run, descend, newest_entries};
 
@@ -64,8 +65,8 @@ impl CachedLookUps {
         lineage: &Arc<()>,
         keys: impl Iterator<Item = &'a [u8]>,
         from: Residence,
-    ) -> Self {
-        let descents = descend(runs, keys, from);
+    ) -> Checked<Self> {
+        let descents = descend(runs, keys, from)?;
         let mut bytes = Vec::with_capacity(descents.iter().map(|it| it.key.len() + 16).sum());
         let mut keys = Vec::with_capacity(descents.len());
         newest_entries(&descents, from, |key, entry| {
@@ -75,13 +76,13 @@ impl CachedLookUps {
             bytes.extend_from_slice(entry.map_or(&[], |entry| entry.payload));
             let entry = entry.map(|it| (it.id, it.is_live, it.was_live));
             keys.push(Key { key, end: bytes.len(), entry });
-        });
-        Self {
+        })?;
+        Ok(Self {
             lineage: Arc::clone(lineage),
             since: runs.last().map_or(0, |run| run.footer.newest),
             hashes: descents.iter().map(|it| it.hash).collect(),
             keys,
             bytes,
-        }
+        })
     }
 }

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use super::Index;
 use crate::change::ChangeId;
+use crate::damage::Checked;
 use crate::run::{IndexEntry, Run, RunCursor};
 
 /// After this many deleted keys in a row, `next_live` skips further ones by binary search, which is then faster than iterating.
@@ -16,7 +17,7 @@ pub enum Direction {
 }
 
 /// Iterates over the keys of all index runs in order, each with its newest entry as of the change `until`. Keys that were deleted
-/// or not yet created then are yielded too, so that the work of each `next` is bounded.
+/// or not yet created then are yielded too, so that the work of each `try_next` is bounded.
 pub struct KeyCursor<'a> {
     index: &'a Index,
     until: ChangeId,
@@ -39,28 +40,29 @@ impl<'a> KeyCursor<'a> {
         Self { index, until, direction, cursors, order, last_run: None }
     }
 
-    pub(crate) fn from(index: &'a Index, from: &[u8], until: ChangeId) -> Self {
+    pub(crate) fn from(index: &'a Index, from: &[u8], until: ChangeId) -> Checked<Self> {
         let mut keys = Self::new(index, until, Direction::Ascending);
-        keys.seek(from);
-        keys
+        keys.seek(from)?;
+        Ok(keys)
     }
 
     /// Iterates over the keys below `end` in descending order, or over all keys if `end` is `None`.
-    pub(crate) fn before(index: &'a Index, end: Option<&[u8]>, until: ChangeId) -> Self {
+    pub(crate) fn before(index: &'a Index, end: Option<&[u8]>, until: ChangeId) -> Checked<Self> {
         let mut keys = Self::new(index, until, Direction::Descending);
         for number in 0..keys.cursors.len() {
-            keys.cursors[number].seek_before(end);
+            keys.cursors[number].seek_before(end)?;
             keys.enqueue(number);
         }
-        keys
+        Ok(keys)
     }
 
-    fn seek(&mut self, from: &[u8]) {
+    fn seek(&mut self, from: &[u8]) -> Checked<()> {
         self.order.clear();
         for number in 0..self.cursors.len() {
-            self.cursors[number].seek(from, ChangeId::MAX);
+            self.cursors[number].seek(from, ChangeId::MAX)?;
             self.enqueue(number);
         }
+        Ok(())
     }
 
     /// Inserts the cursor of index run `number` into `order`, sorted by its key. For equal keys, the newer run is read first.
@@ -83,42 +85,40 @@ impl<'a> KeyCursor<'a> {
         }
     }
 
-    /// The key that the next call of `next` yields. `None` after the last key.
+    /// The key that the next call of `try_next` yields. `None` after the last key.
     #[inline]
     pub fn peek(&self) -> Option<&'a [u8]> {
         self.order.last().map(|(key, _)| *key)
     }
 
     /// The next key before `end` that exists now. Long stretches of deleted keys are skipped by a binary search.
-    pub fn next_live(&mut self, end: Option<&[u8]>) -> Option<IndexEntry<'a>> {
+    pub fn next_live(&mut self, end: Option<&[u8]>) -> Checked<Option<IndexEntry<'a>>> {
         assert!(
             self.until == ChangeId::MAX && self.direction == Direction::Ascending,
             "invariant: only an ascending walk of the newest keys skips deleted ones"
         );
         let mut dead = 0;
         while self.peek().is_some_and(|key| end.is_none_or(|end| key < end)) {
-            let (key, entry) = self.next()?;
+            let Some((key, entry)) = self.try_next()? else { break };
             if let Some(live) = entry.filter(|entry| entry.is_live) {
-                return Some(live);
+                return Ok(Some(live));
             }
             dead += 1;
             if dead % DEAD_BEFORE_COUNT == 0
-                && let Some(last) = self.last_run.and_then(|run| self.index.last_dead(run, key))
+                && let Some(run) = self.last_run
+                && let Some(last) = self.index.last_dead(run, key)?
                 && last > key
             {
-                self.seek(last);
+                self.seek(last)?;
             }
         }
-        None
+        Ok(None)
     }
-}
 
-impl<'a> Iterator for KeyCursor<'a> {
-    type Item = (&'a [u8], Option<IndexEntry<'a>>);
-
+    /// The next key, with its newest entry up to `until` if it has one. `None` after the last key.
     #[inline]
-    fn next(&mut self) -> Option<Self::Item> {
-        let (key, mut number) = self.order.pop()?;
+    pub fn try_next(&mut self) -> Checked<Option<(&'a [u8], Option<IndexEntry<'a>>)>> {
+        let Some((key, mut number)) = self.order.pop() else { return Ok(None) };
         self.last_run = self.cursors[number].run;
         let mut visible = None;
         loop {
@@ -126,7 +126,7 @@ impl<'a> Iterator for KeyCursor<'a> {
             let mut is_at_key = true;
             if visible.is_none() {
                 if cursor.entry.is_some_and(|entry| entry.id > self.until) {
-                    cursor.advance(key, self.until);
+                    cursor.advance(key, self.until)?;
                     is_at_key = cursor.entry.is_some_and(|entry| entry.key == key);
                 }
                 if is_at_key {
@@ -134,13 +134,13 @@ impl<'a> Iterator for KeyCursor<'a> {
                 }
             }
             match self.direction {
-                Direction::Ascending if is_at_key => cursor.skip(key),
+                Direction::Ascending if is_at_key => cursor.skip(key)?,
                 Direction::Ascending => {}
-                Direction::Descending => cursor.seek_before(Some(key)),
+                Direction::Descending => cursor.seek_before(Some(key))?,
             }
             let same = self.order.pop_if(|(other, _)| *other == key);
             self.enqueue(number);
-            let Some((_, next)) = same else { return Some((key, visible)) };
+            let Some((_, next)) = same else { return Ok(Some((key, visible))) };
             number = next;
         }
     }
@@ -153,21 +153,18 @@ pub struct TableCursor<'a> {
 }
 
 impl<'a> TableCursor<'a> {
-    pub(crate) fn new(index: &'a Index, from: &[u8], end: Option<Vec<u8>>) -> Self {
-        Self { keys: KeyCursor::from(index, from, ChangeId::MAX), end }
+    pub(crate) fn new(index: &'a Index, from: &[u8], end: Option<Vec<u8>>) -> Checked<Self> {
+        Ok(Self { keys: KeyCursor::from(index, from, ChangeId::MAX)?, end })
     }
 
     /// Continues with the first record at or after `key`.
-    pub fn seek(&mut self, key: &[u8]) {
-        self.keys.seek(key);
+    pub fn seek(&mut self, key: &[u8]) -> Checked<()> {
+        self.keys.seek(key)
     }
-}
 
-impl<'a> Iterator for TableCursor<'a> {
-    type Item = (&'a [u8], &'a [u8]);
-
+    /// The next record's key and value. `None` after the last record.
     #[inline]
-    fn next(&mut self) -> Option<Self::Item> {
-        self.keys.next_live(self.end.as_deref()).map(|entry| (entry.key, entry.payload))
+    pub fn try_next(&mut self) -> Checked<Option<(&'a [u8], &'a [u8])>> {
+        Ok(self.keys.next_live(self.end.as_deref())?.map(|entry| (entry.key, entry.payload)))
     }
 }

@@ -15,6 +15,7 @@ pub use self::found::CachedLookUps;
 pub use self::keys::{Direction, KeyCursor, TableCursor};
 pub(crate) use self::writer::{MemoryMerges, tier};
 use crate::change::ChangeId;
+use crate::damage::{Checked, of_heap};
 use crate::run::filter::KeyHash;
 use crate::run::{IndexEntry, Residence, Run, RunNode};
 
@@ -40,7 +41,7 @@ impl Index {
         &self,
         keys: impl Iterator<Item = &'a [u8]>,
         from: Residence,
-    ) -> CachedLookUps {
+    ) -> Checked<CachedLookUps> {
         CachedLookUps::new(&self.runs, &self.lineage, keys, from)
     }
 
@@ -87,31 +88,42 @@ impl Index {
     /// The number of entries in the write buffer that sort before `(key, id)`.
     #[inline]
     pub(crate) fn position_of(&self, key: &[u8], id: ChangeId) -> usize {
-        self.pending().before(key, id)
+        of_heap(self.pending().before(key, id))
     }
 
     /// Returns (the newest entry of `key` at or before the change `until`, if any; the key's position in the write buffer).
     #[inline]
-    pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> (Option<IndexEntry<'_>>, usize) {
+    pub(crate) fn find(
+        &self,
+        key: &[u8],
+        until: ChangeId,
+    ) -> Checked<(Option<IndexEntry<'_>>, usize)> {
         let position = self.position_of(key, until);
-        let entry = match self.pending().get(position) {
+        let entry = match of_heap(self.pending().get(position)) {
             Some(entry) if entry.key == key => Some(entry),
-            _ => self.find_in_runs(key, until),
+            _ => self.find_in_runs(key, until)?,
         };
-        (entry, position)
+        Ok((entry, position))
     }
 
     /// The newest entry of `key` in the runs, at or before the change `until`. A cached look-up spares the search of older runs.
     #[inline]
-    fn find_in_runs(&self, key: &[u8], until: ChangeId) -> Option<IndexEntry<'_>> {
+    fn find_in_runs(&self, key: &[u8], until: ChangeId) -> Checked<Option<IndexEntry<'_>>> {
         let hash = KeyHash::of(key);
         let cached = match &self.found {
             Some(found) if until == ChangeId::MAX => found.get(key, hash).unwrap_or_default(),
             _ => CachedEntry::default(),
         };
         let runs = self.runs.iter().rev().take_while(|run| run.footer.newest >= cached.since);
-        let mut runs = runs.filter(|run| run.footer.oldest <= until.revision && run.may_have(hash));
-        runs.find_map(|run| run.find(key, until)).or(cached.entry)
+        for run in runs {
+            if run.footer.oldest <= until.revision
+                && run.may_have(hash)?
+                && let Some(entry) = run.find(key, until)?
+            {
+                return Ok(Some(entry));
+            }
+        }
+        Ok(cached.entry)
     }
 
     /// Prefetches the Bloom filter blocks of `key` in all runs into the CPU's cache.

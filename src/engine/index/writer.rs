@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::Index;
 use crate::blob::Blob;
 use crate::change::ChangeId;
-use crate::damage::insist;
+use crate::damage::of_heap;
 use crate::run::{IndexEntry, Merge, Run};
 use crate::sizes::EngineSizes;
 
@@ -88,7 +88,7 @@ impl Index {
         }
         let budget = (self.cells.len() * PACE).max(sizes.merge_step_bytes);
         merges.merges.retain_mut(|(merge, out)| {
-            let is_complete = insist(merge.step(budget, out));
+            let is_complete = of_heap(merge.step(budget, out));
             if is_complete {
                 self.replace(&merge.inputs, in_memory(std::mem::take(out)));
             }
@@ -103,7 +103,7 @@ impl Index {
         let bytes: u64 = self.runs[first..].iter().map(|run| run.blob.size()).sum();
         let now = if bytes <= sizes.merge_at_once_bytes { first } else { self.runs.len() };
         let run =
-            in_memory(insist(Merge::at_once(&self.runs[now..], self.pending(), compacted_before)));
+            in_memory(of_heap(Merge::at_once(&self.runs[now..], self.pending(), compacted_before)));
         self.runs.truncate(now);
         if !run.is_empty() {
             self.runs.push(Arc::new(run));
@@ -139,5 +139,5 @@ fn in_memory(mut body: Vec<u8>) -> Run {
     if body.capacity() > 2 * body.len() {
         body.shrink_to_fit();
     }
-    insist(Run::open(Blob::in_memory(body)))
+    of_heap(Run::open(Blob::in_memory(body)))
 }

@@ -2,6 +2,7 @@
 
 use super::{IndexEntry, Run, RunNode};
 use crate::change::ChangeId;
+use crate::damage::Checked;
 
 /// The cursor steps over at most this many entries of one key. For more, a seek from the root is cheaper.
 const STEPS_BEFORE_SEEK: usize = 8;
@@ -30,87 +31,93 @@ impl<'a> RunCursor<'a> {
 
     /// Moves to the first entry that is not before `(key, id)`.
     #[inline]
-    pub(crate) fn seek(&mut self, key: &[u8], id: ChangeId) {
+    pub(crate) fn seek(&mut self, key: &[u8], id: ChangeId) -> Checked<()> {
         if let Some(run) = self.run {
-            let (leaf, next) = run.node(run.leaf_of(key, id));
+            let (leaf, next) = run.node(run.leaf_of(key, id)?)?;
             self.leaf = leaf;
             self.next = next;
         }
-        self.index = self.leaf.before(key, id);
-        self.load();
+        self.index = self.leaf.before(key, id)?;
+        self.load()
     }
 
     /// Moves to the newest index entry of the greatest key below `key`. If `key` is `None`, of the run's greatest key.
-    pub(crate) fn seek_before(&mut self, key: Option<&[u8]>) {
+    pub(crate) fn seek_before(&mut self, key: Option<&[u8]>) -> Checked<()> {
         let before =
-            |node: &RunNode<'_>| key.map_or(node.len(), |it| node.before(it, ChangeId::MAX));
+            |node: &RunNode<'_>| key.map_or(Ok(node.len()), |it| node.before(it, ChangeId::MAX));
         self.entry = match self.run {
-            Some(run) => run.last_where(before),
-            None => before(&self.leaf).checked_sub(1).map(|index| self.leaf.entry(index)),
+            Some(run) => run.last_where(before)?,
+            None => before(&self.leaf)?
+                .checked_sub(1)
+                .map(|index| self.leaf.entry(index))
+                .transpose()?,
         };
         if let Some(last) = self.entry {
-            self.seek(last.key, ChangeId::MAX);
+            self.seek(last.key, ChangeId::MAX)?;
         }
+        Ok(())
     }
 
     #[inline(always)]
-    pub(crate) fn step(&mut self) {
+    pub(crate) fn step(&mut self) -> Checked<()> {
         self.index += 1;
-        self.load();
+        self.load()
     }
 
     #[inline(always)]
-    fn load(&mut self) {
+    fn load(&mut self) -> Checked<()> {
         if self.index >= self.leaf.len() {
-            self.next_leaf();
+            self.next_leaf()?;
         }
-        self.entry = self.leaf.get(self.index);
+        self.entry = self.leaf.get(self.index)?;
+        Ok(())
     }
 
-    fn next_leaf(&mut self) {
-        let Some(run) = self.run else { return };
+    fn next_leaf(&mut self) -> Checked<()> {
+        let Some(run) = self.run else { return Ok(()) };
         while self.next < run.end() {
-            let (node, next) = run.node(self.next);
+            let (node, next) = run.node(self.next)?;
             self.next = next;
             if !node.is_branch() {
                 self.leaf = node;
                 self.index = 0;
-                return;
+                break;
             }
         }
+        Ok(())
     }
 
     /// Skips the entries of `key` that are newer than the change `id`. The cursor must be at an entry of `key`.
     #[inline]
-    pub(crate) fn advance(&mut self, key: &[u8], id: ChangeId) {
+    pub(crate) fn advance(&mut self, key: &[u8], id: ChangeId) -> Checked<()> {
         for _ in 0..STEPS_BEFORE_SEEK {
             if !self.entry.is_some_and(|entry| entry.id > id && entry.key == key) {
-                return;
+                return Ok(());
             }
-            self.step();
+            self.step()?;
         }
-        self.seek(key, id);
+        self.seek(key, id)
     }
 
     /// Moves from an entry of `key` to the next key.
     #[inline]
-    pub(crate) fn skip(&mut self, key: &[u8]) {
+    pub(crate) fn skip(&mut self, key: &[u8]) -> Checked<()> {
         for _ in 0..STEPS_BEFORE_SEEK {
-            self.step();
+            self.step()?;
             if self.entry.is_none_or(|entry| entry.key != key) {
-                return;
+                return Ok(());
             }
         }
-        self.seek(&[key, &[0]].concat(), ChangeId::MAX);
+        self.seek(&[key, &[0]].concat(), ChangeId::MAX)
     }
 }
 
 impl Run {
     /// This run's newest entry of `key` at or before the change `until`. `None` if the run has no such entry.
     #[inline]
-    pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> Option<IndexEntry<'_>> {
+    pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> Checked<Option<IndexEntry<'_>>> {
         let mut cursor = RunCursor::new(self);
-        cursor.seek(key, until);
-        cursor.entry.filter(|entry| entry.key == key)
+        cursor.seek(key, until)?;
+        Ok(cursor.entry.filter(|entry| entry.key == key))
     }
 }

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use super::build::RunBuilder;
 use super::{IndexEntry, Run, RunNode, filter, total_bytes, total_entries};
-use crate::blob::{Blob, Checked};
+use crate::blob::Blob;
 use crate::change::ChangeId;
+use crate::damage::Checked;
 
 pub(crate) struct Merge {
     /// The runs to merge, the oldest first.

@@ -18,9 +18,9 @@ pub(crate) use self::node::RunNode;
 pub use self::prefetch::Residence;
 pub(crate) use self::prefetch::{descend, newest_entries};
 pub(crate) use self::sum::{KeyBounds, WeightSum};
-use crate::blob::{Blob, Checked};
+use crate::blob::Blob;
 use crate::change::ChangeId;
-use crate::damage::insist;
+use crate::damage::Checked;
 use crate::numbers::{ByteReader, put_numbers};
 
 const FOOTER_BYTES: usize = 10 * 8;
@@ -89,10 +89,10 @@ impl Child {
     const EMPTY: Self = Self { offset: 0, through: 0, oldest: u64::MAX, newest: 0 };
 
     #[inline]
-    fn of(branch: &RunNode<'_>, index: usize) -> Self {
-        let numbers = ByteReader(branch.entry(index).payload).numbers();
-        let [offset, through, oldest, newest] = numbers.unwrap_or_else(|| branch.damaged());
-        Self { offset, through: through.cast_signed(), oldest, newest }
+    fn of(branch: &RunNode<'_>, index: usize) -> Checked<Self> {
+        let numbers = ByteReader(branch.entry(index)?.payload).numbers();
+        let [offset, through, oldest, newest] = numbers.ok_or_else(|| branch.damage())?;
+        Ok(Self { offset, through: through.cast_signed(), oldest, newest })
     }
 }
 
@@ -147,19 +147,20 @@ impl Run {
     }
 
     #[inline]
-    fn node(&self, offset: usize) -> (RunNode<'_>, usize) {
-        insist(self.try_node(offset, Blob::get))
+    fn node(&self, offset: usize) -> Checked<(RunNode<'_>, usize)> {
+        self.try_node(offset, Blob::get)
     }
 
     /// The byte offset of the B-tree leaf in which the entry `(key, id)` belongs. The leaf itself is not read.
     #[inline]
-    fn leaf_of(&self, key: &[u8], id: ChangeId) -> usize {
-        (0..self.footer.height).fold(self.footer.root as usize, |offset, _| {
-            let (branch, _) = self.node(offset);
-            let child = Child::of(&branch, branch.covering(key, id)).offset as usize;
-            self.load_slots(child);
-            child
-        })
+    fn leaf_of(&self, key: &[u8], id: ChangeId) -> Checked<usize> {
+        let mut offset = self.footer.root as usize;
+        for _ in 0..self.footer.height {
+            let (branch, _) = self.node(offset)?;
+            offset = Child::of(&branch, branch.covering(key, id)?)?.offset as usize;
+            self.load_slots(offset);
+        }
+        Ok(offset)
     }
 
     /// The byte offset in this run of the Bloom filter block for the key with `hash`.
@@ -171,31 +172,36 @@ impl Run {
 
     /// Tests a key's hash against the run's filter. If false, the run certainly has no entry of that key.
     #[inline]
-    pub(crate) fn may_have(&self, hash: KeyHash) -> bool {
+    pub(crate) fn may_have(&self, hash: KeyHash) -> Checked<bool> {
         let block = self.filter_block(hash);
-        self.footer.filter_bytes == 0
-            || hash.is_in(insist(self.blob.get(block..block + filter::BLOCK_BYTES)))
+        Ok(self.footer.filter_bytes == 0
+            || hash.is_in(self.blob.get(block..block + filter::BLOCK_BYTES)?))
     }
 
     /// The run's last entry before a search bound. `count` returns how many of a B-tree node's cells are before that bound.
     pub(crate) fn last_where(
         &self,
-        mut count: impl FnMut(&RunNode<'_>) -> usize,
-    ) -> Option<IndexEntry<'_>> {
+        mut count: impl FnMut(&RunNode<'_>) -> Checked<usize>,
+    ) -> Checked<Option<IndexEntry<'_>>> {
         self.last_below(self.footer.root as usize, &mut count)
     }
 
     fn last_below(
         &self,
         offset: usize,
-        count: &mut impl FnMut(&RunNode<'_>) -> usize,
-    ) -> Option<IndexEntry<'_>> {
-        let (node, _) = self.node(offset);
-        let mut accepted = (0..count(&node)).rev();
+        count: &mut impl FnMut(&RunNode<'_>) -> Checked<usize>,
+    ) -> Checked<Option<IndexEntry<'_>>> {
+        let (node, _) = self.node(offset)?;
+        let mut accepted = (0..count(&node)?).rev();
         if !node.is_branch() {
-            return accepted.next().map(|index| node.entry(index));
+            return accepted.next().map(|index| node.entry(index)).transpose();
         }
         // Try the children from right to left: a child's separator key may be below the search bound, but none of its entries.
-        accepted.find_map(|index| self.last_below(Child::of(&node, index).offset as usize, count))
+        for index in accepted {
+            if let Some(entry) = self.last_below(Child::of(&node, index)?.offset as usize, count)? {
+                return Ok(Some(entry));
+            }
+        }
+        Ok(None)
     }
 }

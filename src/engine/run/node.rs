@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use crate::blob::Blob;
 use crate::change::ChangeId;
+use crate::damage::{Checked, Damage};
 use crate::map::load_ahead;
 use crate::numbers::{ByteReader, put_varint};
 
@@ -128,42 +129,46 @@ impl<'a> RunNode<'a> {
     }
 
     #[inline(always)]
-    pub(crate) fn entry(&self, index: usize) -> IndexEntry<'a> {
-        self.try_cell(index).unwrap_or_else(|| self.damaged()).0
+    pub(crate) fn entry(&self, index: usize) -> Checked<IndexEntry<'a>> {
+        match self.try_cell(index) {
+            Some((entry, _)) => Ok(entry),
+            None => Err(self.damage()),
+        }
     }
 
     /// The node's entry `index`. `None` after its last entry.
     #[inline(always)]
-    pub(crate) fn get(&self, index: usize) -> Option<IndexEntry<'a>> {
-        if index < self.len() { Some(self.entry(index)) } else { None }
+    pub(crate) fn get(&self, index: usize) -> Checked<Option<IndexEntry<'a>>> {
+        if index < self.len() { self.entry(index).map(Some) } else { Ok(None) }
     }
 
-    /// Aborts with a damage report for an undecodable entry. This can happen even after the page's checksum was verified, since
-    /// the kernel may evict the page and read it from the disk again.
+    /// The error for an undecodable entry. This can happen even after the page's checksum was verified, since the kernel may
+    /// evict the page and read it from the disk again.
     #[cold]
-    pub(super) fn damaged(&self) -> ! {
+    #[inline(never)]
+    pub(super) fn damage(&self) -> Box<Damage> {
         let blob = self.blob.expect("invariant: a node in the heap is valid");
         let offset = self.slots.as_ptr().addr() - HEADER_BYTES - blob.all().as_ptr().addr();
-        blob.damage(offset, "an invalid cell").abort()
+        blob.damage(offset, "an invalid cell")
     }
 
     /// 1 if entry `index` creates a key, -1 if it deletes one, else 0. Reads only the entry's first byte.
     #[inline]
-    pub(super) fn weight(&self, index: usize) -> i64 {
-        let tag = u64::from(*self.cells.get(self.offset(index)).unwrap_or_else(|| self.damaged()));
-        i64::from(tag & IS_LIVE != 0) - i64::from(tag & WAS_LIVE != 0)
+    pub(super) fn weight(&self, index: usize) -> Checked<i64> {
+        let tag = u64::from(*self.cells.get(self.offset(index)).ok_or_else(|| self.damage())?);
+        Ok(i64::from(tag & IS_LIVE != 0) - i64::from(tag & WAS_LIVE != 0))
     }
 
     /// The number of the node's entries that sort before `(key, id)`.
     #[inline]
-    pub(crate) fn before(&self, key: &[u8], id: ChangeId) -> usize {
+    pub(crate) fn before(&self, key: &[u8], id: ChangeId) -> Checked<usize> {
         self.search(key, id, Ordering::is_lt)
     }
 
     /// The position of the child of this branch node in which a search for `(key, id)` continues.
     #[inline]
-    pub(super) fn covering(&self, key: &[u8], id: ChangeId) -> usize {
-        self.search(key, id, Ordering::is_le).saturating_sub(1)
+    pub(super) fn covering(&self, key: &[u8], id: ChangeId) -> Checked<usize> {
+        Ok(self.search(key, id, Ordering::is_le)?.saturating_sub(1))
     }
 
     /// Prefetches the cells at which a search for `key` probably ends. Reads only the slot array, to avoid cache misses.
@@ -187,30 +192,35 @@ impl<'a> RunNode<'a> {
     }
 
     #[inline(always)]
-    fn search(&self, key: &[u8], id: ChangeId, is_before: impl Fn(Ordering) -> bool) -> usize {
+    fn search(
+        &self,
+        key: &[u8],
+        id: ChangeId,
+        is_before: impl Fn(Ordering) -> bool,
+    ) -> Checked<usize> {
         let prefix = usize::from(self.prefix);
         let Range { start: mut low, end: mut high } = self.with_head_of(key);
         while low < high {
             let middle = (low + high) / 2;
-            if is_before(self.entry(middle).order(key, id)) {
+            if is_before(self.entry(middle)?.order(key, id)) {
                 low = middle + 1;
             } else {
                 high = middle;
             }
         }
         if prefix == 0 {
-            return low;
+            return Ok(low);
         }
         // The binary search skipped the prefix that all keys of the node share, so compare it with `key` now. Read the prefix
         // from an entry next to the search result, which is probably in the CPU's cache.
         let near = if self.is_branch() { low.saturating_sub(1) } else { low };
         let near = near.min(self.len() - 1);
-        let common = self.entry(near).key.get(..prefix).unwrap_or_else(|| self.damaged());
-        match key[..key.len().min(prefix)].cmp(common) {
+        let common = self.entry(near)?.key.get(..prefix).ok_or_else(|| self.damage())?;
+        Ok(match key[..key.len().min(prefix)].cmp(common) {
             Ordering::Less => 0,
             Ordering::Equal => low,
             Ordering::Greater => self.len(),
-        }
+        })
     }
 }
 
@@ -294,7 +304,6 @@ mod tests {
     use super::*;
 
     #[test]
-    #[should_panic(expected = "damaged at offset 3: an invalid cell; ")]
     fn a_cell_that_changes_after_its_checksum_was_verified_is_damage() {
         let mut builder = NodeBuilder::default();
         let mut bytes = vec![0; 3];
@@ -307,6 +316,7 @@ mod tests {
         // The length of the key.
         bytes[3 + HEADER_BYTES + SLOT_BYTES + 1] ^= 64;
         let blob = Blob::in_memory(bytes);
-        RunNode::parse(Some(&blob), &blob.all()[3..]).unwrap().entry(0);
+        let damage = RunNode::parse(Some(&blob), &blob.all()[3..]).unwrap().entry(0).unwrap_err();
+        assert_eq!(damage.to_string(), "memory: damaged at offset 3: an invalid cell");
     }
 }

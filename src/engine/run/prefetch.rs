@@ -14,6 +14,7 @@ use super::node::BRANCH_BYTES;
 use super::{Child, IndexEntry, Run, RunNode};
 use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
+use crate::damage::Checked;
 use crate::map::{DirectRead, load_ahead};
 
 /// Bloom filters of runs below this size are not prefetched: they are in the CPU's cache anyway.
@@ -56,18 +57,19 @@ pub(crate) struct Descent<'r, 'k> {
 
 impl<'r> Descent<'r, '_> {
     #[inline]
-    fn load_cells(&self) {
+    fn load_cells(&self) -> Checked<()> {
         if let Some(run) = self.runs.last() {
-            let (node, _) = run.node(self.offset);
+            let (node, _) = run.node(self.offset)?;
             node.load_near(self.key);
         }
+        Ok(())
     }
 
     #[inline]
-    fn step(&mut self, from: Residence) {
+    fn step(&mut self, from: Residence) -> Checked<()> {
         let run = self.runs.last().expect("invariant: a way with a height is in a run");
-        let (branch, _) = run.node(self.offset);
-        let offset = Child::of(&branch, branch.covering(self.key, ChangeId::MAX)).offset as usize;
+        let (branch, _) = run.node(self.offset)?;
+        let offset = Child::of(&branch, branch.covering(self.key, ChangeId::MAX)?)?.offset as usize;
         self.offset = offset;
         self.height -= 1;
         match from {
@@ -79,6 +81,7 @@ impl<'r> Descent<'r, '_> {
             }
             _ => run.load_slots(offset),
         }
+        Ok(())
     }
 
     /// Prepares an `O_DIRECT` read of the key's index leaf. `None` if the leaf is in the page cache. Also `None` for one in
@@ -109,22 +112,31 @@ impl<'r> Descent<'r, '_> {
 
     /// The looked-up key's newest index entry, if it has one. `copy` has the pages of its leaf, if `O_DIRECT` has read them.
     #[inline]
-    fn entry<'c>(&self, copy: Option<&'c [u8]>) -> Option<IndexEntry<'c>>
+    fn entry<'c>(&self, copy: Option<&'c [u8]>) -> Checked<Option<IndexEntry<'c>>>
     where
         'r: 'c,
     {
-        let run = self.runs.last()?;
-        let leaf = copy.and_then(|it| self.leaf_in(it)).unwrap_or_else(|| run.node(self.offset).0);
-        let index = leaf.before(self.key, ChangeId::MAX);
-        let runs = match leaf.get(index) {
-            Some(entry) if entry.key == self.key => return Some(entry),
+        let Some(run) = self.runs.last() else { return Ok(None) };
+        let leaf = match copy.and_then(|it| self.leaf_in(it)) {
+            Some(leaf) => leaf,
+            None => run.node(self.offset)?.0,
+        };
+        let index = leaf.before(self.key, ChangeId::MAX)?;
+        let runs = match leaf.get(index)? {
+            Some(entry) if entry.key == self.key => return Ok(Some(entry)),
             // The Bloom filter gave a false positive: only older runs can have the key.
             Some(_) => &self.runs[..self.runs.len() - 1],
             // The key may begin the next leaf of this run.
             None => self.runs,
         };
-        let mut runs = runs.iter().rev().filter(|run| run.may_have(self.hash));
-        runs.find_map(|run| run.find(self.key, ChangeId::MAX))
+        for run in runs.iter().rev() {
+            if run.may_have(self.hash)?
+                && let Some(entry) = run.find(self.key, ChangeId::MAX)?
+            {
+                return Ok(Some(entry));
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -133,7 +145,7 @@ pub(crate) fn descend<'r, 'k>(
     runs: &'r [Arc<Run>],
     keys: impl Iterator<Item = &'k [u8]>,
     from: Residence,
-) -> Vec<Descent<'r, 'k>> {
+) -> Checked<Vec<Descent<'r, 'k>>> {
     let begin = |key| Descent { key, hash: KeyHash::of(key), runs: &[], offset: 0, height: 0 };
     let mut descents = Vec::with_capacity(32);
     descents.extend(keys.map(begin));
@@ -145,30 +157,29 @@ pub(crate) fn descend<'r, 'k>(
                 run.load_filter(descent.hash);
             }
         }
-        open.retain_mut(|it| {
-            let may_have = run.may_have(it.hash);
-            if may_have {
-                it.runs = &runs[..=number];
-                it.offset = run.footer.root as usize;
-                it.height = run.footer.height;
+        for descent in &mut open {
+            if run.may_have(descent.hash)? {
+                descent.runs = &runs[..=number];
+                descent.offset = run.footer.root as usize;
+                descent.height = run.footer.height;
             }
-            !may_have
-        });
+        }
+        open.retain(|it| it.runs.is_empty());
     }
     while descents.iter().any(|it| it.height > 0) {
         for descent in descents.iter().filter(|it| it.height > 0) {
-            descent.load_cells();
+            descent.load_cells()?;
         }
         for descent in descents.iter_mut().filter(|it| it.height > 0) {
-            descent.step(from);
+            descent.step(from)?;
         }
     }
     if from == Residence::Memory {
         for descent in &descents {
-            descent.load_cells();
+            descent.load_cells()?;
         }
     }
-    descents
+    Ok(descents)
 }
 
 /// Finishes a batch of look-ups: calls `take` with each key and its newest index entry, if it has one.
@@ -177,19 +188,20 @@ pub(crate) fn newest_entries(
     descents: &[Descent<'_, '_>],
     from: Residence,
     mut take: impl FnMut(&[u8], Option<IndexEntry<'_>>),
-) {
+) -> Checked<()> {
     if from != Residence::DiskUncached {
         for descent in descents {
-            take(descent.key, descent.entry(None));
+            take(descent.key, descent.entry(None)?);
         }
-        return;
+        return Ok(());
     }
     let reads: Vec<_> = descents.iter().map(Descent::read_if_missing).collect();
     ring::read_all(&reads, |copies| {
         for (descent, copy) in descents.iter().zip(copies) {
-            take(descent.key, descent.entry(*copy));
+            take(descent.key, descent.entry(*copy)?);
         }
-    });
+        Ok(())
+    })
 }
 
 impl Run {

@@ -5,6 +5,7 @@
 
 use super::{Child, Run, RunNode};
 use crate::change::ChangeId;
+use crate::damage::Checked;
 
 /// A resumable sum of the creations minus the deletions of keys in one run.
 pub(crate) struct WeightSum<'a> {
@@ -25,39 +26,42 @@ pub(crate) struct KeyBounds<'a> {
 
 impl WeightSum<'_> {
     /// Adds the keys that `run` creates within `bounds` to `sum`, minus those it deletes. False if `budget` ran out first.
-    pub(crate) fn add_run(&mut self, run: &Run, bounds: KeyBounds<'_>) -> bool {
+    pub(crate) fn add_run(&mut self, run: &Run, bounds: KeyBounds<'_>) -> Checked<bool> {
         let footer = &run.footer;
         if footer.weighted == 0 || footer.oldest > self.until.revision {
-            return true;
+            return Ok(true);
         }
         self.add_node(run, footer.root, bounds)
     }
 
-    pub(crate) fn add_leaf(&mut self, leaf: &RunNode<'_>, bounds: KeyBounds<'_>) {
+    pub(crate) fn add_leaf(&mut self, leaf: &RunNode<'_>, bounds: KeyBounds<'_>) -> Checked<()> {
         let KeyBounds { from, to } = bounds;
-        let first = from.map_or(0, |from| leaf.before(from, ChangeId::MAX));
-        let end = to.map_or(leaf.len(), |to| leaf.before(to, ChangeId::MAX));
+        let first = from.map_or(Ok(0), |from| leaf.before(from, ChangeId::MAX))?;
+        let end = to.map_or(Ok(leaf.len()), |to| leaf.before(to, ChangeId::MAX))?;
         for index in first..end {
-            let weight = leaf.weight(index);
-            if weight != 0 && (self.until == ChangeId::MAX || leaf.entry(index).id <= self.until) {
+            let weight = leaf.weight(index)?;
+            if weight != 0 && (self.until == ChangeId::MAX || leaf.entry(index)?.id <= self.until) {
                 self.sum += weight;
             }
         }
         *self.budget = self.budget.saturating_sub(leaf.len());
+        Ok(())
     }
 
-    fn add_node(&mut self, run: &Run, offset: u64, bounds: KeyBounds<'_>) -> bool {
-        let (node, _) = run.node(offset as usize);
+    fn add_node(&mut self, run: &Run, offset: u64, bounds: KeyBounds<'_>) -> Checked<bool> {
+        let (node, _) = run.node(offset as usize)?;
         if !node.is_branch() {
-            self.add_leaf(&node, bounds);
+            self.add_leaf(&node, bounds)?;
             self.done = offset + 1;
-            return *self.budget > 0;
+            return Ok(*self.budget > 0);
         }
         let KeyBounds { from, to } = bounds;
-        let first = from.map_or(0, |from| node.covering(from, ChangeId::MAX));
-        let last = to.map_or(node.len() - 1, |to| node.covering(to, ChangeId::MAX));
-        let before =
-            |index: usize| index.checked_sub(1).map_or(0, |it| Child::of(&node, it).through);
+        let first = from.map_or(Ok(0), |from| node.covering(from, ChangeId::MAX))?;
+        let last = to.map_or(Ok(node.len() - 1), |to| node.covering(to, ChangeId::MAX))?;
+        let before = |index: usize| match index.checked_sub(1) {
+            Some(earlier) => Child::of(&node, earlier).map(|child| child.through),
+            None => Ok(0),
+        };
         let is_all_visible = ChangeId::last_of(run.footer.newest) <= self.until;
         let mut index = first;
         while index <= last {
@@ -67,23 +71,23 @@ impl WeightSum<'_> {
             };
             let is_inner = bounds.from.is_none() && bounds.to.is_none();
             let begin = index;
-            let mut child = Child::of(&node, index);
+            let mut child = Child::of(&node, index)?;
             if child.offset < self.done || child.oldest > self.until.revision {
                 // Skip this subtree: an earlier call has counted it, or all its creations and deletions are later than `until`.
             } else if is_inner && ChangeId::last_of(child.newest) <= self.until {
                 if is_all_visible {
                     // Add all children up to the one in which the range ends, in one step.
                     index = if to.is_some() { last - 1 } else { last };
-                    child = Child::of(&node, index);
+                    child = Child::of(&node, index)?;
                 }
-                self.sum += child.through - before(begin);
+                self.sum += child.through - before(begin)?;
                 self.done = child.offset + 1;
-            } else if !self.add_node(run, child.offset, bounds) {
-                return false;
+            } else if !self.add_node(run, child.offset, bounds)? {
+                return Ok(false);
             }
             index += 1;
         }
         self.done = offset + 1;
-        true
+        Ok(true)
     }
 }

@@ -81,7 +81,7 @@ fn engine_with(files: &[&str], compacted: Option<u64>) -> Engine {
     for keys in files {
         for key in keys.as_bytes().chunks(1) {
             revision += 1;
-            let (point, _) = engine.look_up_for_write(key);
+            let (point, _) = engine.look_up_for_write(key).unwrap();
             engine.put(point, ChangeId::first_of(revision), key, b"", b"value");
         }
         block_on(

@@ -1,7 +1,5 @@
 //! Power cuts, a full disk and damaged bytes.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
 use fastrand::Rng;
 use futures_lite::future::{block_on, poll_once};
 use urd_wal::disk::memory::{MemoryDisk, Survival};
@@ -47,7 +45,8 @@ fn until_crash(disk: &MemoryDisk, rounds: usize) -> ([Model; 2], Vec<JobKind>) {
 fn has_either(engine: &Engine, models: &[Model]) -> bool {
     engine.check().unwrap();
     let compare = |model: &Model| model.compare(engine, &mut Rng::with_seed(1), KEYS);
-    let last = engine.changes(crate::ChangeId::default()).last().map_or(0, |it| it.id.revision);
+    let last =
+        engine.changes(crate::ChangeId::default()).unwrap().last().map_or(0, |it| it.id.revision);
     models.iter().rfind(|model| model.revision == last).map(compare).is_some()
 }
 
@@ -193,16 +192,16 @@ fn a_value_that_was_read_before_is_verified_again() {
     let disk = urd_wal::disk::plain::PlainDisk::open(directory.path()).unwrap();
     let mut engine = small_engine();
     let id = crate::ChangeId::first_of(2);
-    engine.put(engine.look_up_for_write(b"key").0, id, b"key", b"", b"a value");
+    engine.put(engine.look_up_for_write(b"key").unwrap().0, id, b"key", b"", b"a value");
     block_on(
         engine.run_all_jobs(&disk, AllowedJobs { checkpoint: true, ..AllowedJobs::default() }),
     )
     .unwrap();
-    assert_eq!(engine.change(id).unwrap().value, b"a value");
+    assert_eq!(engine.change(id).unwrap().unwrap().value, b"a value");
     let path = directory.path().join("0000000000000000.history");
     let file = std::fs::File::options().write(true).open(path).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, b"x", 12).unwrap();
-    assert!(catch_unwind(AssertUnwindSafe(|| engine.change(id).is_some())).is_err());
+    assert!(engine.change(id).is_err());
 }
 
 /// Another member may send any bytes with valid checksums.

@@ -17,3 +17,30 @@ fn small_engine() -> Engine {
 fn open_small(disk: &impl Disk) -> Result<Engine, EngineError> {
     Ok(block_on(crate::open(disk))?.with_sizes(EngineSizes::SMALL))
 }
+
+/// Tests read sound files.
+impl<'a> Iterator for crate::KeyCursor<'a> {
+    type Item = (&'a [u8], Option<crate::IndexEntry<'a>>);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.try_next().unwrap()
+    }
+}
+
+/// Tests read sound files.
+impl<'a> Iterator for crate::TableCursor<'a> {
+    type Item = (&'a [u8], &'a [u8]);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.try_next().unwrap()
+    }
+}
+
+/// Tests read sound files.
+impl<'a> Iterator for crate::HistoryCursor<'a> {
+    type Item = crate::HistoryChange<'a>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.try_next().unwrap()
+    }
+}

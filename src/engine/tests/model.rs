@@ -47,10 +47,13 @@ impl Model {
         if random.u8(..4) == 0 {
             let key = key(random, keys);
             if random.bool() {
-                return assert_eq!(engine.remove(&key), self.tables.remove(&key).is_some());
+                return assert_eq!(
+                    engine.remove(&key).unwrap(),
+                    self.tables.remove(&key).is_some()
+                );
             }
             let value = value(random);
-            engine.insert(&key, &value);
+            engine.insert(&key, &value).unwrap();
             self.tables.insert(key, value);
             return;
         }
@@ -59,7 +62,7 @@ impl Model {
             let id = ChangeId { revision: self.revision, sub };
             let key = key(random, keys);
             let versions = self.keys.entry(key.clone()).or_default();
-            let (point, newest) = engine.look_up_for_write(&key);
+            let (point, newest) = engine.look_up_for_write(&key).unwrap();
             let expected = versions.last().filter(|(_, value)| value.is_some());
             assert_eq!(newest.map(|entry| entry.id), expected.map(|(id, _)| *id));
             if versions
@@ -92,8 +95,8 @@ impl Model {
             self.compare_keys(reader, until, &key(random, keys), &key(random, keys));
         }
         let mut records = BTreeMap::new();
-        for (key, value) in reader.cursor_at(&[]) {
-            assert_eq!(reader.get(key), Some(value));
+        for (key, value) in reader.cursor_at(&[]).unwrap() {
+            assert_eq!(reader.get(key).unwrap(), Some(value));
             records.insert(key.to_vec(), value.to_vec());
         }
         assert!(records == self.tables && reader.tables.live == records.len() as u64);
@@ -115,7 +118,7 @@ impl Model {
         }
         kept.sort();
         let from = ChangeId::first_of(random.u64(..=self.revision));
-        let changes = reader.changes(from).map(|change| change.id);
+        let changes = reader.changes(from).unwrap().map(|change| change.id);
         assert!(changes.eq(kept.iter().copied().filter(|id| *id >= from)));
         assert_eq!(reader.kept_changes(), kept.len() as u64);
         self.compare_replaced(reader, kept, random.u64(..=revision), revision);
@@ -128,10 +131,10 @@ impl Model {
             pairs.filter(|it| it[1].0.revision <= new).map(|it| it[0].0).collect();
         kept.retain(|id| !expected.contains(id));
         let mut replaced = ReplacedVersions::new(old, new);
-        while !reader.collect_replaced(&mut replaced, &mut 20_000) {}
-        let mut changes = reader.changes(ChangeId::default());
+        while !reader.collect_replaced(&mut replaced, &mut 20_000).unwrap() {}
+        let mut changes = reader.changes(ChangeId::default()).unwrap();
         let mut left = Vec::new();
-        while changes.peek().is_some() {
+        while changes.peek().unwrap().is_some() {
             if !replaced.skip(&mut changes) {
                 left.extend(changes.next().map(|change| change.id));
             }
@@ -142,9 +145,12 @@ impl Model {
     fn compare_keys(&self, reader: &EngineReader, until: ChangeId, from: &[u8], to: &[u8]) {
         let live = self.live(until);
         for (key, id, value) in &live {
-            let entry = reader.find(key, until).unwrap();
+            let entry = reader.find(key, until).unwrap().unwrap();
             assert_eq!((entry.id, entry.is_live, entry.payload), (*id, true, head(value)));
-            assert_eq!(reader.change(*id).map(|it| (it.key, it.value)), Some((*key, *value)));
+            assert_eq!(
+                reader.change(*id).unwrap().map(|it| (it.key, it.value)),
+                Some((*key, *value))
+            );
         }
         let ids = |keys: crate::KeyCursor<'_>| -> Vec<ChangeId> {
             keys.filter_map(|(_, entry)| entry).filter(|it| it.is_live).map(|it| it.id).collect()
@@ -152,15 +158,16 @@ impl Model {
         let select = |is_in: &dyn Fn(&[u8]) -> bool| -> Vec<ChangeId> {
             live.iter().filter(|(key, ..)| is_in(key)).map(|(_, id, _)| *id).collect()
         };
-        assert_eq!(ids(reader.keys_from(from, until)), select(&|key| key >= from));
+        assert_eq!(ids(reader.keys_from(from, until).unwrap()), select(&|key| key >= from));
         for to in [Some(to), None] {
-            let mut before = ids(reader.keys_before(to, until));
+            let mut before = ids(reader.keys_before(to, until).unwrap());
             before.reverse();
             assert_eq!(before, select(&|key| to.is_none_or(|to| key < to)));
             let expected = select(&|key| key >= from && to.is_none_or(|to| key < to));
             let mut count = CountProgress::default();
-            let steps =
-                std::iter::repeat_with(|| reader.count_at(&mut count, from, to, until, &mut 1));
+            let steps = std::iter::repeat_with(|| {
+                reader.count_at(&mut count, from, to, until, &mut 1).unwrap()
+            });
             assert_eq!(steps.take(100_000).flatten().next(), Some(expected.len() as u64));
         }
     }
@@ -243,7 +250,7 @@ fn run(seed: u64, sizes: &[EngineSizes]) {
                 let some: Vec<_> = (0..40).map(|_| key(random, keys)).collect();
                 let reader: &EngineReader = [&*earlier, &*held.0, &*engine][random.usize(..3)];
                 engine.cache_look_ups(
-                    reader.look_up(some.iter().map(Vec::as_slice), Residence::Memory),
+                    reader.look_up(some.iter().map(Vec::as_slice), Residence::Memory).unwrap(),
                 );
             }
             _ => {}

@@ -14,7 +14,7 @@ fn key(number: u64) -> Vec<u8> {
 fn write(engine: &mut Engine, revision: &mut u64, key: &[u8], value: Option<&[u8]>) {
     *revision += 1;
     let id = ChangeId::first_of(*revision);
-    let (point, _) = engine.look_up_for_write(key);
+    let (point, _) = engine.look_up_for_write(key).unwrap();
     match value {
         Some(value) => engine.put(point, id, key, b"head", value),
         None => engine.delete(point, id, key),
@@ -41,8 +41,9 @@ fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
         write(&mut engine, &mut revision, &key(number), None);
     }
     for _ in 0..2 {
-        let mut walk = engine.keys_from(&[], ChangeId::MAX);
-        let live = std::iter::from_fn(|| walk.next_live(None)).map(|entry| entry.key.to_vec());
+        let mut walk = engine.keys_from(&[], ChangeId::MAX).unwrap();
+        let live =
+            std::iter::from_fn(|| walk.next_live(None).unwrap()).map(|entry| entry.key.to_vec());
         assert!(live.eq((0..keys).filter(is_kept).map(key)));
         for (until, expected) in [(5000, 4900), (keys, 11_800), (keys + 999, 10_900), (revision, 3)]
         {
@@ -51,7 +52,7 @@ fn deleted_keys_are_skipped_and_counted_in_a_deep_tree() {
             let to = key(11_900);
             let until = ChangeId::last_of(until);
             let mut steps = std::iter::repeat_with(|| {
-                engine.count_at(&mut count, &from, Some(&to), until, &mut 500)
+                engine.count_at(&mut count, &from, Some(&to), until, &mut 500).unwrap()
             });
             assert_eq!(steps.find_map(|count| count), Some(expected));
         }
@@ -69,7 +70,8 @@ fn a_count_at_an_old_revision_does_not_read_updates() {
     }
     defragment(&mut engine);
     let until = ChangeId::last_of(2 * keys);
-    let count = engine.count_at(&mut CountProgress::default(), &key(10), None, until, &mut 200);
+    let count =
+        engine.count_at(&mut CountProgress::default(), &key(10), None, until, &mut 200).unwrap();
     assert_eq!(count, Some(keys - 10));
 }
 
@@ -87,10 +89,10 @@ fn keys_may_be_longer_than_a_node_and_have_many_versions() {
     defragment(&mut engine);
     for number in 0..40 {
         let until = ChangeId::last_of(u64::from(number) * 51 + 20);
-        let entry = engine.find(&long(number % 10), until).unwrap();
-        assert_eq!(engine.change(entry.id).unwrap().value, [number]);
-        assert_eq!(engine.find(b"hot", until).unwrap().id.revision, until.revision);
-        let visible = engine.keys_before(None, until).filter_map(|(_, entry)| entry);
+        let entry = engine.find(&long(number % 10), until).unwrap().unwrap();
+        assert_eq!(engine.change(entry.id).unwrap().unwrap().value, [number]);
+        assert_eq!(engine.find(b"hot", until).unwrap().unwrap().id.revision, until.revision);
+        let visible = engine.keys_before(None, until).unwrap().filter_map(|(_, entry)| entry);
         assert_eq!(visible.count(), usize::from(number).min(9) + 2);
     }
 }
@@ -105,7 +107,7 @@ fn a_hundred_keys_with_a_long_common_prefix_make_three_levels_of_branches() {
     }
     defragment(&mut engine);
     assert_eq!(engine.keys.runs[0].footer.height, 3);
-    assert_eq!(engine.count(&long(7), Some(&long(93))), 86);
+    assert_eq!(engine.count(&long(7), Some(&long(93))).unwrap(), 86);
 }
 
 #[test]
@@ -120,7 +122,8 @@ fn an_earlier_look_up_does_not_bring_back_a_key_whose_deletion_is_gone() {
         let mut engine = small_engine();
         let mut revision = 0;
         write(&mut engine, &mut revision, b"a", Some(b"1"));
-        let mut found = Some(engine.publish().look_up([&b"a"[..]].into_iter(), Residence::Disk));
+        let mut found =
+            Some(engine.publish().look_up([&b"a"[..]].into_iter(), Residence::Disk).unwrap());
         write(&mut engine, &mut revision, b"a", None);
         write(&mut engine, &mut revision, b"b", Some(b"2"));
         if is_adopted_first {
@@ -132,7 +135,7 @@ fn an_earlier_look_up_does_not_bring_back_a_key_whose_deletion_is_gone() {
         if let Some(found) = found {
             engine.cache_look_ups(found);
         }
-        assert_eq!(engine.look_up_for_write(b"a").1, None);
+        assert_eq!(engine.look_up_for_write(b"a").unwrap().1, None);
     }
 }
 
@@ -190,10 +193,10 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
         let keys: Vec<_> = numbers.clone().map(key).collect();
         urd_wal::disk::ring::enable();
         engine.cache_look_ups(
-            engine.look_up(keys.iter().map(Vec::as_slice), Residence::DiskUncached),
+            engine.look_up(keys.iter().map(Vec::as_slice), Residence::DiskUncached).unwrap(),
         );
         for (number, key) in numbers.zip(&keys) {
-            let found = engine.look_up_for_write(key).1.map(|entry| entry.id.revision);
+            let found = engine.look_up_for_write(key).unwrap().1.map(|entry| entry.id.revision);
             let expected = if number % 2 == 0 { Some(number / 2 + 1) } else { None };
             assert_eq!(found, expected, "{number}");
         }

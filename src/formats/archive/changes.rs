@@ -54,10 +54,10 @@ pub async fn for_each_change<D: Disk, B>(
         let first = Revision(before.0 + 1).max(*window.revisions.start());
         before = store.revision();
         if window.times.contains(&time) {
-            broken =
-                urd_store::for_each_change(store, first, |change| each(time, change)).break_value();
+            broken = urd_store::for_each_change(store, first, |change| each(time, change))?
+                .break_value();
         }
-        broken.is_none() && time <= *window.times.end()
+        Ok(broken.is_none() && time <= *window.times.end())
     };
     let target = RestoreTarget::Revision(*window.revisions.end());
     for log in &logs {

@@ -23,6 +23,7 @@ use thiserror::Error;
 use urd_base::ids::{ClusterId, Index, MemberId, Revision, Term};
 use urd_base::limits::NUMBER_MAX;
 use urd_base::version::NEWER;
+use urd_store::Damage;
 
 use super::piece::{ArchiveFile, ArchiveFileKind, Moment};
 use super::time::UtcTime;
@@ -41,6 +42,9 @@ pub enum Error {
     Io { action: &'static str, file: PathBuf, source: io::Error },
     #[error("{}: damaged: {what}", file.display())]
     Damaged { file: PathBuf, what: String },
+    /// The store that is being archived is damaged.
+    #[error(transparent)]
+    Store(#[from] Box<Damage>),
     #[error("{} is encrypted, and {}", file.display(), match is_given {
         true => "the identity file has no key for it",
         false => "needs a file with the private key: urdutl's --identity, or the server's --restore-identity",

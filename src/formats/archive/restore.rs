@@ -6,7 +6,7 @@ use urd_base::ids::Revision;
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::mirror::{self, Finish, Mirror, Phase, Release, SetPhase, Settled, Step};
 use urd_store::storage::{EngineError, SnapshotImport};
-use urd_store::{Store, StoreFault};
+use urd_store::{Checked, Damage, Store, StoreFault};
 use urd_wal::disk::Disk;
 
 use super::catalogue::{ArchiveFile, ArchiveFileKind, Moment, NotArchived, RestoreTarget, UNNAMED};
@@ -111,9 +111,9 @@ pub async fn restore<D: Disk>(
     if restored.store.members().history().is_none() {
         // All members that are restored from this cluster's archives must get the same origin.
         let origin = Origin::from_random(link::hash([restored.owner.cluster.0]));
-        restored.store.restore_history(&ClusterHistory::new(origin, UNNAMED));
+        restored.store.restore_history(&ClusterHistory::new(origin, UNNAMED))?;
     }
-    restored.store.branch_off();
+    restored.store.branch_off()?;
     restored.end_migration()?;
     restored.store.publish();
     Ok(restored)
@@ -128,7 +128,7 @@ pub async fn replay<D: Disk>(
     let (base, logs) = plan(archive, target)?;
     let mut restored = Restored::of_base(archive, &base, disk).await?;
     for log in &logs {
-        if !restored.apply_log(archive, log, target, &mut |_, _| true).await? {
+        if !restored.apply_log(archive, log, target, &mut |_, _| Ok(true)).await? {
             break;
         }
     }
@@ -168,7 +168,7 @@ impl<D: Disk> Restored<D> {
         archive: &ArchiveSource,
         log: &ArchiveFile,
         target: RestoreTarget,
-        goes_on: &mut impl FnMut(&Store, UtcTime) -> bool,
+        goes_on: &mut impl FnMut(&Store, UtcTime) -> Checked<bool>,
     ) -> Result<bool, RestoreError> {
         let (path, file) = archive.read(log)?;
         let (mut reader, owner) = LogReader::open(path, file, log)?;
@@ -186,8 +186,9 @@ impl<D: Disk> Restored<D> {
                 RestoreTarget::Revision(revision) => revision,
                 RestoreTarget::Newest | RestoreTarget::Time(_) => Revision(i64::MAX),
             };
-            let is_done = self.apply(&record, until).map_err(|what| reader.source.damaged(what))?;
-            if !goes_on(&self.store, record.moment.time) || is_done {
+            let is_done =
+                self.apply(&record, until)?.map_err(|what| reader.source.damaged(what))?;
+            if !goes_on(&self.store, record.moment.time)? || is_done {
                 return Ok(false);
             }
             if self.store.engine().is_full() {
@@ -198,27 +199,29 @@ impl<D: Disk> Restored<D> {
     }
 
     /// Replays an archived entry's requests, but stops at revision `until`. Returns true if that revision is reached.
-    fn apply(&mut self, record: &ArchivedEntry, until: Revision) -> Result<bool, String> {
+    fn apply(&mut self, record: &ArchivedEntry, until: Revision) -> Checked<Result<bool, String>> {
         let ArchivedEntry { moment, term, batch } = record;
         let index = moment.index;
         if index != self.store.applied().next() || *term < self.store.term() {
-            return Err(format!("entry {index} of term {term} does not follow the one before"));
+            return Ok(Err(format!("entry {index} of term {term} does not follow the one before")));
         }
-        let batch =
-            Batch::decode(batch.clone()).map_err(|error| format!("entry {index}: {error}"))?;
+        let batch = match Batch::decode(batch.clone()) {
+            Ok(batch) => batch,
+            Err(error) => return Ok(Err(format!("entry {index}: {error}"))),
+        };
         let before = self.store.revision();
-        let is_done = self.store.apply_until(index, *term, &batch, until);
+        let is_done = self.store.apply_until(index, *term, &batch, until)?;
         let revision = self.store.revision();
         if !is_done && moment.revision != UNKNOWN && revision != moment.revision {
-            return Err(format!(
+            return Ok(Err(format!(
                 "entry {index} leads to revision {revision}, not {}",
                 moment.revision
-            ));
+            )));
         }
         // Date the restored state by this entry, unless the target revision was reached before any of the entry's key changes.
         let time = if is_done && revision == before { self.moment.time } else { moment.time };
         self.moment = Moment { revision, time, ..*moment };
-        Ok(is_done)
+        Ok(Ok(is_done))
     }
 
     /// Ends a migration that is under way in the restored state, so that the store takes writes and its leases expire.
@@ -237,10 +240,16 @@ impl<D: Disk> Restored<D> {
             builder.append_command(&Command::Mirror(mirror::MirrorRequest { step: Some(step) }));
         }
         let batch = Batch::decode(builder.finish()).expect("invariant: it was built here");
-        self.store.apply(self.store.applied().next(), self.store.term(), &batch);
+        self.store.apply(self.store.applied().next(), self.store.term(), &batch)?;
         if self.store.mirror().is_some() {
             return Err(RestoreError::Migrating(self.moment.time));
         }
         Ok(())
+    }
+}
+
+impl From<Box<Damage>> for RestoreError {
+    fn from(damage: Box<Damage>) -> Self {
+        Self::Storage(damage.into())
     }
 }

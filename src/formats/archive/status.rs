@@ -1,9 +1,11 @@
 //! An archiver's state, for the metrics.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use urd_base::ids::Index;
+use urd_store::Damage;
 
 use super::piece::Moment;
 use super::time::UtcTime;
@@ -14,6 +16,8 @@ pub struct ArchiveStatus {
     pub is_on: AtomicBool,
     /// Whether the archiver currently fails to write.
     pub is_failing: AtomicBool,
+    /// The first damage that the archiver has found in the member's store. The member has to repair it.
+    pub damage: OnceLock<Box<Damage>>,
     /// How often the archive has lost entries, and so needed a new base snapshot.
     pub gaps: AtomicU64,
     /// Whether a restore takes this cluster's data only if it names their timeline.

@@ -144,7 +144,8 @@ impl Conversion {
 
     /// Checks that each live key has its lease. `contents` must come from the same state of the database as the last piece.
     pub fn check_leases(&self, contents: &ImportedTables) -> Result<(), ConversionFailure> {
-        self.loader.find_orphans(contents).map_or(Ok(()), |it| Err(ConversionFailure::Outdated(it)))
+        let orphans = self.loader.find_orphans(contents).map_err(Error::from)?;
+        orphans.map_or(Ok(()), |it| Err(ConversionFailure::Outdated(it)))
     }
 
     /// Adds the remaining changes and the small tables of a database that does not change any more.

@@ -8,6 +8,7 @@
 //! database has no place. Another bucket has the [`history`] of the data.
 
 use std::borrow::Cow;
+use std::io;
 
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -16,7 +17,7 @@ use serde_json::json;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::AlarmType;
 use urd_store::lease::Lease;
-use urd_store::{ChangeBlock, ChangePlace, ExportedTable, HistoryMeasure, View};
+use urd_store::{ChangeBlock, ChangePlace, Checked, Damage, ExportedTable, HistoryMeasure, View};
 
 use super::bolt::write::{Bucket, ENTRIES_MAX, Layout, Leaf, LeafPage};
 use super::buckets::{self, ChangeKey};
@@ -50,12 +51,13 @@ struct Measured {
 }
 
 /// The whole snapshot of `view`, in memory.
-pub fn to_bytes(view: View) -> BytesMut {
+pub fn to_bytes(view: View) -> io::Result<BytesMut> {
     let mut whole = BytesMut::new();
-    for piece in ExportPlan::new(view).into_pieces() {
-        whole.extend_from_slice(&piece);
-    }
-    whole
+    ExportPlan::new(view).write_pieces(|piece| {
+        whole.extend_from_slice(piece);
+        Ok(())
+    })?;
+    Ok(whole)
 }
 
 /// The first phase of an export, which computes the length of each leaf page, and so of the snapshot.
@@ -107,11 +109,11 @@ impl ExportPlan {
     }
 
     /// Adds up the sizes of about `records` more records. Returns true once the snapshot's length is known.
-    pub fn step(&mut self, records: usize) -> bool {
-        let Some(bucket) = self.buckets.get_mut(self.next_bucket) else { return true };
+    pub fn step(&mut self, records: usize) -> Checked<bool> {
+        let Some(bucket) = self.buckets.get_mut(self.next_bucket) else { return Ok(true) };
         let Measured { source, leaves, .. } = bucket;
         let is_measured = match source {
-            Source::Changes => self.changes.step(records).is_some_and(|blocks| {
+            Source::Changes => self.changes.step(records)?.is_some_and(|blocks| {
                 leaves.extend(blocks.iter().map(leaf_of_block));
                 true
             }),
@@ -132,14 +134,14 @@ impl ExportPlan {
                     left -= 1;
                     add(leaves, key, value(*table, key, record).len());
                     true
-                });
+                })?;
                 self.next_key.is_empty()
             }
         };
         if is_measured {
             self.next_bucket += 1;
         }
-        self.next_bucket == self.buckets.len()
+        Ok(self.next_bucket == self.buckets.len())
     }
 
     /// Turns the computed page sizes into the snapshot's encoder. Panics unless [`ExportPlan::step`] has returned true.
@@ -165,14 +167,19 @@ impl ExportPlan {
     }
 
     /// Computes the snapshot's layout in one go, and returns the pieces of its stream.
-    pub(super) fn into_pieces(mut self) -> impl Iterator<Item = BytesMut> {
-        while !self.step(1 << 16) {}
+    pub(super) fn write_pieces(
+        mut self,
+        mut write: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let failed = |damage: Box<Damage>| io::Error::other(damage.with_remedy());
+        while !self.step(1 << 16).map_err(failed)? {}
         let mut export = self.finish();
-        std::iter::from_fn(move || {
-            let mut piece = BytesMut::with_capacity(export.next_bytes()?);
-            export.write_next(&mut piece);
-            Some(piece)
-        })
+        while let Some(bytes) = export.next_bytes() {
+            let mut piece = BytesMut::with_capacity(bytes);
+            export.write_next(&mut piece).map_err(failed)?;
+            write(&piece)?;
+        }
+        Ok(())
     }
 }
 
@@ -265,25 +272,25 @@ impl EtcdExport {
     }
 
     /// Appends the next chunk of the snapshot file to `out`. The last chunk is the SHA-256.
-    pub fn write_next(&mut self, out: &mut BytesMut) {
-        let Some(bytes) = self.next_bytes() else { return };
+    pub fn write_next(&mut self, out: &mut BytesMut) -> Checked<()> {
+        let Some(bytes) = self.next_bytes() else { return Ok(()) };
         if self.remaining == 0 {
             if let Some(hash) = self.hash.take() {
                 out.put_slice(hash.finish().as_ref());
             }
-            return;
+            return Ok(());
         }
         let begin = out.len();
         let next_leaf = self.layout.leaf(self.next_leaf);
         let is_long = next_leaf.is_some_and(|(_, leaf)| leaf.page_bytes() > PIECE_BYTES_MAX as u64);
         if self.ready.is_empty() && is_long {
             let mut leaf = BytesMut::new();
-            self.write_leaf(&mut leaf);
+            self.write_leaf(&mut leaf)?;
             self.ready = leaf.freeze();
         }
         if self.ready.is_empty() {
             while out.len() - begin < bytes {
-                self.write_leaf(out);
+                self.write_leaf(out)?;
             }
         } else {
             out.put_slice(&self.ready.split_to(bytes.min(self.ready.len())));
@@ -294,16 +301,17 @@ impl EtcdExport {
             hash.update(written);
         }
         self.remaining -= bytes as u64;
+        Ok(())
     }
 
-    fn write_leaf(&mut self, out: &mut BytesMut) {
+    fn write_leaf(&mut self, out: &mut BytesMut) -> Checked<()> {
         let next = self.layout.leaf(self.next_leaf);
         let (bucket, leaf) = next.expect("invariant: the length counts no other leaves");
         let source = self.sources.get(bucket).expect("invariant: each bucket has one");
         let mut page = LeafPage::begin(out, self.next_page, leaf);
         match source {
-            Source::Changes => write_changes(&self.view, leaf, &mut page),
-            Source::Table(table) => write_entries(&self.view, *table, leaf, &mut page),
+            Source::Changes => write_changes(&self.view, leaf, &mut page)?,
+            Source::Table(table) => write_entries(&self.view, *table, leaf, &mut page)?,
             Source::Listed(entries) => {
                 let first = entries.partition_point(|(key, _)| **key < *leaf.first_key);
                 for (key, value) in entries.iter().skip(first).take(leaf.entries) {
@@ -314,26 +322,34 @@ impl EtcdExport {
         page.finish();
         self.next_page += leaf.pages();
         self.next_leaf += 1;
+        Ok(())
     }
 }
 
-fn write_changes(view: &View, leaf: &Leaf, page: &mut LeafPage<'_>) {
+fn write_changes(view: &View, leaf: &Leaf, page: &mut LeafPage<'_>) -> Checked<()> {
     let first = change_place(&leaf.first_key);
     let mut key = Vec::with_capacity(CHANGE_KEY_BYTES as usize);
     view.for_each_change(first, leaf.entries, |ChangePlace { main, sub, is_deletion }, value| {
         key.clear();
         ChangeKey { main, sub: sub.into(), is_deletion }.encode(&mut key);
         page.push(&key, |out| value.encode(out));
-    });
+    })?;
+    Ok(())
 }
 
-fn write_entries(view: &View, table: ExportedTable, leaf: &Leaf, page: &mut LeafPage<'_>) {
+fn write_entries(
+    view: &View,
+    table: ExportedTable,
+    leaf: &Leaf,
+    page: &mut LeafPage<'_>,
+) -> Checked<()> {
     let mut left = leaf.entries;
     view.for_each_entry(table, &leaf.first_key, |key, record| {
         page.push(key, |out| out.put_slice(&value(table, key, record)));
         left -= 1;
         left > 0
-    });
+    })?;
+    Ok(())
 }
 
 fn alarms(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {

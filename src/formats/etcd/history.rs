@@ -53,9 +53,9 @@ pub fn restore(database: &Database, store: &mut Store) -> Result<(), Error> {
     let Some(Taken { history, index, revision }) = Taken::read(database)? else { return Ok(()) };
     if history.timeline == Timeline::PENDING {
         // The data are those of a restore that has never started, so they have their branch already.
-        store.restore_history(&history);
+        store.restore_history(&history)?;
     } else {
-        store.restore_history(&history.branch(Timeline::PENDING, index, revision));
+        store.restore_history(&history.branch(Timeline::PENDING, index, revision))?;
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use thiserror::Error;
-use urd_store::StoreFault;
+use urd_store::{Damage, StoreFault};
 use urd_wal::disk::ReadDisk;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
@@ -116,4 +116,10 @@ fn map(path: &Path) -> Result<Bytes, Unreadable> {
 /// Bytes as hexadecimal digits, for error texts.
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+impl From<Box<Damage>> for Error {
+    fn from(damage: Box<Damage>) -> Self {
+        Self::Store(damage.into())
+    }
 }

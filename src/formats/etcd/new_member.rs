@@ -99,6 +99,7 @@ fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::R
     let ids = |members: Vec<MemberId>| members.iter().map(|id| id.0).collect();
     let conf_state = ConfState { voters: ids(voters), learners: ids(learners), auto_leave: false };
     let store = v2::write::store(view, &cluster(view), has_v2);
+    let store = store.map_err(|damage| io::Error::other(damage.with_remedy()))?;
     let mut log = EtcdLogWriter::new(raft.owner);
     log.snapshot(Position::default(), &[]);
     log.snapshot_of(position, &conf_state);
@@ -116,10 +117,10 @@ fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::R
 fn database(view: &View, path: &Path) -> io::Result<()> {
     let mut file = create_private(path)?;
     let mut bytes = 0;
-    for piece in ExportPlan::new(view.clone()).without_own_buckets().into_pieces() {
-        file.write_all(&piece)?;
+    ExportPlan::new(view.clone()).without_own_buckets().write_pieces(|piece| {
         bytes += piece.len() as u64;
-    }
+        file.write_all(piece)
+    })?;
     file.set_len(bytes.saturating_sub(HASH_BYTES))?;
     file.sync_all()
 }

@@ -8,10 +8,10 @@ use std::borrow::Cow;
 
 use urd_base::ids::{Index, Term};
 use urd_proto::etcdserverpb::LeaseRevokeRequest;
-use urd_store::Store;
 use urd_store::auth::{AuthRequest, Caller};
 use urd_store::command::{Batch, Command};
 use urd_store::lease::LeaseChange;
+use urd_store::{Checked, Store};
 
 use super::import::request;
 use super::wal::message::{Entry, Position};
@@ -21,10 +21,10 @@ use super::wal::message::{Entry, Position};
 ///
 /// # Panics
 /// If the entry does not follow the store's last one.
-pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Option<Entry> {
+pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Checked<Option<Entry>> {
     let Position { index, term } = position;
     let revision = store.revision();
-    let outcomes = store.apply(Index(index), Term(term), batch);
+    let outcomes = store.apply(Index(index), Term(term), batch)?;
     let has_changed_keys = store.revision() != revision;
     let accepted = batch.commands().iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
     let accepted = accepted.map(|(command, _)| match command.decompressed() {
@@ -50,7 +50,7 @@ pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Option
     });
     let writes: Vec<Cow<'_, Command>> = writes.chain(expiries).collect();
     if batch.origin().is_some_and(|origin| origin.v2_changes > 0) {
-        return None;
+        return Ok(None);
     }
     // With authentication, the translated entry runs as `root` in etcd: Urd's store has already checked the real caller.
     let auth = store.auth();
@@ -61,10 +61,13 @@ pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Option
     };
     let data = match &writes[..] {
         [] => Vec::new(),
-        [write] => request::encode(write, root.as_ref())?,
-        _ => return None,
+        [write] => match request::encode(write, root.as_ref()) {
+            Some(data) => data,
+            None => return Ok(None),
+        },
+        _ => return Ok(None),
     };
-    Some(Entry { kind: Entry::REQUEST, term, index, data: data.into() })
+    Ok(Some(Entry { kind: Entry::REQUEST, term, index, data: data.into() }))
 }
 
 #[cfg(test)]
@@ -85,7 +88,8 @@ mod tests {
                 batch.append_command(command);
             }
             let position = Position { index: store.applied().0 + 1, term: 3 };
-            let entry = translate(&mut store, position, &Batch::decode(batch.finish()).unwrap())?;
+            let entry = translate(&mut store, position, &Batch::decode(batch.finish()).unwrap())
+                .unwrap()?;
             assert_eq!((entry.index, entry.term), (position.index, 3));
             let hashing = Hashing { salt: &[], is_before_3_5: false };
             Some(match EntryContent::decode(entry.data, Some(&hashing)).unwrap() {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use urd_base::history::{DiskId, LogId};
 use urd_base::ids::MemberId;
-use urd_store::Store;
 use urd_store::history::{Recorded, Seed};
+use urd_store::{Checked, Store};
 
 use super::card::Card;
 use super::founding::{Founding, Vote};
@@ -36,9 +36,8 @@ impl DiskRecord {
     }
 
     /// The record of a directory whose store was restored from a backup. Reads the whole store.
-    #[must_use]
-    pub fn of_restored(disk: DiskId, store: &Store) -> Self {
-        Self { seed: Some(store.view().seed()), ..Self::new(disk) }
+    pub fn of_restored(disk: DiskId, store: &Store) -> Checked<Self> {
+        Ok(Self { seed: Some(store.view().seed()?), ..Self::new(disk) })
     }
 
     /// The record with which a start without a member goes on, if the directory has `stored`. `unused` is a random id.
@@ -104,12 +103,13 @@ impl DiskRecord {
     }
 
     /// Gives the first state of a founded cluster its history. Any other store stays as it is.
-    pub fn found(&self, store: &mut Store) {
+    pub fn found(&self, store: &mut Store) -> Checked<()> {
         let is_first_state = !store.members().is_empty() && store.members().log().is_none();
         if let Some(founding) = &self.founding
             && is_first_state
         {
-            store.found(founding.log);
+            store.found(founding.log)?;
         }
+        Ok(())
     }
 }

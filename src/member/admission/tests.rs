@@ -69,8 +69,8 @@ fn store(learner: Option<u64>) -> Store {
         ..Member::default()
     };
     let mut store = Store::new();
-    store.bootstrap(&[1, 2, 3].map(member));
-    store.found(LOG);
+    store.bootstrap(&[1, 2, 3].map(member)).unwrap();
+    store.found(LOG).unwrap();
     store
 }
 

@@ -46,9 +46,9 @@ use urd_base::error::Unavailable;
 use urd_base::ids::{LeaseId, Term};
 use urd_base::limits;
 use urd_proto::etcdserverpb::LeaseCheckpoint;
-use urd_store::View;
 use urd_store::command::{BatchBuilder, Command, LeaseCheckpoints, LeaseExpiry};
 use urd_store::lease::LeaseChange;
+use urd_store::{Checked, View};
 
 use self::wheel::{Timer, Wheel};
 use crate::lease_request::{LeaseRequest, LeaseResponse};
@@ -142,9 +142,9 @@ impl<A> Lessor<A> {
 
     /// Starts timers for all leases of `view`, because this member leads in `term`. Returns false, and does nothing, until an
     /// entry of `term` is applied: entries of earlier leaders may still change leases.
-    pub(crate) fn promote(&mut self, now: Instant, term: Term, view: &View) -> bool {
+    pub(crate) fn promote(&mut self, now: Instant, term: Term, view: &View) -> Checked<bool> {
         if view.term() < term {
-            return false;
+            return Ok(false);
         }
         self.demote(now);
         self.leads = true;
@@ -155,12 +155,12 @@ impl<A> Lessor<A> {
             let is_held = view.hold().is_some_and(|hold| hold.covers(lease.granted));
             self.leases
                 .insert(id, Timed { ttl, expires: now + left, stored, timer: None, is_held });
-        });
+        })?;
         let ids: Vec<LeaseId> = self.leases.keys().copied().collect();
         for id in ids {
             self.set_timer(id, now);
         }
-        true
+        Ok(true)
     }
 
     /// Drops all timers and fails the waiting requests, because this member does not lead any more.
@@ -323,9 +323,9 @@ impl<A> Lessor<A> {
     }
 
     /// The next batch of lease checkpoints and expiries, if any. `view` must be the newest. Call `applied` or `failed` later.
-    pub(crate) fn propose(&mut self, now: Instant, view: &View) -> Option<BatchBuilder> {
+    pub(crate) fn propose(&mut self, now: Instant, view: &View) -> Checked<Option<BatchBuilder>> {
         if !self.wants_to_propose(now) {
-            return None;
+            return Ok(None);
         }
         let as_of = view.applied().0;
         let mut batch = BatchBuilder::default();
@@ -334,16 +334,16 @@ impl<A> Lessor<A> {
             let command = LeaseCheckpoints { as_of, checkpoints };
             batch.append_command(&Command::LeaseCheckpoints(command));
         }
-        let expired = self.next_expired(now, view);
+        let expired = self.next_expired(now, view)?;
         if !expired.is_empty() {
             let leases = expired.iter().map(|id| id.0).collect();
             batch.append_command(&Command::LeaseExpiry(LeaseExpiry { as_of, leases }));
         }
         if batch.is_empty() {
-            return None;
+            return Ok(None);
         }
         self.under_way = Some(UnderWay { cleared, expired });
-        Some(batch)
+        Ok(Some(batch))
     }
 
     /// Selects the TTL checkpoints for the next entry. Those that clear a stored TTL come first, because renewals wait for them.
@@ -375,18 +375,18 @@ impl<A> Lessor<A> {
         (cleared, checkpoints)
     }
 
-    fn next_expired(&mut self, now: Instant, view: &View) -> Vec<LeaseId> {
+    fn next_expired(&mut self, now: Instant, view: &View) -> Checked<Vec<LeaseId>> {
         let mut expired = Vec::new();
         let mut keys = 0;
         while expired.len() < limits::LEASES_PER_EXPIRY && keys < limits::LEASE_KEYS_PER_EXPIRY {
             let Some(id) = self.expired.pop_front() else { break };
             // Check the expiry again: the lease may have been revoked, and even granted anew, since its timer fired.
             if self.leases.get(&id).is_some_and(|lease| lease.expires <= now) {
-                keys += view.count_attached(id, limits::LEASE_KEYS_PER_EXPIRY);
+                keys += view.count_attached(id, limits::LEASE_KEYS_PER_EXPIRY)?;
                 expired.push(id);
             }
         }
-        expired
+        Ok(expired)
     }
 
     /// Records that the batch from `Lessor::propose` was applied, and responds to the lease renewals that waited for it.

@@ -37,13 +37,13 @@ impl Bench {
     fn restart(&mut self) {
         self.lessor = Lessor::new(self.now);
         let view = self.store.publish();
-        assert!(self.lessor.promote(self.now, view.term(), &view));
+        assert!(self.lessor.promote(self.now, view.term(), &view).unwrap());
     }
 
     fn apply(&mut self, batch: BatchBuilder) {
         self.index = self.index.next();
         let batch = Batch::decode(batch.finish()).expect("own bytes");
-        self.store.apply(self.index, Term(1), &batch);
+        self.store.apply(self.index, Term(1), &batch).unwrap();
         for change in self.store.lease_changes() {
             self.lessor.apply_change(self.now, *change);
         }
@@ -90,7 +90,7 @@ impl Bench {
     /// The next entry, if there is one.
     fn propose(&mut self) -> Option<BatchBuilder> {
         while self.lessor.advance(self.now) {}
-        self.lessor.propose(self.now, &self.store.view())
+        self.lessor.propose(self.now, &self.store.view()).unwrap()
     }
 
     /// Carries out all that is due.
@@ -114,11 +114,11 @@ impl Bench {
     }
 
     fn exists(&self, id: i64) -> bool {
-        self.store.view().lease(LeaseId(id)).is_some()
+        self.store.view().lease(LeaseId(id)).unwrap().is_some()
     }
 
     fn checkpointed(&self, id: i64) -> i64 {
-        self.store.view().lease(LeaseId(id)).expect("it exists").remaining
+        self.store.view().lease(LeaseId(id)).unwrap().expect("it exists").remaining
     }
 }
 
@@ -338,7 +338,7 @@ fn entries_are_bounded_and_nothing_is_left_behind() {
         };
         assert!(expiry.leases.len() <= limits::LEASES_PER_EXPIRY);
         let keys = |id: &i64| {
-            bench.store.view().count_attached(LeaseId(*id), limits::LEASE_KEYS_PER_EXPIRY)
+            bench.store.view().count_attached(LeaseId(*id), limits::LEASE_KEYS_PER_EXPIRY).unwrap()
         };
         let before_last = &expiry.leases[..expiry.leases.len() - 1];
         assert!(before_last.iter().map(keys).sum::<usize>() < limits::LEASE_KEYS_PER_EXPIRY);
@@ -347,7 +347,7 @@ fn entries_are_bounded_and_nothing_is_left_behind() {
         entries += 1;
     }
     assert!(entries >= LEASES as usize / limits::LEASES_PER_EXPIRY, "{entries} entries");
-    assert_eq!(bench.store.view().for_each_lease(LeaseId(0), 0, |_, _| ()), None);
+    assert_eq!(bench.store.view().for_each_lease(LeaseId(0), 0, |_, _| ()).unwrap(), None);
     assert_eq!(bench.store.check(), []);
 }
 
@@ -407,12 +407,12 @@ fn a_leader_waits_for_what_earlier_ones_did() {
     assert_eq!(bench.lessor.take_responses(), [(7, Ok(Some(60)))]);
     // The next leader has the entry that cleared the checkpoint, and its own first one behind it.
     bench.lessor = Lessor::new(bench.now);
-    assert!(!bench.lessor.promote(bench.now, Term(2), &before));
+    assert!(!bench.lessor.promote(bench.now, Term(2), &before).unwrap());
     assert!(!bench.lessor.leads());
     bench.index = bench.index.next();
-    bench.store.apply(bench.index, Term(2), &Batch::default());
+    bench.store.apply(bench.index, Term(2), &Batch::default()).unwrap();
     let view = bench.store.publish();
-    assert!(bench.lessor.promote(bench.now, Term(2), &view));
+    assert!(bench.lessor.promote(bench.now, Term(2), &view).unwrap());
     assert_eq!(bench.remaining(1), Some(60));
 }
 
@@ -447,7 +447,7 @@ fn a_held_lease_expires_only_after_its_release() {
     bench.live(20);
     assert_eq!([1, 2, 3, 4].map(|id| bench.exists(id)), [true, true, true, false]);
     assert_eq!(
-        (bench.checkpointed(1), bench.store.view().held_leases()),
+        (bench.checkpointed(1), bench.store.view().held_leases().unwrap()),
         (0, [1, 2, 3].map(LeaseId).to_vec())
     );
 

@@ -62,7 +62,7 @@ mod tests {
         };
         let mut store = Store::new();
         let member = |id| Member { id, is_learner: id == 3, ..Member::default() };
-        store.bootstrap(&[1, 2, 3].map(member));
+        store.bootstrap(&[1, 2, 3].map(member)).unwrap();
         let next = |conf: &ConfState| {
             next_change(store.members(), conf).map(|change| {
                 let [change] = change.changes.as_ref() else { panic!("one change at a time") };

@@ -2,6 +2,7 @@
 
 use thiserror::Error;
 use urd_base::ids::MemberId;
+use urd_store::Damage;
 use urd_store::command::DecodeError;
 
 use super::entry::MalformedRecord;
@@ -18,6 +19,9 @@ pub enum Fatal {
     /// The log cannot be read.
     #[error("read the log: {0}")]
     Read(#[from] urd_wal::ReadError),
+    /// A file of the store is damaged. An entry may be applied in part, so the store must not be used again.
+    #[error(transparent)]
+    Damaged(#[from] Box<Damage>),
     /// The log refused a write that raft depends on.
     #[error("append to the log: {0}")]
     Append(#[from] urd_wal::AppendError),

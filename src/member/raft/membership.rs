@@ -152,7 +152,7 @@ mod tests {
             ..Member::default()
         });
         let mut store = Store::new();
-        store.bootstrap(&members.collect::<Vec<_>>());
+        store.bootstrap(&members.collect::<Vec<_>>()).unwrap();
         store
     }
 

@@ -160,7 +160,7 @@ pub(super) fn apply(store: &mut Store, entry: Entry) -> Result<(), Fatal> {
     let index = Index(entry.index);
     let term = Term(entry.term);
     let batch = decode_next(store, entry)?;
-    store.apply(index, term, &batch);
+    store.apply(index, term, &batch)?;
     Ok(())
 }
 

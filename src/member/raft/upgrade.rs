@@ -82,14 +82,14 @@ mod tests {
         let started = Member { client_ur_ls, ..Member::default() };
         let member = |id, is_learner| Member { id, is_learner, ..started.clone() };
         let mut store = Store::new();
-        store.bootstrap(&[member(1, false), member(2, false), member(3, true)]);
+        store.bootstrap(&[member(1, false), member(2, false), member(3, true)]).unwrap();
         store
     }
 
     #[test]
     fn a_member_that_has_never_started_counts_with_the_previous_release() {
         let mut store = Store::new();
-        store.bootstrap(&[1, 2, 3].map(|id| Member { id, ..Member::default() }));
+        store.bootstrap(&[1, 2, 3].map(|id| Member { id, ..Member::default() })).unwrap();
         let due = |versions: [Option<u8>; 3]| {
             let mut upgrade = Upgrade::new(Duration::ZERO);
             let now = Instant::now();
@@ -128,7 +128,7 @@ mod tests {
 
         let mut batch = BatchBuilder::default();
         batch.append_command(&Command::ClusterVersion(ClusterVersion::new(Version(3))));
-        store.apply(Index(2), Term(1), &Batch::decode(batch.finish()).unwrap());
+        store.apply(Index(2), Term(1), &Batch::decode(batch.finish()).unwrap()).unwrap();
         assert_eq!(due(&store, 30, [Some(4), Some(4), Some(3)]), None, "the cluster has it");
         assert_eq!(due(&store, 31, [Some(4), Some(4), Some(4)]), None);
         assert_eq!(due(&store, 36, [Some(4), Some(4), Some(4)]), Some(Version(4)));

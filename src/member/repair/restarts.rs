@@ -71,6 +71,7 @@ impl RepairCause {
     /// The cause to repair after a running member has failed. `None` if a repair does not help.
     pub fn of_failure(failure: &MemberFailure, has_peers: bool) -> Option<Self> {
         match failure {
+            MemberFailure::Driver(Fatal::Damaged(_)) => Some(Self::Damaged),
             MemberFailure::Driver(Fatal::Lost { .. }) => Some(Self::Outdated),
             MemberFailure::Checkpoint(EngineError::Io { source, .. })
                 if source.kind() == io::ErrorKind::NotFound =>
@@ -85,7 +86,7 @@ impl RepairCause {
     /// The cause to repair after the replay of the log has failed. `None` if a repair does not help.
     pub fn of_replay(error: &Fatal, has_peers: bool) -> Option<Self> {
         match error {
-            Fatal::Read(ReadError::Damaged(_)) => Some(Self::Damaged),
+            Fatal::Damaged(_) | Fatal::Read(ReadError::Damaged(_)) => Some(Self::Damaged),
             Fatal::Gap { .. } => Self::of_missing_data(has_peers),
             _ => None,
         }
@@ -145,6 +146,7 @@ mod tests {
         let table = [
             // failure, cause with peers, cause without peers
             (MemberFailure::Checkpoint(damage().into()), Some(Damaged), Some(Damaged)),
+            (damage().into(), Some(Damaged), Some(Damaged)),
             (MemberFailure::Driver(lost), Some(Outdated), Some(Outdated)),
             (MemberFailure::Checkpoint(EngineError::Refused(String::new())), None, None),
             (MemberFailure::Install(String::new()), None, None),
@@ -153,6 +155,7 @@ mod tests {
             assert_eq!(RepairCause::of_failure(&failure, true), with_peers, "{failure}");
             assert_eq!(RepairCause::of_failure(&failure, false), alone, "{failure}");
         }
+        assert_eq!(RepairCause::of_replay(&damage().into(), false), Some(Damaged));
         let gap = Fatal::Gap { first: 5, last: 9, what: "the checkpoint", found: 2 };
         assert_eq!(RepairCause::of_replay(&gap, true), Some(Damaged));
         assert_eq!(RepairCause::of_replay(&gap, false), None);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use urd_base::history::DiskId;
 use urd_base::random;
 use urd_member::admission::DiskRecord;
-use urd_store::Store;
+use urd_store::{Damage, Store};
 
 use crate::data_dir::{self, DataDirError, io_error};
 
@@ -69,8 +69,11 @@ pub fn write(state: &Path, record: &DiskRecord) -> Result<(), DataDirError> {
 ///
 /// # Errors
 /// For example, the disk is full.
-pub fn write_restored(state: &Path, store: &Store) -> Result<(), DataDirError> {
-    write(state, &DiskRecord::of_restored(draw_id(state)?, store))
+pub fn write_restored<E: From<DataDirError> + From<Box<Damage>>>(
+    state: &Path,
+    store: &Store,
+) -> Result<(), E> {
+    Ok(write(state, &DiskRecord::of_restored(draw_id(state)?, store)?)?)
 }
 
 /// A random id for the directory `state`.

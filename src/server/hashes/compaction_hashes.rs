@@ -13,6 +13,8 @@ use urd_base::ids::Revision;
 use urd_runtime as runtime;
 use urd_store::{HashKv, HashScan, View};
 
+use crate::repair::restart::Restarter;
+
 /// Number of recent compactions whose hashes are kept. etcd keeps as many.
 const KEPT: usize = 10;
 /// Largest store that is hashed after a compaction. Hashing this much takes about a second.
@@ -32,7 +34,13 @@ pub struct CompactionHashes {
 impl CompactionHashes {
     /// If `view`, which is being published, has a new compaction, a thread on one of `cpus` computes the `HashKV` of the
     /// compacted revision. Skipped if the store's size, `bytes`, exceeds `BYTES_MAX`.
-    pub fn hash_if_compacted(&self, view: &View, bytes: u64, cpus: &[usize]) {
+    pub fn hash_if_compacted(
+        &self,
+        view: &View,
+        bytes: u64,
+        cpus: &[usize],
+        restarter: &Arc<Restarter>,
+    ) {
         let Revision(compacted) = view.compacted();
         // Hash only a new compaction, and never revision 0, which in a `HashKV` request means the newest revision.
         if self.compacted.swap(compacted, Ordering::Relaxed) == compacted || compacted == 0 {
@@ -42,19 +50,20 @@ impl CompactionHashes {
             return;
         }
         let Some(scan) = HashScan::before_compaction(view.clone()) else { return };
-        let sent = self.thread.get_or_init(|| self.start(cpus)).try_send(scan);
+        let sent = self.thread.get_or_init(|| self.start(cpus, restarter)).try_send(scan);
         if let Err(TrySendError::Full(_)) = sent {
             tracing::debug!(compacted, "compactions come faster than they are hashed");
         }
     }
 
-    fn start(&self, cpus: &[usize]) -> SyncSender<HashScan> {
+    fn start(&self, cpus: &[usize], restarter: &Arc<Restarter>) -> SyncSender<HashScan> {
         let (sender, receiver) = sync_channel(KEPT);
         let hashes = Arc::clone(&self.hashes);
         let cpus = cpus.to_vec();
-        if let Err(error) =
-            urd_base::thread::spawn("compaction-hash", move || run(&receiver, &hashes, &cpus))
-        {
+        let restarter = Arc::clone(restarter);
+        if let Err(error) = urd_base::thread::spawn("compaction-hash", move || {
+            run(&receiver, &hashes, &cpus, &restarter)
+        }) {
             tracing::warn!(%error, "cannot start the thread that hashes compactions");
         }
         sender
@@ -66,14 +75,21 @@ impl CompactionHashes {
     }
 }
 
-fn run(scans: &Receiver<HashScan>, hashes: &Mutex<Vec<HashKv>>, cpus: &[usize]) {
+fn run(
+    scans: &Receiver<HashScan>,
+    hashes: &Mutex<Vec<HashKv>>,
+    cpus: &[usize],
+    restarter: &Restarter,
+) {
     if let Err(error) = runtime::make_background(cpus) {
         tracing::debug!(%error, "the thread that hashes compactions is one like any other");
     }
     for mut scan in scans {
         let hash = loop {
-            if let Some(hash) = scan.step(STEP_BYTES) {
-                break hash;
+            match scan.step(STEP_BYTES) {
+                Ok(Some(hash)) => break hash,
+                Ok(None) => {}
+                Err(damage) => return restarter.read_failed(&damage),
             }
         };
         drop(scan);

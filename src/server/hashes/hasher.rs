@@ -2,19 +2,24 @@
 
 use std::sync::Arc;
 
-use urd_base::error::Rejected;
+use urd_base::error::{Error, Unavailable};
 use urd_base::ids::Revision;
 use urd_base::limits;
 use urd_member::peer_request::HistoryHash;
 use urd_runtime::Pool;
 use urd_store::{HashScan, View};
 
+use crate::repair::restart::Restarter;
+
 /// Hashes the history of the keys on a background thread, one request at a time.
-pub struct Hasher(Pool);
+pub struct Hasher {
+    pool: Pool,
+    restarter: Arc<Restarter>,
+}
 
 impl Hasher {
-    pub fn new(cpus: &[usize]) -> Self {
-        Self(Pool::in_background("urd-hash", 1, cpus.to_vec()))
+    pub fn new(cpus: &[usize], restarter: Arc<Restarter>) -> Self {
+        Self { pool: Pool::in_background("urd-hash", 1, cpus.to_vec()), restarter }
     }
 
     /// Hashes `view` up to `revision`. Dropping the future ends the work.
@@ -25,18 +30,23 @@ impl Hasher {
         &self,
         view: View,
         revision: Revision,
-    ) -> impl Future<Output = Result<HistoryHash, Rejected>> + use<> {
+    ) -> impl Future<Output = Result<HistoryHash, Error>> + use<> {
         let waiter = Arc::new(());
         let is_awaited = Arc::downgrade(&waiter);
         let hashed = HashScan::new(view, revision).map(|mut scan| {
-            self.0.run(move || {
+            self.pool.run(move || {
                 std::iter::from_fn(|| is_awaited.upgrade())
-                    .find_map(|_| scan.step(limits::HASH_SLICE_BYTES))
+                    .find_map(|_| scan.step(limits::HASH_SLICE_BYTES).transpose())
             })
         });
+        let restarter = Arc::clone(&self.restarter);
         async move {
             let hash = hashed?.await.expect("invariant: the work goes on while it is awaited");
             drop(waiter);
+            let hash = hash.map_err(|damage| {
+                restarter.read_failed(&damage);
+                Unavailable::Stopped
+            })?;
             let compacted = hash.compact_revision;
             let revision = hash.revision;
             Ok(HistoryHash { hash: hash.hash, compacted, revision })

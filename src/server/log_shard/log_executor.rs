@@ -98,7 +98,7 @@ impl LogExecutor {
 
         let end = driver.writer().log().durable_end();
         let recorder = EndRecorder::start(&self.config.state_dir(), end, &shared.shards.cpus);
-        let hasher = Rc::new(Hasher::new(&shared.shards.cpus));
+        let hasher = Rc::new(Hasher::new(&shared.shards.cpus, Arc::clone(&shared.restarter)));
         let service = self.peer_service(&inbox, &local, &disk, &hasher, &roster);
         let (transport, peer_ports) = self.connect_peers(service, &frontend, &driver);
         let comparer = self.comparer(&transport, hasher);

@@ -22,15 +22,17 @@ use urd_base::ids::{Index, MemberId};
 use urd_base::limits;
 use urd_base::random;
 use urd_member::raft::message::snapshot_message;
+use urd_member::repair::RepairCause;
 use urd_member::{MemberEvent, PeerEvent, snapshots};
 use urd_monitoring::metrics::Metrics;
 use urd_peer::{SnapshotReader, Transport};
 use urd_runtime as runtime;
 use urd_store::View;
-use urd_store::storage::SnapshotExport;
+use urd_store::storage::{EngineError, SnapshotExport};
 use urd_wal::disk::ReadDisk;
 
 use super::inbox::Inbox;
+use crate::repair::restart::Restarter;
 
 /// Longest pause after writing a part of a received snapshot. The pauses leave the disk to clients' writes.
 const RECEIVER_PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -141,6 +143,7 @@ pub fn send(
     inbox: &Rc<Inbox>,
     transport: &Rc<Transport>,
     disk: &runtime::Disk,
+    restarter: &Arc<Restarter>,
     message: Message,
     view: View,
 ) {
@@ -148,12 +151,15 @@ pub fn send(
     let inbox = Rc::clone(inbox);
     let transport = Rc::clone(transport);
     let disk = disk.clone();
+    let restarter = Arc::clone(restarter);
     let index = message.get_snapshot().get_metadata().index;
     runtime::spawn_local(async move {
         tracing::info!(%to, index, "sending a snapshot to a member that lags");
         let sent = match message.write_to_bytes() {
             Err(error) => Err(format!("encode the announcement: {error}")),
-            Ok(header) => stream(&inbox, &transport, &disk, to, header.into(), view).await,
+            Ok(header) => {
+                stream(&inbox, &transport, &disk, &restarter, to, header.into(), view).await
+            }
         };
         if let Err(error) = &sent {
             tracing::warn!(%to, index, "the snapshot was not installed: {error}");
@@ -169,6 +175,7 @@ async fn stream(
     inbox: &Inbox,
     transport: &Transport,
     disk: &runtime::Disk,
+    restarter: &Restarter,
     to: MemberId,
     header: Bytes,
     view: View,
@@ -179,6 +186,9 @@ async fn stream(
     }
     let number = random::unpredictable().map_err(|error| error.to_string())?;
     let export = SnapshotExport::for_version(disk, &view, version, number).await;
+    if let Err(EngineError::Damaged(damage)) = &export {
+        restarter.read_failed(damage);
+    }
     let mut export = Some(export.map_err(|error| error.to_string())?);
     drop(view);
     let mut begun: Option<Instant> = None;
@@ -204,7 +214,10 @@ async fn stream(
         let (source, chunk) = disk.compute(read).await;
         export = Some(source);
         bytes += chunk.iter().flatten().map(|it| it.len()).sum::<usize>();
-        chunk
+        chunk.map_err(|damage| {
+            restarter.record(RepairCause::Damaged, &damage.to_string());
+            damage.to_string()
+        })
     };
     let sent = transport.send_snapshot(to, header, next).await;
     sent.map_err(|error| error.to_string())

@@ -175,7 +175,12 @@ impl World for ServerWorld {
             );
         }
         let bytes = published.sizes.bytes_in_use;
-        shared.compaction_hashes.hash_if_compacted(view, bytes, &shared.shards.cpus);
+        shared.compaction_hashes.hash_if_compacted(
+            view,
+            bytes,
+            &shared.shards.cpus,
+            &shared.restarter,
+        );
         let is_migrating = view.mirror().is_some() || shared.migration.is_on();
         shared.publication.store(published, self.inbox.prefetcher.is_on());
         if is_migrating {
@@ -210,7 +215,14 @@ impl World for ServerWorld {
     }
 
     fn send_snapshot(&self, message: Message, view: View) {
-        snapshots::send(&self.inbox, &self.transport, &self.disk, message, view);
+        snapshots::send(
+            &self.inbox,
+            &self.transport,
+            &self.disk,
+            &self.shared.restarter,
+            message,
+            view,
+        );
     }
 
     fn end_snapshot(&self, outcome: Result<(), String>) {

@@ -1,7 +1,8 @@
 //! Replaces the process by a new one with the same PID and arguments, which repairs the files.
 //!
-//! A read cannot return from damaged bytes, and a mapped file that is cut short or unreadable raises SIGBUS. So the process
-//! cannot go on. The restart affects the data as a crash does, and needs no service manager.
+//! After a read has met damaged bytes, the member cannot apply entries or answer reliably. A mapped file that is cut short or
+//! unreadable raises SIGBUS, from which no read returns. The restart affects the data as a crash does, and needs no service
+//! manager.
 
 use std::env;
 use std::ffi::c_int;
@@ -11,11 +12,12 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process;
-use std::sync::atomic::AtomicI32;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicI32};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use urd_member::repair::{RepairCause, RestartFacts, StartStage};
+use urd_store::Damage;
 use urd_system::process::{again, wait_for_last_lines};
 use urd_system::stop::Stop;
 
@@ -39,6 +41,8 @@ pub struct Restarter {
     facts: Mutex<RestartFacts>,
     /// The description of the first damage that this process has found in the member's files.
     found: Mutex<Option<String>>,
+    /// Whether a failed read has woken the thread that restarts the process.
+    is_restarting: AtomicBool,
 }
 
 impl Restarter {
@@ -53,6 +57,7 @@ impl Restarter {
             was_opened_before: has_opened == "true",
             facts: Mutex::new(facts),
             found: Mutex::default(),
+            is_restarting: AtomicBool::new(false),
         });
         let (mut reader, writer) = io::pipe()?;
         WAKE.store(writer.as_raw_fd(), SeqCst);
@@ -69,12 +74,6 @@ impl Restarter {
             drop(writer);
             process::exit(1);
         })?;
-        let recorder = Arc::clone(&restarter);
-        let own = Arc::clone(&restarter);
-        urd_engine::observe(urd_engine::Observer {
-            found: Box::new(move |it| recorder.record(RepairCause::Damaged, &it.to_string())),
-            stuck: Box::new(move |it| own.restart_now(RepairCause::Damaged, &it.to_string())),
-        });
         handle_bus_errors()?;
         Ok(restarter)
     }
@@ -122,10 +121,19 @@ impl Restarter {
         self.found.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Records the damage that a read has met, and makes another thread restart the process at once. The caller goes on until
+    /// then, so that it can fail its request.
+    pub fn read_failed(&self, damage: &Damage) {
+        self.record(RepairCause::Damaged, &damage.to_string());
+        if !self.is_restarting.swap(true, SeqCst) {
+            wake(0);
+        }
+    }
+
     /// Records damage, and restarts the process without waiting for requests in flight.
     pub fn restart_now(&self, cause: RepairCause, reason: &str) -> ! {
         self.record(cause, reason);
-        wake(0)
+        wake_and_block(0)
     }
 
     /// Call it after the member has stopped. Restarts the process if damage was recorded, or if a repair may fix `error`.
@@ -161,6 +169,7 @@ fn cause(error: &RunError, has_peers: bool) -> Option<RepairCause> {
         RunError::Failed(failure) => RepairCause::of_failure(failure, has_peers),
         RunError::Replay(error) => RepairCause::of_replay(error, has_peers),
         RunError::OpenCheckpoint { source, .. } => RepairCause::of_engine(source),
+        RunError::Store(fault) => fault.damage().map(|_| RepairCause::Damaged),
         RunError::OpenLog { source, .. } => RepairCause::of_log(source),
         RunError::DataDir(DataDirError::LostLogEnd { .. }) => {
             RepairCause::of_missing_data(has_peers)
@@ -169,23 +178,28 @@ fn cause(error: &RunError, has_peers: bool) -> Option<RepairCause> {
     }
 }
 
-/// Wakes the thread that restarts the process, and blocks for ever. `signal` is 1 after SIGBUS, else 0. Async-signal-safe.
+/// Wakes the thread that restarts the process. `signal` is 1 after SIGBUS, else 0. Async-signal-safe.
 #[allow(unsafe_code)]
-fn wake(signal: u8) -> ! {
+fn wake(signal: u8) {
     let pipe: RawFd = WAKE.load(SeqCst);
-    // SAFETY: `libc::write` accesses only the one byte of `signal`, and `pipe` stays open. `libc::pause` has no arguments.
-    unsafe {
-        libc::write(pipe, std::ptr::from_ref(&signal).cast(), 1);
-        loop {
-            libc::pause();
-        }
+    // SAFETY: `libc::write` accesses only the one byte of `signal`, and `pipe` stays open.
+    unsafe { libc::write(pipe, std::ptr::from_ref(&signal).cast(), 1) };
+}
+
+/// Calls [`wake`], and blocks for ever. Async-signal-safe.
+#[allow(unsafe_code)]
+fn wake_and_block(signal: u8) -> ! {
+    wake(signal);
+    loop {
+        // SAFETY: `libc::pause` has no arguments.
+        unsafe { libc::pause() };
     }
 }
 
 #[allow(unsafe_code)]
 fn handle_bus_errors() -> io::Result<()> {
     extern "C" fn handler(_: c_int) {
-        wake(1);
+        wake_and_block(1);
     }
     // SAFETY: the handler calls only async-signal-safe functions. It never returns, so the faulting memory access is not retried.
     let former = unsafe { libc::signal(libc::SIGBUS, handler as *const () as libc::sighandler_t) };

@@ -74,6 +74,11 @@ impl Scrubber {
     async fn watch(&self) {
         let mut written = None;
         loop {
+            if let Some(damage) = self.shard.shared().metrics.archive.damage.get()
+                && self.restarter().found().is_none()
+            {
+                self.restarter().record(RepairCause::Damaged, &damage.to_string());
+            }
             let damage = self.restarter().found();
             urd_engine::allow_rechecks(if damage.is_some() { u32::MAX } else { RECHECKS });
             self.shard.state().scrubs.update(|it| it.damage = damage);

@@ -35,6 +35,10 @@ use super::{MemberShared, Shard};
 use crate::clock::unix_nanoseconds;
 
 impl StateAccess for Shard {
+    fn report_damage(&self, damage: &urd_store::Damage) {
+        self.shared.restarter.read_failed(damage);
+    }
+
     fn is_starting(&self) -> bool {
         !self.shared.startup.is_complete()
     }

@@ -58,7 +58,7 @@ mod tests {
             let request = AuthUserAddRequest { name: name.to_owned(), ..Default::default() };
             batch.append_command(&Command::Auth(AuthRequest::UserAdd(request)));
         }
-        store.apply(Index(2), Term(1), &Batch::decode(batch.finish()).unwrap());
+        store.apply(Index(2), Term(1), &Batch::decode(batch.finish()).unwrap()).unwrap();
         let left = |changes: Vec<TokenChange>| {
             let (tokens, has_ended) = after(changes, store.auth(), Instant::now());
             (tokens.iter().map(|token| token.user().to_owned()).collect::<Vec<_>>(), has_ended)

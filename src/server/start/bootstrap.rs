@@ -11,7 +11,7 @@ use urd_base::ids::{Index, MemberId};
 use urd_base::url;
 use urd_config::Config;
 use urd_proto::etcdserverpb::Member;
-use urd_store::Store;
+use urd_store::{Checked, Store};
 use urd_wal::LogEntries;
 use urd_wal::disk::ReadDisk;
 
@@ -22,18 +22,23 @@ use crate::error::RunError;
 
 /// Adds the initial members to a store that has none: a new cluster's, or one written by a release that did not store members.
 /// `entries`, the log that will be applied to the store, distinguishes the two cases.
-pub fn begin<D: ReadDisk>(store: &mut Store, stored: &StoredIdentity, entries: &LogEntries<'_, D>) {
+pub fn begin<D: ReadDisk>(
+    store: &mut Store,
+    stored: &StoredIdentity,
+    entries: &LogEntries<'_, D>,
+) -> Checked<()> {
     let first: Vec<Member> = stored.initial_members.iter().map(record).collect();
     if first.is_empty() || !store.members().is_empty() {
-        return;
+        return Ok(());
     }
     // Only an earlier release's log has an entry 1. Bootstrapping would put the store at index 1, and so skip that entry.
     let is_older = entries.first() == 1 && entries.last() > 0;
     if store.applied() == Index(0) && !is_older {
-        store.bootstrap(&first);
+        store.bootstrap(&first)?;
     } else {
-        store.set_members(&first);
+        store.set_members(&first)?;
     }
+    Ok(())
 }
 
 /// Converts an initial member from `identity.json` to etcd's `Member` message.

@@ -143,8 +143,8 @@ impl NewMember {
     /// For example, the disk is full.
     pub fn finish(self, mut store: Store) -> Result<(), Error> {
         let members = &self.target.identity.initial_members;
-        store.begin_cluster(&members.iter().map(bootstrap::record).collect::<Vec<_>>());
-        disk_file::write_restored(&self.lock.state_dir(), &store)?;
+        store.begin_cluster(&members.iter().map(bootstrap::record).collect::<Vec<_>>())?;
+        disk_file::write_restored::<Error>(&self.lock.state_dir(), &store)?;
         let hard_state =
             HardState { term: store.term().0, commit: store.applied().0, ..HardState::default() };
         self.finish_with(Some(store), &hard_state, &[])
@@ -295,7 +295,7 @@ mod tests {
     fn store() -> Store {
         let mut store = Store::new();
         let old = InitialMember { id: 9, name: "old".to_owned(), peer_urls: Vec::new() };
-        store.bootstrap(&[bootstrap::record(&old)]);
+        store.bootstrap(&[bootstrap::record(&old)]).unwrap();
         store
     }
 

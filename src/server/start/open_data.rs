@@ -68,9 +68,9 @@ impl OpenedData {
             last = log.last_index(),
             "opened checkpoint and log"
         );
-        bootstrap::begin(&mut store, &claim.identity, &log.entries());
+        bootstrap::begin(&mut store, &claim.identity, &log.entries())?;
         if let Some(record) = &claim.record {
-            record.found(&mut store);
+            record.found(&mut store)?;
         }
         let observer = archive.map(|queue| Box::new(ArchiveFeed(queue)) as Box<dyn ApplyObserver>);
         let open = || Driver::open_with_observer(options, log, &recovered, store, observer);

@@ -21,7 +21,7 @@ use urd_formats::etcd::new_member::{self, RaftState};
 use urd_formats::etcd::tail;
 use urd_formats::etcd::wal::message::{Owner, Position};
 use urd_member::raft::{Fatal, replay};
-use urd_store::Store;
+use urd_store::{Damage, Store};
 use urd_wal::Offline;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
@@ -100,7 +100,7 @@ impl RevertedMember {
         let log = block_on(Offline::open(ReadOnlyDisk::new(config.log_dir())));
         let log = log.map_err(|it| unreadable(&it))?;
         let entries = log.entries();
-        bootstrap::begin(&mut store, &identity, &entries);
+        bootstrap::begin(&mut store, &identity, &entries)?;
         let commit = replay::hard_state(&entries, log.hard_state(), &store)?.commit;
         replay::replay_all(&entries, Index(commit), MemberId(identity.member_id), &mut store)?;
         Ok((data_dir, Self::new(identity, &log, store)?))
@@ -157,7 +157,7 @@ impl Revert {
             return Err(DataDirError::BesideMember { state, other }.into());
         }
         self.files.remove_exported()?;
-        let drops_v2 = !options.has_v2 && member.store.view().v2_has_nodes();
+        let drops_v2 = !options.has_v2 && member.store.view().v2_has_nodes()?;
         let end = raft_end(&member);
         let revision = member.store.revision();
         if drops_v2 || !self.is_unchanged(&end) {
@@ -191,7 +191,7 @@ impl Revert {
         for entry in tail {
             let position = Position { index: entry.index, term: entry.term };
             let batch = replay::decode_next(&store, entry)?;
-            match tail::translate(&mut store, position, &batch) {
+            match tail::translate(&mut store, position, &batch)? {
                 Some(entry) => raft.tail.push(entry),
                 None if options.drops_uncommitted => break,
                 None => return Err(Error::Uncommitted(position.index)),
@@ -210,4 +210,10 @@ fn raft_end(member: &RevertedMember) -> RaftEnd {
 
 fn owner(identity: &StoredIdentity) -> Owner {
     Owner { member: identity.member_id, cluster: identity.cluster_id }
+}
+
+impl From<Box<Damage>> for Error {
+    fn from(damage: Box<Damage>) -> Self {
+        Self::Log(damage.into())
+    }
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 use urd_formats::etcd::import;
+use urd_store::Damage;
 
 use crate::data_dir::DataDirError;
 use crate::start::new_member::error::Error as BuildError;
@@ -59,5 +60,11 @@ impl From<BuildError> for Error {
 impl From<DataDirError> for Error {
     fn from(error: DataDirError) -> Self {
         BuildError::from(error).into()
+    }
+}
+
+impl From<Box<Damage>> for Error {
+    fn from(damage: Box<Damage>) -> Self {
+        BuildError::from(damage).into()
     }
 }

@@ -235,17 +235,12 @@ impl<'a> TakeOver<'a> {
     }
 
     /// Gives the member its former disk and log again, if etcd [has not used](unused) its files since a revert.
-    fn keep_disk(
-        &self,
-        end: &RaftEnd,
-        member: &NewMember,
-        store: &mut Store,
-    ) -> Result<(), DataDirError> {
+    fn keep_disk(&self, end: &RaftEnd, member: &NewMember, store: &mut Store) -> Result<(), Error> {
         let Some(record) = end.record(&self.files.reverted())? else { return Ok(()) };
         if let Some(log) = record.log {
-            store.found(log);
+            store.found(log)?;
         }
-        disk_file::write(&member.state_dir(), &record)
+        Ok(disk_file::write(&member.state_dir(), &record)?)
     }
 
     /// Free disk space that the conversion of etcd's data may fill. The space that it needs cannot be checked in advance, because

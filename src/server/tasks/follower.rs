@@ -42,6 +42,10 @@ impl MigratingMember for Link {
         self.shared.publication.load().view.clone()
     }
 
+    fn report_damage(&self, damage: &urd_store::Damage) {
+        self.shared.restarter.read_failed(damage);
+    }
+
     fn leads(&self) -> bool {
         let published = self.shared.publication.load();
         published.leader == Some(self.shared.identity.member)

@@ -13,8 +13,8 @@ use urd_api::v3;
 use urd_client::Client;
 use urd_config::Config;
 use urd_runtime as runtime;
-use urd_store::View;
 use urd_store::mirror::Phase;
+use urd_store::{Checked, View};
 
 use super::follower;
 use crate::data_dir::MIGRATED;
@@ -60,7 +60,7 @@ fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunE
     let mark = data_dir.join(MIGRATED);
     let Some(mirror) = view.mirror() else {
         if view.hold().is_some() {
-            warn_of_hold(migration, view);
+            warn_of_hold(migration, view)?;
             return Ok(());
         }
         if migration.client().is_none() {
@@ -97,8 +97,8 @@ fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunE
     Ok(())
 }
 
-fn warn_of_hold(migration: &Migration, view: &View) {
-    let leases = view.held_leases().len();
+fn warn_of_hold(migration: &Migration, view: &View) -> Checked<()> {
+    let leases = view.held_leases()?.len();
     if migration.client().is_some() {
         tracing::warn!(
             leases,
@@ -111,6 +111,7 @@ fn warn_of_hold(migration: &Migration, view: &View) {
              `urdctl migrate release`"
         );
     }
+    Ok(())
 }
 
 #[cfg(test)]

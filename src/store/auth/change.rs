@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
-use urd_engine::Engine;
+use urd_engine::{Checked, Engine};
 use urd_proto::authpb::{self, Permission, UserAddOptions};
 use urd_proto::etcdserverpb::{
     AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
@@ -20,6 +20,7 @@ use urd_proto::etcdserverpb::{
 use super::ranges::is_valid;
 use super::request::{AuthRequest, Authenticate, TokenChange};
 use super::state::{Auth, ROOT, Role, User};
+use crate::failure::RequestFailure;
 use crate::keys;
 use crate::mirror::Users;
 
@@ -30,7 +31,7 @@ pub(crate) fn apply(
     auth: &mut Arc<Auth>,
     changes: &mut Vec<TokenChange>,
     request: &AuthRequest,
-) -> Result<(), Rejected> {
+) -> Result<(), RequestFailure> {
     Editor { engine, auth, changes }.apply(request)
 }
 
@@ -40,7 +41,7 @@ pub(crate) fn replace(
     auth: &mut Arc<Auth>,
     changes: &mut Vec<TokenChange>,
     request: &Users,
-) -> Result<(), Rejected> {
+) -> Result<(), RequestFailure> {
     let new = decode_copied(request)?;
     if new == **auth {
         return Ok(());
@@ -57,7 +58,7 @@ pub(crate) fn replace(
         (true, false) => changes.push(TokenChange::Disabled),
         _ => {}
     }
-    write_all(engine, auth, &before);
+    write_all(engine, auth, &before)?;
     Ok(())
 }
 
@@ -81,22 +82,23 @@ fn decode_copied(request: &Users) -> Result<Auth, Rejected> {
 }
 
 /// Writes the records of all users and roles, and removes those that only `before` has.
-fn write_all(engine: &mut Engine, auth: &Auth, before: &Auth) {
+fn write_all(engine: &mut Engine, auth: &Auth, before: &Auth) -> Checked<()> {
     for user in before.users().filter(|old| auth.user(old.name()).is_none()) {
-        engine.remove(&keys::user(user.name().as_bytes()));
+        engine.remove(&keys::user(user.name().as_bytes()))?;
     }
     for role in before.roles().filter(|old| auth.role(old.name()).is_none()) {
-        engine.remove(&keys::role(role.name().as_bytes()));
+        engine.remove(&keys::role(role.name().as_bytes()))?;
     }
     for user in auth.users() {
         let key = keys::user(user.name().as_bytes());
-        engine.insert(&key, &user.to_record().encode_to_vec());
+        engine.insert(&key, &user.to_record().encode_to_vec())?;
     }
     for role in auth.roles() {
         let key = keys::role(role.name().as_bytes());
-        engine.insert(&key, &role.to_record().encode_to_vec());
+        engine.insert(&key, &role.to_record().encode_to_vec())?;
     }
-    engine.insert(keys::AUTH_KEY, &auth.numbers());
+    engine.insert(keys::AUTH_KEY, &auth.numbers())?;
+    Ok(())
 }
 
 /// Applies auth requests both to the engine's records and to the users and roles in memory.
@@ -112,14 +114,14 @@ impl Editor<'_> {
         Arc::make_mut(self.auth)
     }
 
-    fn apply(&mut self, request: &AuthRequest) -> Result<(), Rejected> {
+    fn apply(&mut self, request: &AuthRequest) -> Result<(), RequestFailure> {
         match request {
             AuthRequest::Enable(_) => self.enable(),
             AuthRequest::Disable(_) => {
-                self.disable();
+                self.disable()?;
                 Ok(())
             }
-            AuthRequest::Authenticate(request) => self.authenticate(request),
+            AuthRequest::Authenticate(request) => Ok(self.authenticate(request)?),
             AuthRequest::UserAdd(request) => self.add_user(request),
             AuthRequest::UserDelete(request) => self.delete_user(&request.name),
             AuthRequest::UserChangePassword(request) => self.change_password(request),
@@ -132,26 +134,27 @@ impl Editor<'_> {
         }
     }
 
-    fn enable(&mut self) -> Result<(), Rejected> {
+    fn enable(&mut self) -> Result<(), RequestFailure> {
         if self.auth.is_enabled {
             return Ok(());
         }
         let root = self.auth.user(ROOT).ok_or(Rejected::RootUserNotFound)?;
         if !root.has_role(ROOT) {
-            return Err(Rejected::RootRoleNotFound);
+            return Err(Rejected::RootRoleNotFound.into());
         }
         self.auth_mut().is_enabled = true;
-        self.write_numbers();
+        self.write_numbers()?;
         self.changes.push(TokenChange::Enabled);
         Ok(())
     }
 
-    fn disable(&mut self) {
+    fn disable(&mut self) -> Checked<()> {
         if self.auth.is_enabled {
             self.auth_mut().is_enabled = false;
-            self.count_change();
+            self.count_change()?;
             self.changes.push(TokenChange::Disabled);
         }
+        Ok(())
     }
 
     fn authenticate(&mut self, request: &Authenticate) -> Result<(), Rejected> {
@@ -169,12 +172,12 @@ impl Editor<'_> {
         Ok(())
     }
 
-    fn add_user(&mut self, request: &AuthUserAddRequest) -> Result<(), Rejected> {
+    fn add_user(&mut self, request: &AuthUserAddRequest) -> Result<(), RequestFailure> {
         if request.name.is_empty() {
-            return Err(Rejected::UserNameEmpty);
+            return Err(Rejected::UserNameEmpty.into());
         }
         if self.auth.user(&request.name).is_some() {
-            return Err(Rejected::UserExists);
+            return Err(Rejected::UserExists.into());
         }
         let no_password = request.options.is_some_and(|options| options.no_password);
         let password = if no_password { Bytes::new() } else { hash(&request.hashed_password)? };
@@ -183,41 +186,44 @@ impl Editor<'_> {
             password,
             roles: Vec::new(),
             options: Some(UserAddOptions { no_password }),
-        });
-        self.count_change();
+        })?;
+        self.count_change()?;
         Ok(())
     }
 
-    fn delete_user(&mut self, name: &str) -> Result<(), Rejected> {
+    fn delete_user(&mut self, name: &str) -> Result<(), RequestFailure> {
         if self.auth.is_enabled && name == ROOT {
-            return Err(Rejected::InvalidAuthManagement);
+            return Err(Rejected::InvalidAuthManagement.into());
         }
         let user = Arc::clone(self.user(name)?.name());
         self.auth_mut().remove_user(name);
-        self.engine.remove(&keys::user(name.as_bytes()));
-        self.count_change();
+        self.engine.remove(&keys::user(name.as_bytes()))?;
+        self.count_change()?;
         self.changes.push(TokenChange::Logout { user });
         Ok(())
     }
 
-    fn change_password(&mut self, request: &AuthUserChangePasswordRequest) -> Result<(), Rejected> {
+    fn change_password(
+        &mut self,
+        request: &AuthUserChangePasswordRequest,
+    ) -> Result<(), RequestFailure> {
         let user = self.user(&request.name)?;
         let name = Arc::clone(user.name());
         let mut record = user.to_record();
         if !user.has_no_password() {
             record.password = hash(&request.hashed_password)?;
         }
-        self.write_user(&record);
-        self.count_change();
+        self.write_user(&record)?;
+        self.count_change()?;
         self.changes.push(TokenChange::Logout { user: name });
         Ok(())
     }
 
-    fn grant_role(&mut self, request: &AuthUserGrantRoleRequest) -> Result<(), Rejected> {
+    fn grant_role(&mut self, request: &AuthUserGrantRoleRequest) -> Result<(), RequestFailure> {
         let user = self.user(&request.user)?;
         // The role `root` can be granted even if it was never created.
         if request.role != ROOT && self.auth.role(&request.role).is_none() {
-            return Err(Rejected::RoleNotFound);
+            return Err(Rejected::RoleNotFound.into());
         }
         if user.has_role(&request.role) {
             return Ok(());
@@ -225,60 +231,63 @@ impl Editor<'_> {
         let mut record = user.to_record();
         record.roles.push(request.role.clone());
         record.roles.sort();
-        self.write_user(&record);
-        self.count_change();
+        self.write_user(&record)?;
+        self.count_change()?;
         Ok(())
     }
 
-    fn revoke_role(&mut self, request: &AuthUserRevokeRoleRequest) -> Result<(), Rejected> {
+    fn revoke_role(&mut self, request: &AuthUserRevokeRoleRequest) -> Result<(), RequestFailure> {
         if self.auth.is_enabled && request.name == ROOT && request.role == ROOT {
-            return Err(Rejected::InvalidAuthManagement);
+            return Err(Rejected::InvalidAuthManagement.into());
         }
         let user = self.user(&request.name)?;
         if !user.has_role(&request.role) {
-            return Err(Rejected::RoleNotGranted);
+            return Err(Rejected::RoleNotGranted.into());
         }
         let record = without_role(user, &request.role);
-        self.write_user(&record);
-        self.count_change();
+        self.write_user(&record)?;
+        self.count_change()?;
         Ok(())
     }
 
-    fn add_role(&mut self, name: &str) -> Result<(), Rejected> {
+    fn add_role(&mut self, name: &str) -> Result<(), RequestFailure> {
         if name.is_empty() {
-            return Err(Rejected::RoleNameEmpty);
+            return Err(Rejected::RoleNameEmpty.into());
         }
         if self.auth.role(name).is_some() {
-            return Err(Rejected::RoleExists);
+            return Err(Rejected::RoleExists.into());
         }
-        self.write_role(&authpb::Role { name: name.to_owned().into(), key_permission: Vec::new() });
-        self.count_change();
+        self.write_role(&authpb::Role {
+            name: name.to_owned().into(),
+            key_permission: Vec::new(),
+        })?;
+        self.count_change()?;
         Ok(())
     }
 
-    fn delete_role(&mut self, name: &str) -> Result<(), Rejected> {
+    fn delete_role(&mut self, name: &str) -> Result<(), RequestFailure> {
         if self.auth.is_enabled && name == ROOT {
-            return Err(Rejected::InvalidAuthManagement);
+            return Err(Rejected::InvalidAuthManagement.into());
         }
         self.role(name)?;
         let users = self.auth.users().filter(|user| user.has_role(name));
         let records: Vec<authpb::User> = users.map(|user| without_role(user, name)).collect();
         for record in &records {
-            self.write_user(record);
+            self.write_user(record)?;
         }
         self.auth_mut().remove_role(name);
-        self.engine.remove(&keys::role(name.as_bytes()));
-        self.count_change();
+        self.engine.remove(&keys::role(name.as_bytes()))?;
+        self.count_change()?;
         Ok(())
     }
 
     fn grant_permission(
         &mut self,
         request: &AuthRoleGrantPermissionRequest,
-    ) -> Result<(), Rejected> {
+    ) -> Result<(), RequestFailure> {
         let granted = request.perm.as_ref().ok_or(Rejected::PermissionNotGiven)?;
         if !is_valid(&granted.key, &granted.range_end) {
-            return Err(Rejected::InvalidAuthManagement);
+            return Err(Rejected::InvalidAuthManagement.into());
         }
         let mut record = self.role(&request.name)?.to_record();
         let permissions = &mut record.key_permission;
@@ -292,23 +301,23 @@ impl Editor<'_> {
                 permissions.insert(after, granted.clone());
             }
         }
-        self.write_role(&record);
-        self.count_change();
+        self.write_role(&record)?;
+        self.count_change()?;
         Ok(())
     }
 
     fn revoke_permission(
         &mut self,
         request: &AuthRoleRevokePermissionRequest,
-    ) -> Result<(), Rejected> {
+    ) -> Result<(), RequestFailure> {
         let mut record = self.role(&request.role)?.to_record();
         let before = record.key_permission.len();
         record.key_permission.retain(|it| !is_for(it, &request.key, &request.range_end));
         if record.key_permission.len() == before {
-            return Err(Rejected::PermissionNotGranted);
+            return Err(Rejected::PermissionNotGranted.into());
         }
-        self.write_role(&record);
-        self.count_change();
+        self.write_role(&record)?;
+        self.count_change()?;
         Ok(())
     }
 
@@ -320,28 +329,32 @@ impl Editor<'_> {
         self.auth.role(name).ok_or(Rejected::RoleNotFound)
     }
 
-    fn write_user(&mut self, record: &authpb::User) {
+    fn write_user(&mut self, record: &authpb::User) -> Checked<()> {
         let bytes = Bytes::from(record.encode_to_vec());
-        self.engine.insert(&keys::user(&record.name), &bytes);
+        self.engine.insert(&keys::user(&record.name), &bytes)?;
         // Build the cached user from a fresh copy: `record` may point into the raft entry's buffer, and keep all of it in memory.
         let user = User::decode(&record.name, bytes);
         self.auth_mut().set_user(user.expect("invariant: a request's names are UTF-8"));
+        Ok(())
     }
 
-    fn write_role(&mut self, record: &authpb::Role) {
+    fn write_role(&mut self, record: &authpb::Role) -> Checked<()> {
         let bytes = Bytes::from(record.encode_to_vec());
-        self.engine.insert(&keys::role(&record.name), &bytes);
+        self.engine.insert(&keys::role(&record.name), &bytes)?;
         let role = Role::decode(&record.name, bytes);
         self.auth_mut().set_role(role.expect("invariant: a request's names are UTF-8"));
+        Ok(())
     }
 
-    fn count_change(&mut self) {
+    fn count_change(&mut self) -> Checked<()> {
         self.auth_mut().revision += 1;
-        self.write_numbers();
+        self.write_numbers()?;
+        Ok(())
     }
 
-    fn write_numbers(&mut self) {
-        self.engine.insert(keys::AUTH_KEY, &self.auth.numbers());
+    fn write_numbers(&mut self) -> Checked<()> {
+        self.engine.insert(keys::AUTH_KEY, &self.auth.numbers())?;
+        Ok(())
     }
 }
 

@@ -16,7 +16,7 @@
 
 use urd_base::error::Rejected;
 use urd_base::ids::LeaseId;
-use urd_engine::EngineReader;
+use urd_engine::{Checked, EngineReader};
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
@@ -25,6 +25,7 @@ use super::ranges::KeyAccess;
 use super::request::AuthRequest;
 use super::state::{Access, Auth, Caller};
 use crate::command::Command;
+use crate::failure::{RequestFailure, separate};
 use crate::lease::{Lease, attached};
 use crate::view::View;
 
@@ -34,7 +35,7 @@ pub(crate) fn permit(
     reader: &EngineReader,
     caller: Option<&Caller>,
     command: &Command,
-) -> Result<(), Rejected> {
+) -> Result<(), RequestFailure> {
     let permit = Permit::new(auth, reader, caller);
     match command {
         Command::Put(request) | Command::CompressedPut(request) => permit.put(request),
@@ -42,16 +43,16 @@ pub(crate) fn permit(
         Command::Txn(request) | Command::CompressedTxn(request) => permit.txn(request),
         Command::LeaseRevoke(request) => permit.lease(LeaseId(request.id), KeyAccess::Write),
         Command::Auth(AuthRequest::Authenticate(_)) => Ok(()),
-        Command::Auth(_) => auth.check_root(caller),
+        Command::Auth(_) => Ok(auth.check_root(caller)?),
         // Membership changes and downgrades need `root`, unless they have no caller: those come from a member, or from the v2
         // API, which has its own users.
         Command::MemberAdd(_)
         | Command::MemberRemove(_)
         | Command::MemberPromote(_)
         | Command::MemberUpdate(_)
-        | Command::Downgrade(_) => caller.map_or(Ok(()), |_| auth.check_root(caller)),
+        | Command::Downgrade(_) => caller.map_or(Ok(()), |_| Ok(auth.check_root(caller)?)),
         Command::Alarm(request) if caller.is_some() && request.action() != AlarmAction::Get => {
-            auth.check_root(caller)
+            Ok(auth.check_root(caller)?)
         }
         Command::Alarm(_)
         | Command::Compaction(_)
@@ -79,33 +80,33 @@ impl<'a> Permit<'a> {
         Self { auth, reader, caller, access: auth.access(caller) }
     }
 
-    fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), Rejected> {
-        self.access?.check(KeyAccess::Read, key, range_end)
+    fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), RequestFailure> {
+        Ok(self.access?.check(KeyAccess::Read, key, range_end)?)
     }
 
-    fn write(&self, key: &[u8], range_end: &[u8]) -> Result<(), Rejected> {
-        self.access?.check(KeyAccess::Write, key, range_end)
+    fn write(&self, key: &[u8], range_end: &[u8]) -> Result<(), RequestFailure> {
+        Ok(self.access?.check(KeyAccess::Write, key, range_end)?)
     }
 
-    fn put(&self, request: &PutRequest) -> Result<(), Rejected> {
+    fn put(&self, request: &PutRequest) -> Result<(), RequestFailure> {
         self.write(&request.key, &[])?;
         // A put needs write access to all keys of its lease, so that a caller cannot use a lease that it may not revoke.
         self.lease(LeaseId(request.lease), KeyAccess::Write)?;
         if request.prev_kv { self.read(&request.key, &[]) } else { Ok(()) }
     }
 
-    fn delete_range(&self, request: &DeleteRangeRequest) -> Result<(), Rejected> {
+    fn delete_range(&self, request: &DeleteRangeRequest) -> Result<(), RequestFailure> {
         self.write(&request.key, &request.range_end)?;
         if request.prev_kv { self.read(&request.key, &request.range_end) } else { Ok(()) }
     }
 
-    fn txn(&self, request: &TxnRequest) -> Result<(), Rejected> {
+    fn txn(&self, request: &TxnRequest) -> Result<(), RequestFailure> {
         let TxnRequest { compare, success, failure } = request;
         compare.iter().try_for_each(|compare| self.read(&compare.key, &compare.range_end))?;
         success.iter().chain(failure).try_for_each(|op| self.operation(op))
     }
 
-    fn operation(&self, op: &RequestOp) -> Result<(), Rejected> {
+    fn operation(&self, op: &RequestOp) -> Result<(), RequestFailure> {
         match &op.request {
             Some(Op::RequestRange(request)) => self.read(&request.key, &request.range_end),
             Some(Op::RequestPut(request)) => self.put(request),
@@ -116,14 +117,16 @@ impl<'a> Permit<'a> {
     }
 
     /// Checks that the caller may do `operation` on every key that is attached to the lease.
-    fn lease(&self, id: LeaseId, operation: KeyAccess) -> Result<(), Rejected> {
+    fn lease(&self, id: LeaseId, operation: KeyAccess) -> Result<(), RequestFailure> {
         // A caller with the role `root` may use any lease, even with an outdated auth revision.
         if id == Lease::NONE || self.auth.check_root(self.caller).is_ok() {
             return Ok(());
         }
         let mut from = Some(Vec::new());
         while let Some(place) = from.take() {
-            let Some(user_key) = attached(self.reader, id, &place).next() else { return Ok(()) };
+            let Some(user_key) = attached(self.reader, id, &place)?.try_next()? else {
+                return Ok(());
+            };
             let Some(ranges) = self.access?.ranges(operation) else { return Ok(()) };
             let end = ranges.end_at(user_key).ok_or(Rejected::PermissionDenied)?;
             from = end.first_after().map(<[u8]>::to_vec);
@@ -134,11 +137,15 @@ impl<'a> Permit<'a> {
 
 impl View {
     /// Checks that `caller` may run `command`, by this view's users and roles. `Ok` while authentication is disabled.
-    pub fn permit(&self, caller: Option<&Caller>, command: &Command) -> Result<(), Rejected> {
+    pub fn permit(
+        &self,
+        caller: Option<&Caller>,
+        command: &Command,
+    ) -> Checked<Result<(), Rejected>> {
         if !self.auth().is_enabled() {
-            return Ok(());
+            return Ok(Ok(()));
         }
-        permit(self.auth(), self.snapshot(), caller, command)
+        separate(permit(self.auth(), self.snapshot(), caller, command))
     }
 
     /// Checks that `caller` may run a read-only transaction, by this view's roles. `Ok` while authentication is disabled.
@@ -146,17 +153,21 @@ impl View {
         &self,
         caller: Option<&Caller>,
         request: &TxnRequest,
-    ) -> Result<(), Rejected> {
+    ) -> Checked<Result<(), Rejected>> {
         if !self.auth().is_enabled() {
-            return Ok(());
+            return Ok(Ok(()));
         }
-        Permit::new(self.auth(), self.snapshot(), caller).txn(request)?;
-        self.auth().check_revision(caller)
+        let permitted = separate(Permit::new(self.auth(), self.snapshot(), caller).txn(request))?;
+        Ok(permitted.and_then(|()| self.auth().check_revision(caller)))
     }
 
     /// Checks that the caller may read all keys attached to a lease, before they are listed. `Ok` while authentication is
     /// disabled.
-    pub fn permit_lease_keys(&self, caller: Option<&Caller>, id: LeaseId) -> Result<(), Rejected> {
+    pub fn permit_lease_keys(
+        &self,
+        caller: Option<&Caller>,
+        id: LeaseId,
+    ) -> Checked<Result<(), Rejected>> {
         self.permit_lease(caller, id, KeyAccess::Read)
     }
 
@@ -166,7 +177,7 @@ impl View {
         &self,
         caller: Option<&Caller>,
         id: LeaseId,
-    ) -> Result<(), Rejected> {
+    ) -> Checked<Result<(), Rejected>> {
         self.permit_lease(caller, id, KeyAccess::Write)
     }
 
@@ -175,10 +186,10 @@ impl View {
         caller: Option<&Caller>,
         id: LeaseId,
         operation: KeyAccess,
-    ) -> Result<(), Rejected> {
+    ) -> Checked<Result<(), Rejected>> {
         if !self.auth().is_enabled() {
-            return Ok(());
+            return Ok(Ok(()));
         }
-        Permit::new(self.auth(), self.snapshot(), caller).lease(id, operation)
+        separate(Permit::new(self.auth(), self.snapshot(), caller).lease(id, operation))
     }
 }

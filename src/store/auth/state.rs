@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
-use urd_engine::EngineReader;
+use urd_engine::{Checked, EngineReader};
 use urd_proto::authpb::{self, Permission, UserAddOptions, permission};
 
 use super::ranges::{Grants, KeyAccess, OPEN_END, PermittedRanges};
@@ -409,22 +409,29 @@ impl Auth {
     }
 
     /// Reads the auth state, with all users and roles, from the tables. `None` if a record is invalid.
-    pub(crate) fn read(reader: &EngineReader) -> Option<Self> {
+    pub(crate) fn read(reader: &EngineReader) -> Checked<Option<Self>> {
         let mut auth = Self::default();
-        if let Some(numbers) = reader.get(keys::AUTH_KEY) {
-            let (&is_enabled, revision) = numbers.split_first()?;
+        if let Some(numbers) = reader.get(keys::AUTH_KEY)? {
+            let Ok([is_enabled, revision @ ..]) = <[u8; NUMBERS_BYTES]>::try_from(numbers) else {
+                return Ok(None);
+            };
             auth.is_enabled = is_enabled != 0;
-            auth.revision = u64::from_be_bytes(revision.try_into().ok()?);
+            auth.revision = u64::from_be_bytes(revision);
         }
-        for (key, value) in reader.cursor_at(keys::USERS_BEGIN) {
+        let mut records = reader.cursor_at(keys::USERS_BEGIN)?;
+        while let Some((key, value)) = records.try_next()? {
             let record = || Bytes::copy_from_slice(value);
-            match (keys::user_key(key), keys::role_key(key)) {
-                (Some(name), _) => auth.set_user(User::decode(name, record())?),
-                (_, Some(name)) => auth.set_role(Role::decode(name, record())?),
-                _ => break,
+            if let Some(name) = keys::user_key(key) {
+                let Some(user) = User::decode(name, record()) else { return Ok(None) };
+                auth.set_user(user);
+            } else if let Some(name) = keys::role_key(key) {
+                let Some(role) = Role::decode(name, record()) else { return Ok(None) };
+                auth.set_role(role);
+            } else {
+                break;
             }
         }
-        Some(auth)
+        Ok(Some(auth))
     }
 }
 
@@ -464,6 +471,6 @@ pub(crate) fn is_sound(key: &[u8], value: &[u8]) -> bool {
 
 /// Reads the users and roles of tables that may be damaged.
 pub(crate) fn open(reader: &EngineReader) -> Result<Auth, StoreFault> {
-    Auth::read(reader)
+    Auth::read(reader)?
         .ok_or_else(|| StoreFault::new("the record of a user or a role is not readable"))
 }

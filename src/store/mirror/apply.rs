@@ -11,7 +11,7 @@ use urd_base::error::Rejected;
 use urd_base::history::{ClusterHistory, Timeline};
 use urd_base::ids::{Index, LeaseId, Revision};
 use urd_base::limits::{LEASE_TTL_MAX, NUMBER_MAX};
-use urd_engine::Engine;
+use urd_engine::{Checked, Engine};
 
 use super::staging::{drop_staged, take_changes};
 use super::{
@@ -21,6 +21,7 @@ use super::{
 use crate::auth;
 use crate::change_id::ChangeId;
 use crate::compactions::Compactions;
+use crate::failure::RequestFailure;
 use crate::history::Identify;
 use crate::keys::{self, HOLD_KEY, MIRROR_KEY, SOURCE_KEY};
 use crate::lease::{self, Lease, LeaseChange};
@@ -53,12 +54,12 @@ impl Migrator<'_> {
         request: &MirrorRequest,
         unwritten: &mut Unwritten,
         work: &mut usize,
-    ) -> Poll<Result<(), Rejected>> {
+    ) -> Poll<Result<(), RequestFailure>> {
         if unwritten.len() == 0 {
             spend(work, work::OPERATION);
             self.take_step(request, unwritten)?;
         }
-        ready!(self.write_changes(unwritten, work));
+        ready!(self.write_changes(unwritten, work))?;
         Poll::Ready(Ok(()))
     }
 
@@ -67,7 +68,7 @@ impl Migrator<'_> {
         &mut self,
         request: &MirrorRequest,
         unwritten: &mut Unwritten,
-    ) -> Result<(), Rejected> {
+    ) -> Result<(), RequestFailure> {
         let step = request.step.as_ref().ok_or(Rejected::MirrorMismatch)?;
         if let Step::Release(request) = step {
             return self.release(request);
@@ -96,13 +97,13 @@ impl Migrator<'_> {
             Step::Clear(request) => self.clear_copy(&mut mirror, *request)?,
             Step::SetPhase(request) => set_phase(&mut mirror, *request)?,
             Step::Settled(_) if mirror.phase() == Phase::Switching => mirror.is_settled = true,
-            Step::Settled(_) => return Err(Rejected::MirrorMismatch),
+            Step::Settled(_) => return Err(Rejected::MirrorMismatch.into()),
             Step::Source(request) => record_source(self.engine, request)?,
             Step::TakeOver(request) => return self.take_over(&mut mirror, *request),
             Step::Finish(request) => return self.finish_migration(&mirror, *request),
             Step::Failover(request) => return self.fail_over(&mut mirror, *request),
         }
-        self.write_mirror(mirror);
+        self.write_mirror(mirror)?;
         Ok(())
     }
 
@@ -110,111 +111,117 @@ impl Migrator<'_> {
         self.state.mirror.as_deref()
     }
 
-    fn begin_hold(&mut self, cluster_id: u64) {
+    fn begin_hold(&mut self, cluster_id: u64) -> Checked<()> {
         let hold = Hold { cluster_id, index: self.index.0 };
-        self.engine.insert(HOLD_KEY, &hold.encode_to_vec());
+        self.engine.insert(HOLD_KEY, &hold.encode_to_vec())?;
         self.state.hold = Some(hold);
+        Ok(())
     }
 
-    fn release(&mut self, request: &Release) -> Result<(), Rejected> {
+    fn release(&mut self, request: &Release) -> Result<(), RequestFailure> {
         let hold = self.state.hold.ok_or(Rejected::NotMigrating)?;
         for id in request.leases.iter().copied().map(LeaseId) {
             if let Some(lease) =
-                lease::find(self.engine, id).filter(|lease| hold.covers(lease.granted))
+                lease::find(self.engine, id)?.filter(|lease| hold.covers(lease.granted))
             {
-                lease::insert(self.engine, id, &Lease { granted: self.index, ..lease });
+                lease::insert(self.engine, id, &Lease { granted: self.index, ..lease })?;
                 self.lease_changes.push(LeaseChange::Released { id });
             }
         }
         if request.ends_hold {
-            self.engine.remove(HOLD_KEY);
+            self.engine.remove(HOLD_KEY)?;
             self.state.hold = None;
             self.lease_changes.push(LeaseChange::HoldEnded);
         }
         Ok(())
     }
 
-    fn take_over(&mut self, mirror: &mut Mirror, request: TakeOver) -> Result<(), Rejected> {
+    fn take_over(&mut self, mirror: &mut Mirror, request: TakeOver) -> Result<(), RequestFailure> {
         let timeline = Timeline::unless_zero(request.timeline).ok_or(Rejected::MirrorMismatch)?;
-        let next = self.history_after(timeline, Revision(mirror.revision));
+        let next = self.history_after(timeline, Revision(mirror.revision))?;
         match request.end.ok_or(Rejected::MirrorMismatch)? {
             End::Finish(request) => self.finish_migration(mirror, request)?,
             End::Failover(request) => self.fail_over(mirror, request)?,
         }
         if let Some(next) = next {
             let request = Identify::history(self.state.members.history(), &next);
-            request.apply(self.engine, self.state.members.recorded());
-            self.state.read_members(self.engine);
+            request.apply(self.engine, self.state.members.recorded())?;
+            self.state.read_members(self.engine)?;
         }
         Ok(())
     }
 
     /// The history of `timeline`, which begins after the `copied` revision. `None` if neither cluster has a history yet.
-    fn history_after(&self, timeline: Timeline, copied: Revision) -> Option<ClusterHistory> {
-        match Source::read(self.engine) {
-            Some(source) => Some(source.history()?.branch(timeline, source.index(), copied)),
-            None => Some(self.state.members.history()?.branch(
-                timeline,
-                self.state.meta.applied,
-                copied,
-            )),
-        }
+    fn history_after(
+        &self,
+        timeline: Timeline,
+        copied: Revision,
+    ) -> Checked<Option<ClusterHistory>> {
+        Ok(match Source::read(self.engine)? {
+            Some(source) => source.history().map(|it| it.branch(timeline, source.index(), copied)),
+            None => {
+                let history = self.state.members.history();
+                history.map(|it| it.branch(timeline, self.state.meta.applied, copied))
+            }
+        })
     }
 
-    fn finish_migration(&mut self, mirror: &Mirror, request: Finish) -> Result<(), Rejected> {
+    fn finish_migration(&mut self, mirror: &Mirror, request: Finish) -> Result<(), RequestFailure> {
         check_finish(mirror, request)?;
         if request.holds_leases {
-            self.begin_hold(mirror.cluster_id);
+            self.begin_hold(mirror.cluster_id)?;
         }
-        self.remove_mirror();
+        self.remove_mirror()?;
         Ok(())
     }
 
-    fn remove_mirror(&mut self) {
-        if self.engine.get(SOURCE_KEY).is_some() {
-            self.engine.remove(SOURCE_KEY);
+    fn remove_mirror(&mut self) -> Checked<()> {
+        if self.engine.get(SOURCE_KEY)?.is_some() {
+            self.engine.remove(SOURCE_KEY)?;
         }
-        self.engine.remove(MIRROR_KEY);
+        self.engine.remove(MIRROR_KEY)?;
         self.state.mirror = None;
         self.lease_changes.push(LeaseChange::Replaced);
+        Ok(())
     }
 
-    fn fail_over(&mut self, mirror: &mut Mirror, request: Failover) -> Result<(), Rejected> {
+    fn fail_over(&mut self, mirror: &mut Mirror, request: Failover) -> Result<(), RequestFailure> {
         let is_complete = mirror.phase() != Phase::Copying && mirror.revision == request.revision;
         if !is_complete {
-            return Err(Rejected::MirrorMismatch);
+            return Err(Rejected::MirrorMismatch.into());
         }
         let raised = revision(request.raised).filter(|raised| *raised > self.state.meta.revision);
         let raised = raised.ok_or(Rejected::MirrorMismatch)?;
         self.state.meta.revision = raised;
-        drop_staged(self.engine, mirror);
-        self.remove_mirror();
-        self.compact_source(raised)
+        drop_staged(self.engine, mirror)?;
+        self.remove_mirror()?;
+        Ok(self.compact_source(raised)?)
     }
 
-    fn write_mirror(&mut self, mirror: Mirror) {
+    fn write_mirror(&mut self, mirror: Mirror) -> Checked<()> {
         if self.mirror() != Some(&mirror) {
-            self.engine.insert(MIRROR_KEY, &mirror.encode_to_vec());
+            self.engine.insert(MIRROR_KEY, &mirror.encode_to_vec())?;
             self.state.mirror = Some(Arc::new(mirror));
         }
+        Ok(())
     }
 
-    fn begin_mirror(&mut self, request: Begin) -> Result<Mirror, Rejected> {
+    fn begin_mirror(&mut self, request: Begin) -> Result<Mirror, RequestFailure> {
         if let Some(mirror) = self.mirror() {
             let is_same =
                 mirror.cluster_id == request.cluster_id && mirror.phase() != Phase::Aborted;
-            return if is_same { Ok(*mirror) } else { Err(Rejected::NotEmpty) };
+            return if is_same { Ok(*mirror) } else { Err(Rejected::NotEmpty.into()) };
         }
-        let first = self.engine.cursor_at(keys::LEASES_BEGIN).next();
+        let first = self.engine.cursor_at(keys::LEASES_BEGIN)?.try_next()?;
         let has_leases = first.is_some_and(|(key, _)| keys::lease_key(key).is_some());
         if self.state.meta.revision != Meta::default().revision
             || has_leases
             || self.state.auth.has_changed()
         {
-            return Err(Rejected::NotEmpty);
+            return Err(Rejected::NotEmpty.into());
         }
         // Clear the history first: even an empty store may have been compacted, and copied changes may precede that revision.
-        self.remove_changes();
+        self.remove_changes()?;
         self.lease_changes.push(LeaseChange::Replaced);
         let Begin { cluster_id } = request;
         Ok(Mirror { cluster_id, snapshot_compacted: -1, ..Mirror::default() })
@@ -239,7 +246,7 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    fn write_changes(&mut self, changes: &mut Unwritten, work: &mut usize) -> Poll<()> {
+    fn write_changes(&mut self, changes: &mut Unwritten, work: &mut usize) -> Poll<Checked<()>> {
         let mut has_compressed = false;
         let mut writer = KeyWriter::new(self.engine, self.scratch, self.state.meta.revision);
         while *work > 0
@@ -248,24 +255,24 @@ impl Migrator<'_> {
             spend(work, work::DELETED_KEY + change.key.len() + change.value.len());
             let at = ChangeId { main: Revision(change.revision), sub: change.sub };
             if change.version == 0 {
-                writer.copy(at, &change.key, None);
+                writer.copy(at, &change.key, None)?;
                 continue;
             }
             let id = LeaseId(change.lease);
-            if id != Lease::NONE && lease::find(writer.engine(), id).is_none() {
+            if id != Lease::NONE && lease::find(writer.engine(), id)?.is_none() {
                 let lease = Lease { ttl: TTL_UNKNOWN, remaining: 0, granted: self.index };
-                lease::insert(writer.engine_mut(), id, &lease);
+                lease::insert(writer.engine_mut(), id, &lease)?;
             }
             let create_revision = Revision(change.create_revision);
             let value = change.stored_value().expect("invariant: an entry's values were checked");
             has_compressed |= value.form() != ValueForm::Plain;
             let record = KeyRecord { create_revision, version: change.version, lease: id, value };
-            writer.copy(at, &change.key, Some(&record));
+            writer.copy(at, &change.key, Some(&record))?;
         }
         if has_compressed {
-            self.state.mark_compressed(self.engine);
+            self.state.mark_compressed(self.engine)?;
         }
-        if changes.len() == 0 { Poll::Ready(()) } else { Poll::Pending }
+        if changes.len() == 0 { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
     /// Moves the migration from copying the source's snapshot to following its changes.
@@ -303,27 +310,28 @@ impl Migrator<'_> {
 
     /// Removes the data that a migration has copied. The leader proposes this as a series of `Clear` requests. The first may
     /// already remove all keys, since clients cannot read during the series. The last also removes the leases.
-    fn clear_copy(&mut self, mirror: &mut Mirror, request: Clear) -> Result<(), Rejected> {
+    fn clear_copy(&mut self, mirror: &mut Mirror, request: Clear) -> Result<(), RequestFailure> {
         if !matches!(mirror.phase(), Phase::Copying | Phase::Following) {
-            return Err(Rejected::MirrorMismatch);
+            return Err(Rejected::MirrorMismatch.into());
         }
         if !request.is_last && revision(request.up_to).is_none() {
-            return Err(Rejected::MirrorMismatch);
+            return Err(Rejected::MirrorMismatch.into());
         }
-        drop_staged(self.engine, mirror);
-        self.remove_changes();
+        drop_staged(self.engine, mirror)?;
+        self.remove_changes()?;
         if request.is_last {
-            self.engine.remove_range(keys::LEASES_BEGIN, keys::ATTACHED_BEGIN);
+            self.engine.remove_range(keys::LEASES_BEGIN, keys::ATTACHED_BEGIN)?;
         }
         mirror.set_phase(Phase::Copying);
         mirror.revision = if request.is_last { 0 } else { -1 };
         Ok(())
     }
 
-    fn remove_changes(&mut self) {
+    fn remove_changes(&mut self) -> Checked<()> {
         self.engine.clear_keys();
         self.state.meta.finished_compaction = Revision(-1);
-        self.engine.remove_range(keys::ATTACHED_BEGIN, keys::ATTACHED_END);
+        self.engine.remove_range(keys::ATTACHED_BEGIN, keys::ATTACHED_END)?;
+        Ok(())
     }
 }
 
@@ -349,32 +357,32 @@ fn check_finish(mirror: &Mirror, request: Finish) -> Result<(), Rejected> {
     if is_complete { Ok(()) } else { Err(Rejected::MirrorMismatch) }
 }
 
-fn record_source(engine: &mut Engine, request: &Source) -> Result<(), Rejected> {
+fn record_source(engine: &mut Engine, request: &Source) -> Result<(), RequestFailure> {
     let history = request.history().ok_or(Rejected::MirrorMismatch)?;
     if history.timeline == Timeline::PENDING || request.index().0 > NUMBER_MAX {
-        return Err(Rejected::MirrorMismatch);
+        return Err(Rejected::MirrorMismatch.into());
     }
-    engine.insert(SOURCE_KEY, &request.encode_to_vec());
+    engine.insert(SOURCE_KEY, &request.encode_to_vec())?;
     Ok(())
 }
 
-fn copy_leases(engine: &mut Engine, index: Index, request: &Leases) -> Result<(), Rejected> {
+fn copy_leases(engine: &mut Engine, index: Index, request: &Leases) -> Result<(), RequestFailure> {
     let is_valid = |lease: &super::Lease| {
         lease.id != Lease::NONE.0
             && (1..=LEASE_TTL_MAX).contains(&lease.ttl)
             && (0..=lease.ttl).contains(&lease.remaining)
     };
     if !request.set.iter().all(is_valid) {
-        return Err(Rejected::MirrorMismatch);
+        return Err(Rejected::MirrorMismatch.into());
     }
     for &super::Lease { id, ttl, remaining } in &request.set {
         let id = LeaseId(id);
-        let granted = lease::find(engine, id).map_or(index, |lease| lease.granted);
-        lease::insert(engine, id, &Lease { ttl, remaining, granted });
+        let granted = lease::find(engine, id)?.map_or(index, |lease| lease.granted);
+        lease::insert(engine, id, &Lease { ttl, remaining, granted })?;
     }
     for id in request.gone.iter().copied().map(LeaseId) {
-        if lease::attached(engine, id, &[]).next().is_none() {
-            lease::remove(engine, id);
+        if lease::attached(engine, id, &[])?.try_next()?.is_none() {
+            lease::remove(engine, id)?;
         }
     }
     Ok(())

@@ -41,7 +41,7 @@ impl Hold {
 
     /// Reads the record that keeps leases migrated from etcd from expiring, if the store has one. Fails if it is damaged.
     pub(crate) fn open(reader: &EngineReader) -> Result<Option<Self>, StoreFault> {
-        reader.get(HOLD_KEY).map(Self::decode).transpose().map_err(|error| {
+        reader.get(HOLD_KEY)?.map(Self::decode).transpose().map_err(|error| {
             StoreFault::new(&format!("the record of held leases is not readable: {error}"))
         })
     }

@@ -27,7 +27,7 @@ mod source;
 mod staging;
 
 use prost::Message;
-use urd_engine::EngineReader;
+use urd_engine::{Checked, EngineReader};
 use urd_proto::authpb;
 
 pub(crate) use self::apply::Migrator;
@@ -398,13 +398,13 @@ impl From<End> for Step {
 
 /// Reads the migration's record, if there is one. Fails if it is damaged.
 pub(super) fn open(reader: &EngineReader) -> Result<Option<Mirror>, StoreFault> {
-    read(reader).map_err(|error| {
+    read(reader)?.map_err(|error| {
         StoreFault::new(&format!("the record of the migration is not readable: {error}"))
     })
 }
 
-pub(super) fn read(reader: &EngineReader) -> Result<Option<Mirror>, prost::DecodeError> {
-    reader.get(MIRROR_KEY).map(Mirror::decode).transpose()
+pub(super) fn read(reader: &EngineReader) -> Checked<Result<Option<Mirror>, prost::DecodeError>> {
+    Ok(reader.get(MIRROR_KEY)?.map(Mirror::decode).transpose())
 }
 
 /// Converts a number from a migration step to a revision. `None` if it is negative or above `NUMBER_MAX`.

@@ -3,7 +3,7 @@
 use prost::Message;
 use urd_base::history::ClusterHistory;
 use urd_base::ids::Index;
-use urd_engine::EngineReader;
+use urd_engine::{Checked, EngineReader};
 
 use crate::keys::SOURCE_KEY;
 
@@ -23,9 +23,8 @@ impl Source {
     }
 
     /// The record in a store. `None` if the source is etcd, or has no history yet.
-    #[must_use]
-    pub fn read(reader: &EngineReader) -> Option<Self> {
-        Self::decode(reader.get(SOURCE_KEY)?).ok()
+    pub fn read(reader: &EngineReader) -> Checked<Option<Self>> {
+        Ok(reader.get(SOURCE_KEY)?.and_then(|record| Self::decode(record).ok()))
     }
 
     /// `None` if the bytes are invalid.

@@ -6,10 +6,11 @@ use prost::Message;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_base::limits::NUMBER_MAX;
-use urd_engine::Engine;
+use urd_engine::{Checked, Engine};
 
 use super::{Change, Changes, Mirror, revision};
 use crate::change_id::ChangeId;
+use crate::failure::RequestFailure;
 use crate::keys;
 use crate::meta::Meta;
 use crate::value::ValueForm;
@@ -21,19 +22,19 @@ pub(super) fn take_changes(
     meta: &mut Meta,
     mirror: &mut Mirror,
     request: &Changes,
-) -> Result<Vec<Change>, Rejected> {
+) -> Result<Vec<Change>, RequestFailure> {
     if request.after != mirror.revision || !is_valid(Revision(request.after), &request.changes) {
-        return Err(Rejected::MirrorMismatch);
+        return Err(Rejected::MirrorMismatch.into());
     }
     if request.part == 0 {
-        drop_staged(engine, mirror);
+        drop_staged(engine, mirror)?;
     }
     if request.part != mirror.staged {
-        return Err(Rejected::MirrorMismatch);
+        return Err(Rejected::MirrorMismatch.into());
     }
     if request.has_more {
         let key = keys::mirror_part(mirror.staged);
-        engine.insert(&key, &request.encode_to_vec());
+        engine.insert(&key, &request.encode_to_vec())?;
         mirror.staged += 1;
         return Ok(Vec::new());
     }
@@ -41,7 +42,7 @@ pub(super) fn take_changes(
         0 => request.changes.clone(),
         _ => join_staged(engine, mirror, request)?,
     };
-    drop_staged(engine, mirror);
+    drop_staged(engine, mirror)?;
     if let Some(last) = changes.last() {
         mirror.revision = last.revision;
         meta.revision = meta.revision.max(Revision(last.revision));
@@ -51,11 +52,15 @@ pub(super) fn take_changes(
 }
 
 /// Reassembles the copied changes of a revision that was split over several raft entries. `last` is the final part.
-fn join_staged(engine: &Engine, mirror: &Mirror, last: &Changes) -> Result<Vec<Change>, Rejected> {
+fn join_staged(
+    engine: &Engine,
+    mirror: &Mirror,
+    last: &Changes,
+) -> Result<Vec<Change>, RequestFailure> {
     let mut changes = Vec::new();
     let mut pieces = Vec::new();
     for part in 0..mirror.staged {
-        let record = engine.get(&keys::mirror_part(part)).map(Bytes::copy_from_slice);
+        let record = engine.get(&keys::mirror_part(part))?.map(Bytes::copy_from_slice);
         let record = record.expect("invariant: each staged part has its record");
         let part = Changes::decode(record).expect("invariant: it was written here");
         changes.extend(part.changes);
@@ -72,14 +77,15 @@ fn join_staged(engine: &Engine, mirror: &Mirror, last: &Changes) -> Result<Vec<C
     if is_valid(Revision(last.after), &changes) {
         Ok(changes)
     } else {
-        Err(Rejected::MirrorMismatch)
+        Err(Rejected::MirrorMismatch.into())
     }
 }
 
-pub(super) fn drop_staged(engine: &mut Engine, mirror: &mut Mirror) {
+pub(super) fn drop_staged(engine: &mut Engine, mirror: &mut Mirror) -> Checked<()> {
     for part in 0..std::mem::take(&mut mirror.staged) {
-        engine.remove(&keys::mirror_part(part));
+        engine.remove(&keys::mirror_part(part))?;
     }
+    Ok(())
 }
 
 /// Whether copied key changes are in order and later than revision `after`, and have valid keys, revisions and versions.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use urd_base::version::{Feature, Version};
-use urd_engine::EngineError;
+use urd_engine::{Checked, Damage, EngineError};
 use urd_wal::disk::Disk;
 
 use crate::tree;
@@ -62,12 +62,12 @@ impl SnapshotExport {
     ///
     /// # Errors
     /// A file of this member is damaged.
-    pub fn next_chunk(&mut self) -> Result<Option<Bytes>, String> {
+    pub fn next_chunk(&mut self) -> Checked<Option<Bytes>> {
         match &mut self.0 {
-            Exporter::Files(export) => {
-                Ok(export.next_chunk().map_err(|it| it.to_string())?.map(Bytes::from))
-            }
-            Exporter::Tree(export) => export.next_chunk().map_err(|damage| damage.to_string()),
+            Exporter::Files(export) => Ok(export.next_chunk()?.map(Bytes::from)),
+            Exporter::Tree(export) => export
+                .next_chunk()
+                .map_err(|damage| Damage::at("the converted snapshot", 0, &damage.to_string())),
         }
     }
 }

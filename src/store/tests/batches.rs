@@ -119,7 +119,7 @@ fn rafts_empty_entries_are_empty_batches() {
     for (index, entry) in [Bytes::new(), BatchBuilder::default().finish()].into_iter().enumerate() {
         let batch = Batch::decode(entry).expect("empty");
         assert!(batch.is_empty());
-        assert_eq!(store.apply(Index(index as u64 + 1), Term(1), &batch), []);
+        assert_eq!(store.apply(Index(index as u64 + 1), Term(1), &batch).unwrap(), []);
     }
     let view = store.publish();
     assert_eq!((view.applied(), view.term(), view.revision().0), (Index(2), Term(1), 1));
@@ -211,15 +211,15 @@ fn an_entry_is_not_applied_twice() {
     let mut feed = Feed::new();
     let outcome = feed.apply(&Command::Put(put("a", "1")));
     assert!(outcome.is_ok());
-    feed.store.apply(Index(1), Term(1), &Batch::default());
+    feed.store.apply(Index(1), Term(1), &Batch::default()).unwrap();
 }
 
 #[test]
 #[should_panic(expected = "goes back from term")]
 fn terms_do_not_go_back() {
     let mut store = Store::new();
-    store.apply(Index(1), Term(2), &Batch::default());
-    store.apply(Index(2), Term(1), &Batch::default());
+    store.apply(Index(1), Term(2), &Batch::default()).unwrap();
+    store.apply(Index(2), Term(1), &Batch::default()).unwrap();
 }
 
 /// Several requests of one entry see each other's changes; readers see all of them or none.
@@ -231,10 +231,10 @@ fn an_entry_is_one_step_for_readers() {
     let outcomes = feed.apply_all(&requests.iter().collect::<Vec<_>>());
     assert!(outcomes.iter().all(Result::is_ok));
     assert_eq!(feed.store.view().revision(), before.revision());
-    assert_eq!(before.range(&super::range("a", "")).expect("readable").count, 0);
+    assert_eq!(before.range(&super::range("a", "")).unwrap().expect("readable").count, 0);
     let after = feed.view();
     assert_eq!(after.revision().0, before.revision().0 + 3);
-    let response = after.range(&super::range("a", "")).expect("readable");
+    let response = after.range(&super::range("a", "")).unwrap().expect("readable");
     assert_eq!(response.kvs[0].version, 3);
     feed.finish();
 }

@@ -26,7 +26,7 @@ impl Bench {
     fn new() -> Self {
         let meta = meta();
         let mut bench = Self { engine: Engine::new(), meta };
-        bench.engine.insert(keys::META_KEY, &meta.encode());
+        bench.engine.insert(keys::META_KEY, &meta.encode()).unwrap();
         bench.put(2, 2, 1, 0);
         bench.put(3, 2, 2, 0);
         bench.append(4, None);
@@ -44,7 +44,7 @@ impl Bench {
     }
 
     fn append(&mut self, main: i64, record: Option<&KeyRecord<'_>>) {
-        let (place, _) = self.engine.look_up_for_write(b"a");
+        let (place, _) = self.engine.look_up_for_write(b"a").unwrap();
         append(&mut self.engine, place, at(main), b"a", record, &mut Vec::new());
     }
 
@@ -82,8 +82,8 @@ fn a_sound_store_has_no_faults() {
 fn with_lease(bench: &mut Bench) {
     bench.put(6, 5, 2, 7);
     // TTL, remaining, granted.
-    bench.engine.insert(&lease(7), &[9, 0, 1]);
-    bench.engine.insert(&attached(7, b"a"), &[]);
+    bench.engine.insert(&lease(7), &[9, 0, 1]).unwrap();
+    bench.engine.insert(&attached(7, b"a"), &[]).unwrap();
 }
 
 fn lease(id: i64) -> Vec<u8> {
@@ -107,14 +107,17 @@ fn contradicting_leases_are_found() {
             assert!(damage(bench));
         }
     };
-    finds(leased(|bench| bench.engine.remove(&lease(7))), "has lease 7, which is not there");
     finds(
-        leased(|bench| bench.engine.remove(&attached(7, b"a"))),
+        leased(|bench| bench.engine.remove(&lease(7)).unwrap()),
+        "has lease 7, which is not there",
+    );
+    finds(
+        leased(|bench| bench.engine.remove(&attached(7, b"a")).unwrap()),
         "is not attached to its lease 7",
     );
     let stray = |bench: &mut Bench, key: &[u8]| {
         with_lease(bench);
-        bench.engine.insert(key, &[]);
+        bench.engine.insert(key, &[]).unwrap();
     };
     finds(|bench| stray(bench, &attached(7, b"b")), "2 keys are attached, 1 have a lease");
     finds(|bench| stray(bench, &attached(-8, b"a")), "2 keys are attached, 1 have a lease");
@@ -139,13 +142,19 @@ fn unreadable_records_are_found() {
     // No numbers, an endless one, a creation before the first revision, no lease, and another length than the value's.
     for head in [&b""[..], b"\x00\xff", b"\x00\x09\x01\x00", b"\x02\x00\x01", b"\x00\x01\x02\x07"] {
         let put = |bench: &mut Bench| {
-            bench.engine.put(bench.engine.look_up_for_write(b"a").0, at(6).into(), b"a", head, b"");
+            bench.engine.put(
+                bench.engine.look_up_for_write(b"a").unwrap().0,
+                at(6).into(),
+                b"a",
+                head,
+                b"",
+            );
         };
         finds(put, "not readable");
     }
     for (key, value) in [(lease(7), &b"\x01"[..]), (b"\x09".to_vec(), b""), (b"\xf0".to_vec(), b"")]
     {
-        finds(|bench| bench.engine.insert(&key, value), "not readable");
+        finds(|bench| bench.engine.insert(&key, value).unwrap(), "not readable");
     }
 }
 
@@ -163,7 +172,7 @@ fn numbers_out_of_range_are_refused() {
     ] {
         assert_eq!(Meta::decode(&wrong.encode()), None, "{wrong:?}");
         let mut engine = Engine::new();
-        engine.insert(keys::META_KEY, &wrong.encode());
+        engine.insert(keys::META_KEY, &wrong.encode()).unwrap();
         let Err(fault) = Store::open(engine) else { panic!("{wrong:?}") };
         assert!(fault.to_string().contains("not readable"), "{fault}");
     }

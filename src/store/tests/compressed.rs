@@ -107,8 +107,8 @@ fn damaged_values_are_found() {
             readable += 1;
             let mut store = Store::new();
             let batch = Batch::decode(damaged).expect("it was checked");
-            ok(store.apply(Index(1), Term(1), &batch).remove(0));
-            store.publish().range(&range("a", "")).expect("it can be read");
+            ok(store.apply(Index(1), Term(1), &batch).unwrap().remove(0));
+            store.publish().range(&range("a", "")).unwrap().expect("it can be read");
         }
     }
     assert!(readable < value.len(), "some damage makes a value unreadable");
@@ -129,8 +129,11 @@ fn a_checkpoint_with_compressed_values_has_another_format() {
         formats.push(Format::of(&view));
         assert_eq!(store.check(), []);
         let restored = store.publish();
-        assert_eq!(restored.range(&range("a", "z")), view.range(&range("a", "z")));
-        assert_eq!(restored.hash_kv(Revision(0)), view.hash_kv(Revision(0)));
+        assert_eq!(
+            restored.range(&range("a", "z")).unwrap(),
+            view.range(&range("a", "z")).unwrap()
+        );
+        assert_eq!(restored.hash_kv(Revision(0)).unwrap(), view.hash_kv(Revision(0)).unwrap());
         assert_eq!(Format::of(&restored), Format::of(&view));
     }
     assert_eq!(formats, [Format::V1, Format::V3, Format::V3]);

@@ -36,7 +36,8 @@ impl Changes {
             let revision = (version.mod_revision.0, version.sub.into());
             changes.push(Owned { revision, key: version.key, put });
             ControlFlow::<()>::Continue(())
-        });
+        })
+        .unwrap();
         assert!(all.is_continue());
         changes.sort_by_key(|change| change.revision);
         Self(changes)
@@ -78,14 +79,15 @@ fn contents(view: &View) -> ImportedTables {
     let mut contents = ImportedTables::default();
     view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
         contents.lease(id, lease.ttl, lease.remaining);
-    });
+    })
+    .unwrap();
     view.alarms(Default::default()).iter().for_each(|alarm| contents.alarm(alarm));
     contents
 }
 
 /// The keys of all records in the tables, but not the mark of compression: a store that is built compresses long values.
 fn table_keys(view: &View) -> Vec<Vec<u8>> {
-    let all = view.snapshot().cursor_at(&[]).map(|(key, _)| key.to_vec());
+    let all = crate::tests::records(view.snapshot().cursor_at(&[])).map(|(key, _)| key.to_vec());
     all.filter(|key| key != keys::COMPRESSED_KEY).collect()
 }
 
@@ -109,7 +111,7 @@ fn a_store_built_from_random_changes_has_the_same_records() {
         assert_eq!(built.check(), [], "seed {seed}");
         assert_eq!(Changes::of(&built.view()), changes, "seed {seed}");
         assert_eq!(table_keys(&built.view()), table_keys(&view), "seed {seed}");
-        assert_eq!(built.view().hash_kv(Revision(0)), view.hash_kv(Revision(0)));
+        assert_eq!(built.view().hash_kv(Revision(0)).unwrap(), view.hash_kv(Revision(0)).unwrap());
     }
 }
 
@@ -131,7 +133,8 @@ fn a_live_key_whose_lease_is_gone_has_none() {
     let all = for_each_version(&built.view(), b"key", |version| {
         leases.push(version.value.expect("puts only").lease.0);
         ControlFlow::<()>::Continue(())
-    });
+    })
+    .unwrap();
     // Older versions keep their leases.
     assert!(all.is_continue() && leases == [0, 5, 5], "{leases:?}");
 }
@@ -178,8 +181,8 @@ fn a_loader_finds_the_keys_whose_lease_is_gone() {
         loader
     };
     let contents = ImportedTables::default();
-    let orphans = load(Orphans::default()).find_orphans(&contents).expect("one key");
+    let orphans = load(Orphans::default()).find_orphans(&contents).unwrap().expect("one key");
     let loader = load(orphans);
-    assert!(loader.find_orphans(&contents).is_none());
+    assert!(loader.find_orphans(&contents).unwrap().is_none());
     assert_eq!(loader.finish(&contents, &position(&view)).expect("a store").check(), []);
 }

@@ -90,7 +90,7 @@ fn apply_bounded(feed: &mut Feed, command: &Command) -> (CommandResponse, usize)
 }
 
 fn hash(feed: &mut Feed) -> Option<u32> {
-    StoreHash::new(feed.view()).step(usize::MAX)
+    StoreHash::new(feed.view()).step(usize::MAX).unwrap()
 }
 
 #[test]
@@ -261,7 +261,7 @@ fn sorts_by_value_hold_the_values_of_one_range_at_a_time() {
     };
     let mut read = LargeRead::draft(feed.view(), *draft);
     let mut held = vec![read.held_bytes()];
-    while !read.measure(5 * VALUE_BYTES) {
+    while !read.measure(5 * VALUE_BYTES).unwrap() {
         held.push(read.held_bytes());
     }
     let most = held.iter().max().expect("there are some");

@@ -26,7 +26,7 @@ fn url(id: u64) -> String {
 fn three() -> Store {
     let mut store = Store::new();
     // The order of the arguments does not matter.
-    store.bootstrap(&[first(3, "c"), first(1, "a"), first(2, "b")]);
+    store.bootstrap(&[first(3, "c"), first(1, "a"), first(2, "b")]).unwrap();
     store
 }
 
@@ -95,13 +95,13 @@ fn a_new_cluster_begins_after_index_1() {
 fn all_first_members_begin_with_the_same_bytes() {
     let hash = |store: &Store| {
         let mut hash = StoreHash::new(store.view());
-        hash.step(usize::MAX).expect("an unbounded step ends it")
+        hash.step(usize::MAX).unwrap().expect("an unbounded step ends it")
     };
     let mut other = Store::new();
-    other.bootstrap(&[first(1, "a"), first(2, "b"), first(3, "c")]);
+    other.bootstrap(&[first(1, "a"), first(2, "b"), first(3, "c")]).unwrap();
     assert_eq!(hash(&three()), hash(&other));
     let mut elsewhere = Store::new();
-    elsewhere.bootstrap(&[first(1, "a"), first(2, "b"), first(4, "c")]);
+    elsewhere.bootstrap(&[first(1, "a"), first(2, "b"), first(4, "c")]).unwrap();
     assert_ne!(hash(&three()), hash(&elsewhere));
 }
 
@@ -112,9 +112,9 @@ fn the_cluster_version_is_raised_by_an_entry_and_never_falls() {
     let raise = |version| Command::ClusterVersion(ClusterVersion::new(Version(version)));
     let version = |feed: &mut Feed| feed.view().members().version();
     assert_eq!(version(&mut feed), FIRST);
-    assert!(feed.store.engine.get(VERSION_KEY).is_none());
+    assert!(feed.store.engine.get(VERSION_KEY).unwrap().is_none());
     ok(feed.apply(&raise(2)));
-    assert!(feed.store.engine.get(VERSION_KEY).is_none());
+    assert!(feed.store.engine.get(VERSION_KEY).unwrap().is_none());
     ok(feed.apply(&raise(3)));
     ok(feed.apply(&raise(2)));
     assert_eq!(version(&mut feed), Version(3));
@@ -148,14 +148,14 @@ fn a_downgrade_lasts_until_it_is_canceled() {
     assert_eq!(shown(&mut feed), none);
     ok(feed.apply(&downgrade("3.6.0", "d")));
     // A new cluster that begins with this store has no downgrade.
-    feed.store.begin_cluster(&[first(1, "a")]);
+    feed.store.begin_cluster(&[first(1, "a")]).unwrap();
     assert_eq!(shown(&mut feed), none);
 }
 
 #[test]
 fn a_store_of_a_newer_cluster_version_is_refused() {
     let mut store = three();
-    store.engine.insert(VERSION_KEY, &[UNDERSTOOD.highest.0 + 1]);
+    store.engine.insert(VERSION_KEY, &[UNDERSTOOD.highest.0 + 1]).unwrap();
     store.publish();
     let fault = Store::open(std::mem::take(&mut store.engine)).unwrap_err();
     assert!(fault.is_newer(), "{fault}");
@@ -170,7 +170,7 @@ fn the_hash_of_keys_does_not_cover_members() {
     ok(with.apply(&command));
     ok(without.apply(&command));
     ok(with.apply(&add(4, true)));
-    let hash = |feed: &mut Feed| feed.view().hash_kv(Revision(0)).expect("the newest");
+    let hash = |feed: &mut Feed| feed.view().hash_kv(Revision(0)).unwrap().expect("the newest");
     assert_eq!(hash(&mut with), hash(&mut without));
     assert_eq!(with.view().live_keys(), 1);
     with.finish();
@@ -235,7 +235,7 @@ fn invalid_requests_change_nothing() {
 #[test]
 fn the_last_voter_cannot_be_removed() {
     let mut store = Store::new();
-    store.bootstrap(&[first(1, "a")]);
+    store.bootstrap(&[first(1, "a")]).unwrap();
     let mut feed = Feed { store, index: Index(1) };
     ok(feed.apply(&add(2, true)));
     assert_eq!(feed.apply(&remove(1)), Err(Rejected::LastVoter));
@@ -324,14 +324,14 @@ fn a_member_can_continue_as_the_only_one() {
     ok(feed.apply(&add(4, true)));
     ok(feed.apply(&Command::Put(put("a", "1"))));
     let own = first(2, "b");
-    feed.store.force_new_cluster(&Member { is_learner: true, ..own.clone() }, 1);
+    feed.store.force_new_cluster(&Member { is_learner: true, ..own.clone() }, 1).unwrap();
     assert_eq!(conf(&feed.store), (vec![2], vec![]));
     let view = feed.store.view();
     assert_eq!(view.members().to_vec(), [own]);
     for other in [1, 3, 4] {
         assert!(view.is_removed(MemberId(other)), "{other}");
     }
-    let found = view.range(&super::range("a", "")).expect("readable").kvs;
+    let found = view.range(&super::range("a", "")).unwrap().expect("readable").kvs;
     assert_eq!(found[0].value, bytes("1"));
     assert_eq!(feed.store.applied(), feed.index, "the log continues");
     feed.finish();
@@ -343,7 +343,7 @@ fn a_removed_member_can_continue_as_the_only_one() {
     let mut feed = feed();
     ok(feed.apply(&remove(2)));
     assert!(feed.store.is_removed(MemberId(2)));
-    feed.store.force_new_cluster(&first(2, "b"), 1);
+    feed.store.force_new_cluster(&first(2, "b"), 1).unwrap();
     assert_eq!(conf(&feed.store), (vec![2], vec![]));
     assert!(!feed.store.is_removed(MemberId(2)) && feed.store.is_removed(MemberId(1)));
     feed.finish();
@@ -354,7 +354,7 @@ fn a_removed_member_can_continue_as_the_only_one() {
 fn an_older_store_gets_its_member() {
     let mut feed = Feed::new();
     ok(feed.apply(&Command::Put(put("a", "1"))));
-    feed.store.set_members(&[first(1, "a")]);
+    feed.store.set_members(&[first(1, "a")]).unwrap();
     assert_eq!((feed.store.applied(), conf(&feed.store)), (Index(1), (vec![1], vec![])));
     ok(feed.apply(&add(2, false)));
     feed.finish();

@@ -38,7 +38,7 @@ fn set_phase(phase: Phase) -> Command {
 /// All changes after a revision that were not removed, in order.
 fn changes_after(view: &View, revision: i64) -> Vec<Change> {
     let from = urd_engine::ChangeId::first_of((revision + 1).cast_unsigned());
-    let changes = view.snapshot().changes(from).map(|change| {
+    let changes = crate::tests::history(view.snapshot().changes(from)).map(|change| {
         let value = Live::of_change(&change).map(|live| live.record);
         Change {
             revision: change.id.revision.cast_signed(),
@@ -58,16 +58,17 @@ fn ttls(view: &View) -> BTreeMap<i64, i64> {
     let mut ttls = BTreeMap::new();
     view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
         ttls.insert(id.0, lease.ttl);
-    });
+    })
+    .unwrap();
     ttls
 }
 
 /// All changes as they are stored, and the attached keys.
 fn records(view: &View) -> Vec<String> {
-    let changes = view.snapshot().changes(Default::default());
+    let changes = crate::tests::history(view.snapshot().changes(Default::default()));
     let mut records: Vec<_> =
         changes.map(|it| format!("{:?}", (it.id, it.key, it.head, it.value))).collect();
-    let attached = view.snapshot().cursor_in(&[0x01], vec![0x02]);
+    let attached = crate::tests::records(view.snapshot().cursor_in(&[0x01], vec![0x02]));
     records.extend(attached.map(|(key, _)| key.escape_ascii().to_string()));
     records
 }
@@ -81,7 +82,7 @@ fn assert_equal(source: &mut Feed, copy: &mut Feed, at: &str) {
     assert_eq!(copy.revision(), source.revision(), "{at}");
     assert_eq!(copy.compacted(), source.compacted(), "{at}");
     assert_eq!(copy.live_keys(), source.live_keys(), "{at}");
-    assert_eq!(copy.hash_kv(Revision(0)), source.hash_kv(Revision(0)), "{at}");
+    assert_eq!(copy.hash_kv(Revision(0)).unwrap(), source.hash_kv(Revision(0)).unwrap(), "{at}");
     assert_eq!(ttls(&copy), ttls(&source), "{at}");
     assert!(records(&copy) == records(&source), "{at}: the records differ");
     assert_sound(&copy);
@@ -251,8 +252,12 @@ fn deleted_keys_stay_deleted_if_they_are_copied_after_a_compaction() {
         ok(copy.apply(&step(Step::Copied(Copied {}))));
         while !copy.store.run_compaction() {}
         let view = copy.view();
-        assert_eq!((view.live_keys(), view.snapshot().count(&[], None)), (1, 1), "{slice}");
-        let all = view.range(&range("\0", "\0")).expect("a range");
+        assert_eq!(
+            (view.live_keys(), view.snapshot().count(&[], None).unwrap()),
+            (1, 1),
+            "{slice}"
+        );
+        let all = view.range(&range("\0", "\0")).unwrap().expect("a range");
         assert_eq!(all.kvs.len(), 1, "slices of {slice}");
         // Nothing that a compaction removes is left.
         assert_eq!(changes_after(&view, 0).len(), 1, "slices of {slice}");
@@ -270,7 +275,7 @@ fn copied_values_can_be_compressed() {
     assert!(change.value.len() < value.len());
     let damaged = Change { form: 9, ..change.clone() };
     ok(copy.apply(&step(Step::Changes(changes(1, vec![change])))));
-    let read = copy.view().range(&range("a", "")).expect("it is there");
+    let read = copy.view().range(&range("a", "")).unwrap().expect("it is there");
     assert_eq!(read.kvs[0].value, value);
     assert_eq!(Format::of(&copy.store.publish()), Format::V3);
     let mut entry = BatchBuilder::default();
@@ -415,7 +420,7 @@ fn a_take_over_branches_from_the_source_or_changes_nothing() {
     let view = copy.view();
     assert_eq!(view.members().history(), Some(&source.branch(Timeline(9), Index(50), Revision(2))));
     assert_eq!(view.members().log(), log, "the raft log goes on");
-    assert_eq!(Source::read(view.snapshot()), None);
+    assert_eq!(Source::read(view.snapshot()).unwrap(), None);
     copy.finish();
 }
 
@@ -453,7 +458,10 @@ fn a_lease_stays_until_its_keys_are_deleted() {
     assert_eq!(ttls(&copy.view())[&7], urd_base::limits::LEASE_TTL_MAX, "not known yet");
     let set = vec![Lease { id: 7, ttl: 60, remaining: 5 }];
     ok(copy.apply(&step(Step::Leases(Leases { set, gone: Vec::new() }))));
-    assert_eq!(copy.view().lease(LeaseId(7)).map(|it| (it.ttl, it.remaining)), Some((60, 5)));
+    assert_eq!(
+        copy.view().lease(LeaseId(7)).unwrap().map(|it| (it.ttl, it.remaining)),
+        Some((60, 5))
+    );
     let gone = step(Step::Leases(Leases { set: Vec::new(), gone: vec![7, 8] }));
     ok(copy.apply(&gone));
     assert_eq!(ttls(&copy.view()).len(), 1);

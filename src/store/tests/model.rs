@@ -30,15 +30,16 @@ pub(super) fn range_in_slices(
     request: &RangeRequest,
     budget: usize,
 ) -> Result<RangeResponse, Rejected> {
-    let mut scan = RangeScan::new(view.clone(), request)?;
+    let mut scan = RangeScan::new(view.clone(), request).unwrap()?;
     let mut encoded = BytesMut::new();
     let tail = loop {
-        if let RangeStep::Done(tail) = scan.step(budget, &mut encoded) {
+        if let RangeStep::Done(tail) = scan.step(budget, &mut encoded).unwrap() {
             break tail;
         }
     };
     let kvs = RangeResponse::decode(encoded.freeze()).expect("own bytes").kvs;
-    let mut response = view.range(&RangeRequest { count_only: true, ..request.clone() })?;
+    let mut response =
+        view.range(&RangeRequest { count_only: true, ..request.clone() }).unwrap()?;
     assert_eq!(response.header.map(|header| header.revision), Some(tail.revision.0));
     response.kvs = kvs;
     response.more = tail.more;
@@ -53,12 +54,12 @@ fn in_parts<M: Message + Default>(
     budget: usize,
     rng: &mut Rng,
 ) -> M {
-    while !read.measure(budget) {}
+    while !read.measure(budget).unwrap() {}
     let mut message = read.into_message(header);
     let length = message.left();
     let mut encoded = BytesMut::new();
     while message.left() > 0 {
-        encoded.extend_from_slice(&message.part(rng.usize(1..5000)));
+        encoded.extend_from_slice(&message.part(rng.usize(1..5000)).unwrap());
     }
     assert_eq!(encoded.len() as u64, length);
     let decoded = M::decode(encoded.freeze()).expect("own bytes");
@@ -73,18 +74,18 @@ pub(super) fn range_in_parts(
     budget: usize,
     rng: &mut Rng,
 ) -> Result<RangeResponse, Rejected> {
-    let mut scan = RangeScan::new(view.clone(), request)?;
+    let mut scan = RangeScan::new(view.clone(), request).unwrap()?;
     let mut begun = BytesMut::new();
     for _ in 0..rng.usize(..12) {
-        if let RangeStep::Done(_) = scan.step(budget, &mut begun) {
-            return view.range(request);
+        if let RangeStep::Done(_) = scan.step(budget, &mut begun).unwrap() {
+            return view.range(request).unwrap();
         }
     }
     let header = ResponseHeader { revision: 7, raft_term: 9, ..ResponseHeader::default() };
     let response: RangeResponse =
         in_parts(LargeRead::range(scan, begun.freeze()), header, budget, rng);
     assert_eq!(response.header.map(|header| (header.revision, header.raft_term)), Some((7, 9)));
-    Ok(RangeResponse { header: view.range(request)?.header, ..response })
+    Ok(RangeResponse { header: view.range(request).unwrap()?.header, ..response })
 }
 
 /// Reads the key-values of a draft as the api does: at once if `budget` suffices, else in parts.
@@ -94,7 +95,7 @@ pub(super) fn complete(
     budget: usize,
     rng: &mut Rng,
 ) -> CommandResponse {
-    let draft = match draft.complete(view, budget) {
+    let draft = match draft.complete(view, budget).unwrap() {
         Ok(response) => return response,
         Err(draft) => draft,
     };
@@ -117,7 +118,7 @@ fn txn_in_slices(
 ) -> CommandOutcome {
     let mut read = TxnRead::new(view.clone(), request.clone());
     loop {
-        if let Poll::Ready(draft) = read.step(budget) {
+        if let Poll::Ready(draft) = read.step(budget).unwrap() {
             return Ok(complete(view, draft?, budget, rng));
         }
     }
@@ -139,15 +140,18 @@ fn leases(view: &View) -> Vec<(i64, Lease, Vec<Vec<u8>>)> {
     let mut leases = Vec::new();
     let mut from = Some(LeaseId(i64::MIN));
     while let Some(id) = from {
-        from = view.for_each_lease(id, 2, |id, lease| leases.push((id.0, lease, Vec::new())));
+        from =
+            view.for_each_lease(id, 2, |id, lease| leases.push((id.0, lease, Vec::new()))).unwrap();
     }
     for (id, lease, keys) in &mut leases {
-        assert_eq!(view.lease(LeaseId(*id)), Some(*lease));
+        assert_eq!(view.lease(LeaseId(*id)).unwrap(), Some(*lease));
         let mut from = Some(Vec::new());
         while let Some(key) = from {
-            from = view.for_each_attached(LeaseId(*id), &key, 20, |key| keys.push(key.to_vec()));
+            from = view
+                .for_each_attached(LeaseId(*id), &key, 20, |key| keys.push(key.to_vec()))
+                .unwrap();
         }
-        assert_eq!(view.count_attached(LeaseId(*id), 3), keys.len().min(3));
+        assert_eq!(view.count_attached(LeaseId(*id), 3).unwrap(), keys.len().min(3));
     }
     leases
 }
@@ -208,7 +212,7 @@ fn run(seed: u64, compresses: bool) {
             let request = generator.range(oracle.revision());
             let budget = generator.rng().usize(0..200);
             let expected = oracle.range(&request);
-            assert_eq!(view.range(&request), expected, "{at}: {request:?}");
+            assert_eq!(view.range(&request).unwrap(), expected, "{at}: {request:?}");
             let sliced = range_in_slices(&view, &request, budget);
             assert_eq!(sliced, expected, "{at}, budget {budget}: {request:?}");
             let parts = range_in_parts(&view, &request, budget, generator.rng());
@@ -216,7 +220,7 @@ fn run(seed: u64, compresses: bool) {
         }
         let revision = generator.rng().i64(-1..=oracle.revision() + 1);
         assert_eq!(
-            view.hash_kv(Revision(revision)),
+            view.hash_kv(Revision(revision)).unwrap(),
             oracle.hash_kv(revision),
             "{at}: hash {revision}"
         );
@@ -262,8 +266,8 @@ fn the_same_log_gives_the_same_state() {
         let lazy_view = lazy.view();
         for revision in lazy_view.compacted().0.max(1)..=lazy_view.revision().0 {
             assert_eq!(
-                eager_view.hash_kv(Revision(revision)),
-                lazy_view.hash_kv(Revision(revision)),
+                eager_view.hash_kv(Revision(revision)).unwrap(),
+                lazy_view.hash_kv(Revision(revision)).unwrap(),
                 "seed {seed}, revision {revision}"
             );
         }

@@ -57,12 +57,12 @@ fn answer(feed: &mut Feed, block: &[&str]) -> String {
         "range" => {
             let Request::RequestRange(request) = operation(block) else { unreachable!() };
             let view = feed.view();
-            match validate::range(&request).and_then(|()| view.range(&request)) {
+            match validate::range(&request).and_then(|()| view.range(&request).unwrap()) {
                 Ok(response) => show_range(&response, 0),
                 Err(error) => format!("error: {error}\n"),
             }
         }
-        "hash" => match feed.view().hash_kv(Revision(number(1))) {
+        "hash" => match feed.view().hash_kv(Revision(number(1))).unwrap() {
             Ok(hash) => format!(
                 "{:08x} to {} compacted {}\n",
                 hash.hash, hash.revision, hash.compact_revision
@@ -270,14 +270,17 @@ fn show(outcome: &CommandOutcome) -> String {
 
 fn show_leases(view: &View) -> String {
     let mut text = String::new();
-    let all = view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
-        let Lease { ttl, remaining, .. } = lease;
-        write!(text, "{} of {ttl}, checkpointed {remaining}:", id.0).expect("a String grows");
-        view.for_each_attached(id, &[], usize::MAX, |key| {
-            write!(text, " {}", key.escape_ascii()).expect("a String grows");
-        });
-        text.push('\n');
-    });
+    let all = view
+        .for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
+            let Lease { ttl, remaining, .. } = lease;
+            write!(text, "{} of {ttl}, checkpointed {remaining}:", id.0).expect("a String grows");
+            view.for_each_attached(id, &[], usize::MAX, |key| {
+                write!(text, " {}", key.escape_ascii()).expect("a String grows");
+            })
+            .unwrap();
+            text.push('\n');
+        })
+        .unwrap();
     assert_eq!(all, None);
     text
 }

@@ -39,7 +39,7 @@ fn slices_of_any_size_give_the_same_range() {
             for limit in [0, 1, 50] {
                 let all = range("key", "\0");
                 let request = RangeRequest { revision, sort_order, sort_target, limit, ..all };
-                let expected = view.range(&request);
+                let expected = view.range(&request).unwrap();
                 for budget in [0, 1, 100, 10_000] {
                     let sliced = range_in_slices(&view, &request, budget);
                     assert_eq!(sliced, expected, "budget {budget}: {request:?}");
@@ -58,7 +58,7 @@ fn a_range_may_go_on_in_parts_after_any_slice() {
     for (sort_order, sort_target) in [(0, 0), (2, 0), (1, 4), (2, 3)] {
         for limit in [0, 150] {
             let request = RangeRequest { sort_order, sort_target, limit, ..range("key", "\0") };
-            let expected = view.range(&request);
+            let expected = view.range(&request).unwrap();
             for budget in (1000..30_000).step_by(1500) {
                 let parts = range_in_parts(&view, &request, budget, rng);
                 assert_eq!(parts, expected, "budget {budget}: {request:?}");
@@ -76,10 +76,10 @@ fn a_slice_keeps_to_its_budget() {
     let view = feed.view();
     for sort_target in [0, 1] {
         let request = RangeRequest { sort_target, ..range("key", "\0") };
-        let mut scan = RangeScan::new(view.clone(), &request).expect("readable");
+        let mut scan = RangeScan::new(view.clone(), &request).unwrap().expect("readable");
         let mut out = BytesMut::new();
         let mut steps = 1;
-        while scan.step(BUDGET, &mut out) == RangeStep::More {
+        while scan.step(BUDGET, &mut out).unwrap() == RangeStep::More {
             assert!(out.len() <= BYTES_MAX, "{} bytes", out.len());
             out.clear();
             steps += 1;
@@ -98,12 +98,12 @@ fn counting_an_old_revision_is_sliced() {
     let request = RangeRequest { revision, count_only: true, ..range("key", "\0") };
     // Without a limit, the walk counts the keys, and the count is not remembered.
     let whole = RangeRequest { count_only: false, ..request.clone() };
-    let expected = view.range(&whole).expect("readable").count;
-    let mut scan = RangeScan::new(view, &request).expect("readable");
+    let expected = view.range(&whole).unwrap().expect("readable").count;
+    let mut scan = RangeScan::new(view, &request).unwrap().expect("readable");
     let mut out = BytesMut::new();
     let mut steps = 1;
     let tail = loop {
-        match scan.step(1, &mut out) {
+        match scan.step(1, &mut out).unwrap() {
             RangeStep::More => steps += 1,
             RangeStep::Done(tail) => break tail,
         }
@@ -118,17 +118,17 @@ fn a_scan_reads_its_own_view_despite_later_changes() {
     let mut feed = feed();
     let view = feed.view();
     let request = range("key", "\0");
-    let expected = view.range(&request).expect("readable");
-    let mut scan = RangeScan::new(view, &request).expect("readable");
+    let expected = view.range(&request).unwrap().expect("readable");
+    let mut scan = RangeScan::new(view, &request).unwrap().expect("readable");
     let mut out = BytesMut::new();
-    assert_eq!(scan.step(500, &mut out), RangeStep::More);
+    assert_eq!(scan.step(500, &mut out).unwrap(), RangeStep::More);
     ok(feed.apply(&Command::DeleteRange(delete("key", "\0"))));
     let revision = feed.view().revision().0;
     ok(feed.apply(&super::compact(revision)));
     while !feed.store.run_compaction() {}
     feed.view();
     let tail = loop {
-        if let RangeStep::Done(tail) = scan.step(500, &mut out) {
+        if let RangeStep::Done(tail) = scan.step(500, &mut out).unwrap() {
             break tail;
         }
     };
@@ -146,11 +146,11 @@ fn slices_of_any_size_give_the_same_hash() {
     feed.store.run_compaction();
     let view = feed.view();
     for revision in [newest / 2, newest - 5, newest].map(Revision) {
-        let expected = view.hash_kv(revision).expect("readable");
+        let expected = view.hash_kv(revision).unwrap().expect("readable");
         let mut scan = HashScan::new(view.clone(), revision).expect("readable");
         let mut steps = 1;
         let hash = loop {
-            match scan.step(200) {
+            match scan.step(200).unwrap() {
                 Some(hash) => break hash,
                 None => steps += 1,
             }
@@ -158,10 +158,10 @@ fn slices_of_any_size_give_the_same_hash() {
         assert_eq!(hash, expected, "revision {revision}");
         assert!(steps > 5, "{steps} steps");
     }
-    let whole = StoreHash::new(view.clone()).step(usize::MAX);
+    let whole = StoreHash::new(view.clone()).step(usize::MAX).unwrap();
     let mut scan = StoreHash::new(view);
     let sliced = loop {
-        if let hash @ Some(_) = scan.step(300) {
+        if let hash @ Some(_) = scan.step(300).unwrap() {
             break hash;
         }
     };

@@ -33,9 +33,14 @@ fn contents(store: &mut Store) -> impl PartialEq + std::fmt::Debug + use<> {
     assert_eq!(store.check(), []);
     while !store.run_compaction() {}
     let view = store.publish();
-    let records = view.snapshot().cursor_at(&[]);
+    let records = crate::tests::records(view.snapshot().cursor_at(&[]));
     let records: Vec<_> = records.map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
-    (Changes::of(&view), view.hash_kv(Revision(0)), records, view.snapshot().kept_changes())
+    (
+        Changes::of(&view),
+        view.hash_kv(Revision(0)).unwrap(),
+        records,
+        view.snapshot().kept_changes(),
+    )
 }
 
 fn tree_of(feed: &Feed) -> MemoryDisk {

@@ -21,7 +21,8 @@ fn list(view: &View, prefix: &[u8]) -> Vec<String> {
         let revision = version.mod_revision;
         lines.push(format!("{key} {revision}.{} {value}", version.sub));
         ControlFlow::<()>::Continue(())
-    });
+    })
+    .unwrap();
     assert_eq!(end, ControlFlow::Continue(()));
     lines
 }
@@ -58,7 +59,8 @@ fn versions_by_key_the_newest_first() {
     ok(feed.apply(&compact(9)));
     while !feed.store.run_compaction() {}
     assert_eq!(list(&feed.view(), b""), ["b 9.0 3 2 1"]);
-    let first = for_each_version(&feed.view(), b"", |version| ControlFlow::Break(version.key));
+    let first =
+        for_each_version(&feed.view(), b"", |version| ControlFlow::Break(version.key)).unwrap();
     assert_eq!(first, ControlFlow::Break(b"b".to_vec()));
     feed.finish();
 }

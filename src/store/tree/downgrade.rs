@@ -2,13 +2,22 @@
 
 use std::io;
 
-use urd_engine::EngineError;
+use urd_engine::{Damage, EngineError};
 use urd_wal::disk::{Disk, File};
 
 use super::export::Export;
 use super::records::build_tree;
 use super::upgrade::open_written;
 use crate::view::View;
+
+/// Why a tree was not written.
+#[derive(Debug, thiserror::Error)]
+enum WriteFailure {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Damaged(#[from] Box<Damage>),
+}
 
 /// Replaces the engine's files by an earlier release's B+tree with the data of `view`. A crash leaves one of the two intact.
 pub(crate) async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), EngineError> {
@@ -31,7 +40,7 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), En
                 let mut pieces = Vec::new();
                 let keep = |offset, piece| {
                     pieces.push((offset, piece));
-                    io::Result::Ok(())
+                    Ok::<_, WriteFailure>(())
                 };
                 build_tree(view, keep)?;
                 file.write_pieces(pieces.into_iter(), usize::MAX)
@@ -40,21 +49,24 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), En
             }
         }
         file.sync().await?;
-        file.close().await
+        Ok(file.close().await?)
     };
-    let written = write.await.map_err(EngineError::of(disk, "write", name));
+    let written = write.await.map_err(|failure| match failure {
+        WriteFailure::Io(error) => EngineError::of(disk, "write", name)(error),
+        WriteFailure::Damaged(damage) => damage.into(),
+    });
     if written.is_err() {
         urd_engine::remove(disk, name).await.ok();
     }
     written
 }
 
-fn write_file(view: &View, path: &std::path::Path) -> io::Result<()> {
+fn write_file(view: &View, path: &std::path::Path) -> Result<(), WriteFailure> {
     let file = std::fs::File::options().write(true).open(path)?;
     build_tree(view, |offset, piece| {
         std::os::unix::fs::FileExt::write_all_at(&file, &piece, offset)?;
         // Sync after each piece of the tree: a write to the raft log would otherwise wait for all of the tree's dirty pages.
-        file.sync_data()
+        Ok(file.sync_data()?)
     })
 }
 

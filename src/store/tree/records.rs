@@ -13,7 +13,7 @@
 
 use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::Revision;
-use urd_engine::{Engine, EngineError};
+use urd_engine::{Checked, Damage, Engine, EngineError};
 
 use super::assemble::BEGIN_BYTES;
 use super::build::Build;
@@ -24,7 +24,7 @@ use crate::check::{is_readable, unreadable};
 use crate::keys::{META_KEY, MIRROR_KEY};
 use crate::meta::Meta;
 use crate::mvcc::append;
-use crate::record::{KeyRecord, Live};
+use crate::record::{KeyRecord, Live, Loaded};
 use crate::value::{StoredValue, ValueForm};
 use crate::view::View;
 
@@ -142,17 +142,18 @@ impl FromTree {
             if key.first() == Some(&REV) {
                 let (at, user_key) = read_rev(key, value).ok_or_else(invalid)?;
                 let mut copy = |record: Option<&KeyRecord<'_>>| {
-                    let (place, _) = engine.look_up_for_write(user_key);
+                    let (place, _) = engine.look_up_for_write(user_key)?;
                     append(engine, place, at, user_key, record, &mut head);
+                    Checked::Ok(())
                 };
                 match self.version(at, user_key).map_err(|Unreadable| invalid())? {
-                    KeyVersion::Put(record) => copy(Some(&record)),
-                    KeyVersion::Deletion => copy(None),
+                    KeyVersion::Put(record) => copy(Some(&record))?,
+                    KeyVersion::Deletion => copy(None)?,
                     KeyVersion::Compacted => {}
                 }
                 self.read += 1;
             } else if is_readable(key, value) {
-                engine.insert(key, value);
+                engine.insert(key, value)?;
             } else {
                 return Err(invalid());
             }
@@ -202,7 +203,7 @@ impl Format {
 }
 
 /// Converts `view` to the B+tree of earlier releases. `write` gets pages with their file offset, the meta page last.
-pub(super) fn build_tree<E>(
+pub(super) fn build_tree<E: From<Box<Damage>>>(
     view: &View,
     mut write: impl FnMut(u64, Vec<u8>) -> Result<(), E>,
 ) -> Result<(), E> {
@@ -218,17 +219,18 @@ pub(super) fn build_tree<E>(
         build.add(key, value, is_counted);
         if build.ready_bytes() >= 1 << 20 { write_next(build.take_pages()) } else { Ok(()) }
     };
-    let mut tables = reader.cursor_at(&[]).peekable();
+    let mut tables = reader.cursor_in(&[], vec![REV])?;
     let mut record = Vec::new();
-    while let Some((key, value)) = tables.next_if(|(key, _)| *key < &[REV][..]) {
+    while let Some((key, value)) = tables.try_next()? {
         add(key, value, false)?;
     }
     // The B+tree needs the tombstones at the compacted revision. Take them from the history: the index may have dropped them.
     let mut deleted = Vec::new();
-    for change in reader.changes(Default::default()) {
+    let mut cursor = reader.changes(Default::default())?;
+    while let Some(change) = cursor.try_next()? {
         let id = ChangeId::from(change.id);
         record.clear();
-        match Live::of_change(&change).map(|live| live.record.value) {
+        match Loaded::of_change(&change).map(|live| live.record.value) {
             None => record.push(b't'),
             Some(value) if value.form() == ValueForm::Plain => record.push(b'p'),
             Some(value) => {
@@ -242,12 +244,14 @@ pub(super) fn build_tree<E>(
             deleted.push(kv_key(change.key, id));
         }
     }
-    for (key, value) in tables {
+    let mut cursor = reader.cursor_at(&[REV])?;
+    while let Some((key, value)) = cursor.try_next()? {
         add(key, value, false)?;
     }
     deleted.sort_unstable_by(|one, other| other.cmp(one));
     let mut last_key = None;
-    for entry in reader.versions(&[]) {
+    let mut cursor = reader.versions(&[])?;
+    while let Some(entry) = cursor.try_next()? {
         let key = kv_key(entry.key, entry.id.into());
         while let Some(before) = deleted.pop_if(|deleted| *deleted < key) {
             add(&before, DELETION, false)?;
@@ -258,7 +262,7 @@ pub(super) fn build_tree<E>(
             continue;
         };
         // Read this key version from the history, not the index: this function has already verified the history's copy.
-        let version = Live::known(reader, live.id).record;
+        let version = Loaded::known(reader, live.id)?.record;
         version.write_numbers(live.id, &mut record);
         record.extend_from_slice(version.value.stored_bytes());
         add(&key, &record, is_newest)?;

@@ -4,7 +4,7 @@
 
 use std::task::{Poll, ready};
 
-use urd_engine::Engine;
+use urd_engine::{Checked, Engine};
 
 use super::error::{Error, ErrorCode};
 use super::event::{Action as EventAction, Node, Outcome, V2Event};
@@ -15,6 +15,7 @@ use super::meta::{Counts, Ends, Numbers};
 use super::path::V2Path;
 use super::record::{Record, is_dir};
 use super::request::{Action, Expiry, V2Request};
+use crate::failure::{RequestFailure, separate};
 use crate::work::{self, spend};
 
 /// As in etcd, a set or create ignores an expiration before this time (the year 2000, in Unix nanoseconds).
@@ -44,12 +45,12 @@ impl V2Progress {
         numbers: &mut Numbers,
         request: &V2Request,
         work: &mut usize,
-    ) -> Poll<Box<Outcome>> {
+    ) -> Poll<Checked<Box<Outcome>>> {
         if self.outcome.is_none() {
             let now = request.now;
             let bound = request.history;
             let mut change = Change { engine, numbers, now, bound, content: &mut self.content };
-            let outcome = change.request(request);
+            let outcome = separate(change.request(request))?;
             numbers.counts.of(request.action()).count(outcome.is_ok());
             if request.auth
                 && outcome.is_ok()
@@ -60,8 +61,8 @@ impl V2Progress {
             spend(work, work::OPERATION + request.value.len());
             self.outcome = Some(Box::new(outcome));
         }
-        ready!(self.remove_content(engine, work));
-        Poll::Ready(self.outcome.take().expect("invariant: it was set above"))
+        ready!(self.remove_content(engine, work))?;
+        Poll::Ready(Ok(self.outcome.take().expect("invariant: it was set above")))
     }
 
     /// Removes expired v2 nodes, and pauses when `work` is spent. Returns the number of `expire` events that it has added.
@@ -71,34 +72,35 @@ impl V2Progress {
         numbers: &mut Numbers,
         request: &Expiry,
         work: &mut usize,
-    ) -> Poll<u64> {
+    ) -> Poll<Checked<u64>> {
         loop {
-            ready!(self.remove_content(engine, work));
+            ready!(self.remove_content(engine, work))?;
             if *work == 0 {
                 return Poll::Pending;
             }
             if self.removed >= request.nodes_max {
-                return Poll::Ready(self.events);
+                return Poll::Ready(Ok(self.events));
             }
             let now = request.cutoff;
             let bound = request.history;
             let mut change = Change { engine, numbers, now, bound, content: &mut self.content };
-            let Some(path) = change.first_expired() else { return Poll::Ready(self.events) };
-            change.expire(&path);
+            let Some(path) = change.first_expired()? else { return Poll::Ready(Ok(self.events)) };
+            change.expire(&path)?;
             spend(work, work::DELETED_KEY + path.as_str().len());
             self.removed += 1;
             self.events += 1;
         }
     }
 
-    fn remove_content(&mut self, engine: &mut Engine, work: &mut usize) -> Poll<()> {
+    fn remove_content(&mut self, engine: &mut Engine, work: &mut usize) -> Poll<Checked<()>> {
         while let Some(begin) = &self.content {
             if *work == 0 {
                 return Poll::Pending;
             }
             let mut round = Vec::new();
-            for (key, value) in
-                engine.cursor_in(begin, keys::after_all(begin)).take(REMOVED_PER_ROUND)
+            let mut records = engine.cursor_in(begin, keys::after_all(begin))?;
+            while round.len() < REMOVED_PER_ROUND
+                && let Some((key, value)) = records.try_next()?
             {
                 let record = Record::known(value);
                 spend(work, work::DELETED_KEY + key.len() + value.len());
@@ -113,12 +115,12 @@ impl V2Progress {
             self.removed += round.len() as u64;
             for (key, expiration, created) in round {
                 if let Some(expiration) = expiration {
-                    engine.remove(&keys::expiring(expiration, created, &key));
+                    engine.remove(&keys::expiring(expiration, created, &key))?;
                 }
-                engine.remove(&key);
+                engine.remove(&key)?;
             }
         }
-        Poll::Ready(())
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -146,14 +148,14 @@ struct Change<'a> {
 }
 
 impl Change<'_> {
-    fn request(&mut self, request: &V2Request) -> Outcome {
+    fn request(&mut self, request: &V2Request) -> Result<V2Event, RequestFailure<Error>> {
         let path = request.target(self.next_index());
         if path.is_too_long() {
-            return Err(self.error(ErrorCode::InvalidField, "the key is too long"));
+            return Err(self.error(ErrorCode::InvalidField, "the key is too long").into());
         }
         match request.action() {
             Action::CompareAndDelete => self.compare_and_delete(&path, request),
-            _ if path.is_root() => Err(self.error(ErrorCode::RootReadOnly, "/")),
+            _ if path.is_root() => Err(self.error(ErrorCode::RootReadOnly, "/").into()),
             Action::Set => self.set(&path, request),
             Action::Create | Action::CreateInOrder => self.create(&path, request),
             Action::Update => self.update(&path, request),
@@ -170,18 +172,22 @@ impl Change<'_> {
         self.numbers.index + 1
     }
 
-    fn find(&self, path: &V2Path) -> Result<Record, Error> {
+    fn find(&self, path: &V2Path) -> Result<Record, RequestFailure<Error>> {
         find(self.engine, path, self.numbers.index)
     }
 
-    fn set(&mut self, path: &V2Path, request: &V2Request) -> Outcome {
-        let found = match self.find(path) {
+    fn set(
+        &mut self,
+        path: &V2Path,
+        request: &V2Request,
+    ) -> Result<V2Event, RequestFailure<Error>> {
+        let found = match separate(self.find(path))? {
             Ok(found) => Some(found),
             Err(error) if error.code == ErrorCode::KeyNotFound && !request.refresh => None,
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         };
         if found.as_ref().is_some_and(|found| found.dir) {
-            return Err(self.error(ErrorCode::NotFile, path.as_str()));
+            return Err(self.error(ErrorCode::NotFile, path.as_str()).into());
         }
         let mut record = self.new_record(request);
         match &found {
@@ -190,19 +196,23 @@ impl Change<'_> {
             None => self.make_directories(path)?,
         }
         if let Some(found) = &found {
-            self.forget_expiration(path, found);
+            self.forget_expiration(path, found)?;
         }
         let prev_node = found.map(|found| found.node(path.as_str(), self.now));
-        Ok(self.write(EventAction::Set, path, &record, prev_node, request.refresh))
+        Ok(self.write(EventAction::Set, path, &record, prev_node, request.refresh)?)
     }
 
-    fn create(&mut self, path: &V2Path, request: &V2Request) -> Outcome {
-        if self.engine.get(&keys::node(path.as_str())).is_some() {
-            return Err(self.error(ErrorCode::NodeExist, path.as_str()));
+    fn create(
+        &mut self,
+        path: &V2Path,
+        request: &V2Request,
+    ) -> Result<V2Event, RequestFailure<Error>> {
+        if self.engine.get(&keys::node(path.as_str()))?.is_some() {
+            return Err(self.error(ErrorCode::NodeExist, path.as_str()).into());
         }
         self.make_directories(path)?;
         let record = self.new_record(request);
-        Ok(self.write(EventAction::Create, path, &record, None, false))
+        Ok(self.write(EventAction::Create, path, &record, None, false)?)
     }
 
     fn new_record(&self, request: &V2Request) -> Record {
@@ -216,17 +226,25 @@ impl Change<'_> {
         }
     }
 
-    fn update(&mut self, path: &V2Path, request: &V2Request) -> Outcome {
+    fn update(
+        &mut self,
+        path: &V2Path,
+        request: &V2Request,
+    ) -> Result<V2Event, RequestFailure<Error>> {
         let found = self.find(path)?;
         if found.dir && !request.value.is_empty() {
-            return Err(self.error(ErrorCode::NotFile, path.as_str()));
+            return Err(self.error(ErrorCode::NotFile, path.as_str()).into());
         }
-        Ok(self.change(EventAction::Update, path, &found, request))
+        Ok(self.change(EventAction::Update, path, &found, request)?)
     }
 
-    fn compare_and_swap(&mut self, path: &V2Path, request: &V2Request) -> Outcome {
+    fn compare_and_swap(
+        &mut self,
+        path: &V2Path,
+        request: &V2Request,
+    ) -> Result<V2Event, RequestFailure<Error>> {
         let found = self.find_as_compared(path, request)?;
-        Ok(self.change(EventAction::CompareAndSwap, path, &found, request))
+        Ok(self.change(EventAction::CompareAndSwap, path, &found, request)?)
     }
 
     /// Changes value and expiration of a node.
@@ -236,10 +254,10 @@ impl Change<'_> {
         path: &V2Path,
         found: &Record,
         request: &V2Request,
-    ) -> V2Event {
+    ) -> Checked<V2Event> {
         let index = self.next_index();
         let value = if request.refresh { &found.value } else { &request.value };
-        self.forget_expiration(path, found);
+        self.forget_expiration(path, found)?;
         let record = Record {
             // Updating a directory leaves its stored `modifiedIndex` unchanged, although the event reports a new one.
             modified: if found.dir { found.modified } else { index },
@@ -251,29 +269,41 @@ impl Change<'_> {
         self.write(action, path, &record, prev_node, request.refresh)
     }
 
-    fn delete(&mut self, path: &V2Path, request: &V2Request) -> Outcome {
+    fn delete(
+        &mut self,
+        path: &V2Path,
+        request: &V2Request,
+    ) -> Result<V2Event, RequestFailure<Error>> {
         let found = self.find(path)?;
         if found.dir && !request.dir && !request.recursive {
-            return Err(self.error(ErrorCode::NotFile, path.as_str()));
+            return Err(self.error(ErrorCode::NotFile, path.as_str()).into());
         }
-        if found.dir && !request.recursive && !self.is_empty(path) {
-            return Err(self.error(ErrorCode::DirNotEmpty, path.as_str()));
+        if found.dir && !request.recursive && !self.is_empty(path)? {
+            return Err(self.error(ErrorCode::DirNotEmpty, path.as_str()).into());
         }
-        Ok(self.remove(EventAction::Delete, path, &found))
+        Ok(self.remove(EventAction::Delete, path, &found)?)
     }
 
-    fn compare_and_delete(&mut self, path: &V2Path, request: &V2Request) -> Outcome {
+    fn compare_and_delete(
+        &mut self,
+        path: &V2Path,
+        request: &V2Request,
+    ) -> Result<V2Event, RequestFailure<Error>> {
         let found = self.find_as_compared(path, request)?;
-        Ok(self.remove(EventAction::CompareAndDelete, path, &found))
+        Ok(self.remove(EventAction::CompareAndDelete, path, &found)?)
     }
 
     /// Finds the v2 key at `path`. Fails if it is a directory, or does not match the request's `prevValue` and `prevIndex`.
-    fn find_as_compared(&self, path: &V2Path, request: &V2Request) -> Result<Record, Error> {
+    fn find_as_compared(
+        &self,
+        path: &V2Path,
+        request: &V2Request,
+    ) -> Result<Record, RequestFailure<Error>> {
         let found = self.find(path)?;
         if found.dir {
             // For the root, the error's `cause` is empty, as in etcd.
             let cause = if path.is_root() { "" } else { path.as_str() };
-            return Err(self.error(ErrorCode::NotFile, cause));
+            return Err(self.error(ErrorCode::NotFile, cause).into());
         }
         let V2Request { prev_value, prev_index, .. } = request;
         let has_value = prev_value.is_empty() || *prev_value == found.value;
@@ -287,24 +317,24 @@ impl Change<'_> {
             (true, false) => indexes(),
             (false, false) => format!("{} {}", values(), indexes()),
         };
-        Err(self.error(ErrorCode::TestFailed, cause))
+        Err(self.error(ErrorCode::TestFailed, cause).into())
     }
 
     /// Creates the missing directories above `path`.
-    fn make_directories(&mut self, path: &V2Path) -> Result<(), Error> {
+    fn make_directories(&mut self, path: &V2Path) -> Result<(), RequestFailure<Error>> {
         let above: Vec<&str> = path.ancestors().collect();
         // Search upwards for the nearest existing directory: all of its ancestors exist too.
         let mut missing = above.len();
         while let Some(nearest) = missing.checked_sub(1).and_then(|at| above.get(at)) {
-            match self.engine.get(&keys::node(nearest)) {
+            match self.engine.get(&keys::node(nearest))? {
                 None => missing -= 1,
                 Some(record) if is_dir(record) => break,
-                Some(_) => return Err(self.error(ErrorCode::NotDir, *nearest)),
+                Some(_) => return Err(self.error(ErrorCode::NotDir, *nearest).into()),
             }
         }
         let index = self.next_index();
         for directory in above.into_iter().skip(missing) {
-            Record::on_the_way(index).insert(self.engine, directory);
+            Record::on_the_way(index).insert(self.engine, directory)?;
         }
         Ok(())
     }
@@ -317,8 +347,8 @@ impl Change<'_> {
         record: &Record,
         prev_node: Option<Node>,
         refresh: bool,
-    ) -> V2Event {
-        record.insert(self.engine, path.as_str());
+    ) -> Checked<V2Event> {
+        record.insert(self.engine, path.as_str())?;
         let modified_index = self.next_index();
         let node = Node { modified_index, ..record.node(path.as_str(), self.now) };
         self.add_event(action, node, prev_node, refresh)
@@ -330,19 +360,19 @@ impl Change<'_> {
         node: Node,
         prev_node: Option<Node>,
         refresh: bool,
-    ) -> V2Event {
+    ) -> Checked<V2Event> {
         self.numbers.index += 1;
         let event = V2Event { action, node, prev_node, index: self.numbers.index };
-        history::add(self.engine, self.numbers, &event, refresh, self.bound);
-        event
+        history::add(self.engine, self.numbers, &event, refresh, self.bound)?;
+        Ok(event)
     }
 
     /// Removes a node, and adds its event. Leaves a directory's contents to [`V2Progress::remove_content`].
-    fn remove(&mut self, action: EventAction, path: &V2Path, found: &Record) -> V2Event {
+    fn remove(&mut self, action: EventAction, path: &V2Path, found: &Record) -> Checked<V2Event> {
         let key = keys::node(path.as_str());
         *self.content = if found.dir { Some(keys::content(&key)) } else { None };
-        self.forget_expiration(path, found);
-        let was_there = self.engine.remove(&key);
+        self.forget_expiration(path, found)?;
+        let was_there = self.engine.remove(&key)?;
         assert!(was_there, "invariant: {path} was found");
         let node = Node {
             key: path.as_str().to_owned(),
@@ -355,31 +385,34 @@ impl Change<'_> {
         self.add_event(action, node, prev_node, false)
     }
 
-    fn is_empty(&self, path: &V2Path) -> bool {
+    fn is_empty(&self, path: &V2Path) -> Checked<bool> {
         let begin = keys::content(&keys::node(path.as_str()));
-        self.engine.cursor_in(&begin, keys::after_all(&begin)).next().is_none()
+        Ok(self.engine.cursor_in(&begin, keys::after_all(&begin))?.try_next()?.is_none())
     }
 
-    fn forget_expiration(&mut self, path: &V2Path, found: &Record) {
+    fn forget_expiration(&mut self, path: &V2Path, found: &Record) -> Checked<()> {
         if let Some(expiration) = found.expiration {
             let node = keys::node(path.as_str());
-            let was_there = self.engine.remove(&keys::expiring(expiration, found.created, &node));
+            let was_there =
+                self.engine.remove(&keys::expiring(expiration, found.created, &node))?;
             assert!(was_there, "invariant: what expires is in both tables");
         }
+        Ok(())
     }
 
-    fn first_expired(&self) -> Option<V2Path> {
-        let (expiration, _, path) = first_expiring(self.engine)?;
+    fn first_expired(&self) -> Checked<Option<V2Path>> {
+        let Some((expiration, _, path)) = first_expiring(self.engine)? else { return Ok(None) };
         if expiration > self.now {
-            return None;
+            return Ok(None);
         }
-        Some(V2Path::of_clean(path))
+        Ok(Some(V2Path::of_clean(path)))
     }
 
-    fn expire(&mut self, path: &V2Path) {
-        let found = self.find(path);
+    fn expire(&mut self, path: &V2Path) -> Checked<()> {
+        let found = separate(self.find(path))?;
         let found = found.unwrap_or_else(|error| panic!("invariant: it is there: {error}"));
-        self.remove(EventAction::Expire, path, &found);
+        self.remove(EventAction::Expire, path, &found)?;
         self.numbers.counts.expired += 1;
+        Ok(())
     }
 }

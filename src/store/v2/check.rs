@@ -11,6 +11,7 @@ use super::path;
 use super::record::{Record, is_dir};
 use crate::keys::V2_NUMBERS_KEY;
 use crate::view::View;
+use urd_engine::Checked;
 
 /// Whether a record of v2's tables can be read.
 pub(crate) fn is_sound(key: &[u8], value: &[u8]) -> bool {
@@ -28,36 +29,42 @@ pub(crate) fn is_sound(key: &[u8], value: &[u8]) -> bool {
 
 impl View {
     /// A hash of all v2 data, equal on all members at the same log index. Computing it takes time proportional to their size.
-    pub fn v2_hash(&self) -> u32 {
-        let records =
-            self.snapshot().cursor_at(keys::EXPIRING).take_while(|(key, _)| keys::is_sound(key));
-        let parts = records.flat_map(|(key, value)| [key, value]);
-        parts.fold(crc32c::crc32c(&self.v2().encode()), crc32c::crc32c_append)
+    pub fn v2_hash(&self) -> Checked<u32> {
+        let mut records = self.snapshot().cursor_at(keys::EXPIRING)?;
+        let mut hash = crc32c::crc32c(&self.v2().encode());
+        while let Some((key, value)) = records.try_next()?
+            && keys::is_sound(key)
+        {
+            hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, key), value);
+        }
+        Ok(hash)
     }
 }
 
 /// Calls `fault` for each inconsistency in the v2 data of `view`. All records must be known to be decodable.
-pub(crate) fn check(view: &View, mut fault: impl FnMut(String)) {
-    let stored = view.snapshot().get(V2_NUMBERS_KEY).and_then(Numbers::decode);
+pub(crate) fn check(view: &View, mut fault: impl FnMut(String)) -> Checked<()> {
+    let stored = view.snapshot().get(V2_NUMBERS_KEY)?.and_then(Numbers::decode);
     if stored.unwrap_or_default() != *view.v2() {
         fault(format!("the view has {:?} for v2, its tables {stored:?}", view.v2()));
     }
-    let expiring = nodes(view, &mut fault);
-    expirations(view, expiring, &mut fault);
-    events(view, &mut fault);
+    let expiring = nodes(view, &mut fault)?;
+    expirations(view, expiring, &mut fault)?;
+    events(view, &mut fault)?;
+    Ok(())
 }
 
 /// Checks the stored v2 keys and directories for consistency. Returns how many of them have an expiration time.
-fn nodes(view: &View, fault: &mut impl FnMut(String)) -> u64 {
+fn nodes(view: &View, fault: &mut impl FnMut(String)) -> Checked<u64> {
     let snapshot = view.snapshot();
     let mut expiring = 0;
-    for (key, value) in snapshot.cursor_at(&keys::node("/")) {
+    let mut records = snapshot.cursor_at(&keys::node("/"))?;
+    while let Some((key, value)) = records.try_next()? {
         let Some(path) = keys::path(key) else { break };
         let record = Record::read(value).unwrap_or(Record::ROOT);
         if let Some((above, _)) = path.rsplit_once('/')
             && !above.is_empty()
             && above != path::AUTH
-            && snapshot.get(&keys::node(above)).is_none_or(|above| !is_dir(above))
+            && snapshot.get(&keys::node(above))?.is_none_or(|above| !is_dir(above))
         {
             fault(format!("v2 node {path:?} is not in a directory"));
         }
@@ -67,29 +74,34 @@ fn nodes(view: &View, fault: &mut impl FnMut(String)) -> u64 {
         if let Some(expiration) = record.expiration {
             expiring += 1;
             let key = keys::expiring(expiration, record.created, key);
-            if snapshot.get(&key).is_none() {
+            if snapshot.get(&key)?.is_none() {
                 fault(format!("v2 node {path:?} expires, but is not in the table of expirations"));
             }
         }
     }
-    expiring
+    Ok(expiring)
 }
 
 /// Checks that the table of v2 expirations has exactly `expiring` records, the number of nodes with a TTL. That rules out stray
 /// records, since [`nodes`] has found the record of each such node.
-fn expirations(view: &View, expiring: u64, fault: &mut impl FnMut(String)) {
-    let records = view.snapshot().cursor_at(keys::EXPIRING);
-    let found = records.map_while(|(key, _)| keys::expiring_key(key)).count() as u64;
+fn expirations(view: &View, expiring: u64, fault: &mut impl FnMut(String)) -> Checked<()> {
+    let mut records = view.snapshot().cursor_at(keys::EXPIRING)?;
+    let mut found = 0;
+    while records.try_next()?.is_some_and(|(key, _)| keys::expiring_key(key).is_some()) {
+        found += 1;
+    }
     if found != expiring {
         fault(format!("the table of v2 expirations has {found} nodes, {expiring} nodes expire"));
     }
+    Ok(())
 }
 
-fn events(view: &View, fault: &mut impl FnMut(String)) {
+fn events(view: &View, fault: &mut impl FnMut(String)) -> Checked<()> {
     let Numbers { index, first, bytes, .. } = *view.v2();
     let mut found = 0;
     let mut last = None;
-    for (key, value) in view.snapshot().cursor_at(&keys::history(0)) {
+    let mut records = view.snapshot().cursor_at(&keys::history(0))?;
+    while let Some((key, value)) = records.try_next()? {
         let Some(at) = keys::history_key(key) else { break };
         found += (key.len() + value.len()) as u64;
         if !(first..=index).contains(&at) || last.is_some_and(|last| at != last + 1) {
@@ -103,4 +115,5 @@ fn events(view: &View, fault: &mut impl FnMut(String)) {
     if found != bytes {
         fault(format!("v2's events have {found} bytes, counted are {bytes}"));
     }
+    Ok(())
 }

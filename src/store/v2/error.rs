@@ -1,5 +1,7 @@
 //! v2's errors, with etcd's codes.
 
+use crate::failure::RequestFailure;
+
 /// etcd's error codes and their texts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u16)]
@@ -77,5 +79,11 @@ pub struct Error {
 impl Error {
     pub(super) fn new(code: ErrorCode, cause: impl Into<String>, index: u64) -> Self {
         Self { code, cause: cause.into(), index }
+    }
+}
+
+impl From<Error> for RequestFailure<Error> {
+    fn from(error: Error) -> Self {
+        Self::Refused(error)
     }
 }

@@ -1,7 +1,7 @@
 //! Reads nodes. A directory's contents are sorted by name, without hidden nodes, and read in slices.
 
 use urd_base::limits::RANGE_SLICE_BYTES;
-use urd_engine::EngineReader;
+use urd_engine::{Checked, EngineReader};
 
 use super::error::{Error, ErrorCode};
 use super::event::{Action, Node, V2Event};
@@ -9,31 +9,37 @@ use super::keys;
 use super::meta::Counts;
 use super::path::V2Path;
 use super::record::{Record, is_dir};
+use crate::failure::{RequestFailure, separate};
 use crate::view::View;
 
 /// Looks up the v2 node at `path`. The error names the first missing part of the path, or an ancestor that is not a directory.
-pub(super) fn find(reader: &EngineReader, path: &V2Path, index: u64) -> Result<Record, Error> {
+pub(super) fn find(
+    reader: &EngineReader,
+    path: &V2Path,
+    index: u64,
+) -> Result<Record, RequestFailure<Error>> {
     if path.is_root() {
         return Ok(Record::ROOT);
     }
-    if let Some(record) = reader.get(&keys::node(path.as_str())) {
+    if let Some(record) = reader.get(&keys::node(path.as_str()))? {
         return Ok(Record::known(record));
     }
     for above in path.ancestors() {
-        match reader.get(&keys::node(above)) {
-            None => return Err(Error::new(ErrorCode::KeyNotFound, above, index)),
+        match reader.get(&keys::node(above))? {
+            None => return Err(Error::new(ErrorCode::KeyNotFound, above, index).into()),
             Some(record) if !is_dir(record) => {
-                return Err(Error::new(ErrorCode::NotDir, above, index));
+                return Err(Error::new(ErrorCode::NotDir, above, index).into());
             }
             Some(_) => {}
         }
     }
-    Err(Error::new(ErrorCode::KeyNotFound, path.as_str(), index))
+    Err(Error::new(ErrorCode::KeyNotFound, path.as_str(), index).into())
 }
 
 /// The expiration (Unix nanoseconds), created index and path of the v2 node that expires first. `None` if no node has a TTL.
-pub(super) fn first_expiring(reader: &EngineReader) -> Option<(i64, u64, String)> {
-    keys::expiring_key(reader.cursor_in(keys::EXPIRING, keys::after_all(keys::EXPIRING)).next()?.0)
+pub(super) fn first_expiring(reader: &EngineReader) -> Checked<Option<(i64, u64, String)>> {
+    let mut records = reader.cursor_in(keys::EXPIRING, keys::after_all(keys::EXPIRING))?;
+    Ok(records.try_next()?.and_then(|(key, _)| keys::expiring_key(key)))
 }
 
 /// Estimated memory of a node in a listing and in its JSON, without its key and value.
@@ -58,13 +64,21 @@ pub struct V2Listing {
 impl V2Listing {
     /// Starts a listing of the v2 node at `path`, with the contents of subdirectories if `recursive`. Remaining TTLs are computed
     /// from `now`, in nanoseconds of Unix time. Fails if there is no such node.
-    pub fn new(view: View, path: &V2Path, recursive: bool, now: i64) -> Result<Self, Error> {
-        let record = find(view.snapshot(), path, view.v2_index())?;
+    pub fn new(
+        view: View,
+        path: &V2Path,
+        recursive: bool,
+        now: i64,
+    ) -> Checked<Result<Self, Error>> {
+        let record = match separate(find(view.snapshot(), path, view.v2_index()))? {
+            Ok(record) => record,
+            Err(error) => return Ok(Err(error)),
+        };
         let key = keys::node(path.as_str());
         let end = keys::after(&key);
         let next = if record.dir { keys::content(&key) } else { end.clone() };
         let open = vec![(key, record.node(path.as_str(), now))];
-        Ok(Self { view, recursive, now, next, end, open, bytes: 0, nodes: 0 })
+        Ok(Ok(Self { view, recursive, now, next, end, open, bytes: 0, nodes: 0 }))
     }
 
     /// Size of the keys and values read so far.
@@ -78,16 +92,16 @@ impl V2Listing {
     }
 
     /// Reads up to `nodes_max` further v2 nodes, or fewer if their values are long. `None` until the listing is complete.
-    pub fn step(&mut self, nodes_max: usize) -> Option<V2Event> {
+    pub fn step(&mut self, nodes_max: usize) -> Checked<Option<V2Event>> {
         let Self { view, recursive, now, next, end, open, bytes, nodes } = self;
-        let mut cursor = view.snapshot().cursor_in(next, end.clone());
+        let mut cursor = view.snapshot().cursor_in(next, end.clone())?;
         let mut seen = 0;
         let bytes_max = *bytes + RANGE_SLICE_BYTES;
-        while let Some((key, value)) = cursor.next() {
+        while let Some((key, value)) = cursor.try_next()? {
             if seen == nodes_max || *bytes >= bytes_max {
                 next.clear();
                 next.extend_from_slice(key);
-                return None;
+                return Ok(None);
             }
             seen += 1;
             let path = keys::path(key).expect("invariant: a node's key was written here");
@@ -100,15 +114,15 @@ impl V2Listing {
                 open.push((key.to_vec(), Record::known(value).node(path.as_str(), *now)));
             }
             if (is_hidden || !*recursive) && is_dir(value) {
-                cursor.seek(&keys::after(key));
+                cursor.seek(&keys::after(key))?;
             }
         }
         next.clone_from(end);
         while open.len() > 1 {
             close_last(open);
         }
-        let (_, node) = open.pop()?;
-        Some(V2Event { action: Action::Get, node, prev_node: None, index: view.v2_index() })
+        let Some((_, node)) = open.pop() else { return Ok(None) };
+        Ok(Some(V2Event { action: Action::Get, node, prev_node: None, index: view.v2_index() }))
     }
 }
 
@@ -132,11 +146,19 @@ fn close_last(open: &mut Vec<(Vec<u8>, Node)>) {
 
 impl View {
     /// Reads a node with its contents at once; see [`V2Listing`].
-    pub fn v2_get(&self, path: &V2Path, recursive: bool, now: i64) -> Result<V2Event, Error> {
-        let mut listing = V2Listing::new(self.clone(), path, recursive, now)?;
+    pub fn v2_get(
+        &self,
+        path: &V2Path,
+        recursive: bool,
+        now: i64,
+    ) -> Checked<Result<V2Event, Error>> {
+        let mut listing = match V2Listing::new(self.clone(), path, recursive, now)? {
+            Ok(listing) => listing,
+            Err(error) => return Ok(Err(error)),
+        };
         loop {
-            if let Some(event) = listing.step(usize::MAX) {
-                return Ok(event);
+            if let Some(event) = listing.step(usize::MAX)? {
+                return Ok(Ok(event));
             }
         }
     }
@@ -152,7 +174,7 @@ impl View {
     }
 
     /// The earliest expiration of any v2 node, in nanoseconds of Unix time. `None` if no node has a TTL.
-    pub fn v2_first_expiration(&self) -> Option<i64> {
-        first_expiring(self.snapshot()).map(|(expiration, ..)| expiration)
+    pub fn v2_first_expiration(&self) -> Checked<Option<i64>> {
+        Ok(first_expiring(self.snapshot())?.map(|(expiration, ..)| expiration))
     }
 }

@@ -6,7 +6,7 @@
 
 use prost::Message;
 use urd_base::limits;
-use urd_engine::Engine;
+use urd_engine::{Checked, Engine};
 
 use super::error::{Error, ErrorCode};
 use super::event::{Action, Node, V2Event};
@@ -50,7 +50,7 @@ pub(super) fn add(
     event: &V2Event,
     refresh: bool,
     bound: u64,
-) {
+) -> Checked<()> {
     let head = Head {
         action: event.action.into(),
         refresh,
@@ -65,27 +65,29 @@ pub(super) fn add(
     head.encode(&mut record).expect("invariant: a Vec grows as needed");
     body.encode(&mut record).expect("invariant: a Vec grows as needed");
     let key = keys::history(event.index);
-    engine.insert(&key, &record);
+    engine.insert(&key, &record)?;
     numbers.bytes = numbers.bytes.saturating_add((key.len() + record.len()) as u64);
-    trim(engine, numbers, bound.clamp(1, limits::V2_HISTORY_EVENTS_MAX));
+    trim(engine, numbers, bound.clamp(1, limits::V2_HISTORY_EVENTS_MAX))?;
+    Ok(())
 }
 
-fn trim(engine: &mut Engine, numbers: &mut Numbers, bound: u64) {
+fn trim(engine: &mut Engine, numbers: &mut Numbers, bound: u64) -> Checked<()> {
     let mut dropped = 0;
     // Evict the oldest events, but never the newest one, even if it alone exceeds the history's size limit.
     while numbers.first < numbers.index {
         let is_over = numbers.index - numbers.first >= bound && dropped < DROPPED_PER_EVENT;
         if !is_over && numbers.bytes <= limits::V2_HISTORY_BYTES_MAX {
-            return;
+            return Ok(());
         }
         let key = keys::history(numbers.first);
-        if let Some(record) = engine.get(&key) {
+        if let Some(record) = engine.get(&key)? {
             numbers.bytes = numbers.bytes.saturating_sub((key.len() + record.len()) as u64);
-            engine.remove(&key);
+            engine.remove(&key)?;
         }
         numbers.first += 1;
         dropped += 1;
     }
+    Ok(())
 }
 
 /// The events that a watcher waits for.
@@ -132,7 +134,7 @@ impl View {
         interest: &Interest,
         since: u64,
         events_max: usize,
-    ) -> Result<EventSearch, Error> {
+    ) -> Checked<Result<EventSearch, Error>> {
         let mut sought = EventSearch::NotYet;
         let next = self.v2_for_each_event(since, events_max, |seen| {
             if seen.concerns(interest) {
@@ -140,10 +142,10 @@ impl View {
             }
             sought == EventSearch::NotYet
         })?;
-        match sought {
-            EventSearch::NotYet if next <= self.v2_index() => Ok(EventSearch::More(next)),
-            sought => Ok(sought),
-        }
+        Ok(next.map(|next| match sought {
+            EventSearch::NotYet if next <= self.v2_index() => EventSearch::More(next),
+            sought => sought,
+        }))
     }
 
     /// Calls `show` for up to `events_max` events from v2 index `since` on, until it returns false. Returns the index to continue
@@ -153,23 +155,25 @@ impl View {
         since: u64,
         events_max: usize,
         mut show: impl FnMut(FoundEvent<'_>) -> bool,
-    ) -> Result<u64, Error> {
+    ) -> Checked<Result<u64, Error>> {
         let Numbers { index, first, .. } = *self.v2();
         if since < first {
             let cause = format!("the requested history has been cleared [{first}/{since}]");
-            return Err(Error::new(ErrorCode::EventIndexCleared, cause, index));
+            return Ok(Err(Error::new(ErrorCode::EventIndexCleared, cause, index)));
         }
-        for (shown, (key, record)) in self.snapshot().cursor_at(&keys::history(since)).enumerate() {
+        let mut records = self.snapshot().cursor_at(&keys::history(since))?;
+        for shown in 0.. {
+            let Some((key, record)) = records.try_next()? else { break };
             let Some(at) = keys::history_key(key) else { break };
             if shown == events_max {
-                return Ok(at);
+                return Ok(Ok(at));
             }
             let head = Head::decode(record).expect("invariant: an event's record was encoded here");
             if !show(FoundEvent { index: at, head, record }) {
-                return Ok(at + 1);
+                return Ok(Ok(at + 1));
             }
         }
-        Ok(since.max(index + 1))
+        Ok(Ok(since.max(index + 1)))
     }
 }
 

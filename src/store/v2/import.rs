@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use urd_base::limits::{RECEIVED_NUMBER_MAX, V2_HISTORY_EVENTS_DEFAULT};
-use urd_engine::Engine;
+use urd_engine::{Checked, Engine};
 
 use super::apply::{AUTH_ENABLED, AUTH_IS_ENABLED, V2Progress};
 use super::event::{Action, Node, Outcome, V2Event};
@@ -25,18 +25,18 @@ pub struct V2Importer<'a> {
 
 impl V2Importer<'_> {
     /// Begins an import: removes all v2 nodes and events, so that the next event gets `index + 1`. False if `index` is too large.
-    pub fn begin(&mut self, index: u64, counts: Counts) -> bool {
+    pub fn begin(&mut self, index: u64, counts: Counts) -> Checked<bool> {
         if index > RECEIVED_NUMBER_MAX {
-            return false;
+            return Ok(false);
         }
-        self.engine.remove_range(keys::EXPIRING, crate::keys::V2_NUMBERS_KEY);
+        self.engine.remove_range(keys::EXPIRING, crate::keys::V2_NUMBERS_KEY)?;
         *self.numbers = Numbers { index, first: index + 1, counts, ..Numbers::default() };
-        true
+        Ok(true)
     }
 
     /// Appends an imported event to v2's history, with the next v2 index. `event` is `None` for a change that clients cannot see.
     /// With `refresh`, watchers are not notified.
-    pub fn add_event(&mut self, event: Option<V2Event>, refresh: bool) {
+    pub fn add_event(&mut self, event: Option<V2Event>, refresh: bool) -> Checked<()> {
         let index = self.numbers.index + 1;
         self.numbers.index = index;
         let nothing = || {
@@ -48,28 +48,30 @@ impl V2Importer<'_> {
         };
         let refresh = refresh || event.is_none();
         let event = V2Event { index, ..event.unwrap_or_else(nothing) };
-        history::add(self.engine, self.numbers, &event, refresh, V2_HISTORY_EVENTS_DEFAULT);
+        history::add(self.engine, self.numbers, &event, refresh, V2_HISTORY_EVENTS_DEFAULT)?;
+        Ok(())
     }
 
     /// Applies a v2 request from an etcd log that is being imported, regardless of v3's alarms.
-    pub fn apply(&mut self, request: &V2Request) -> Outcome {
-        *at_once(|work| V2Progress::default().apply(self.engine, self.numbers, request, work))
+    pub fn apply(&mut self, request: &V2Request) -> Checked<Outcome> {
+        Ok(*at_once(|work| V2Progress::default().apply(self.engine, self.numbers, request, work))?)
     }
 
     /// Applies an expiry of v2 nodes from an etcd log that is being imported.
-    pub fn expire(&mut self, request: &Expiry) {
-        at_once(|work| V2Progress::default().expire(self.engine, self.numbers, request, work));
+    pub fn expire(&mut self, request: &Expiry) -> Checked<()> {
+        at_once(|work| V2Progress::default().expire(self.engine, self.numbers, request, work))?;
+        Ok(())
     }
 
     /// Adds an imported v2 node. Its directory may be added later. `node.key` is the whole path, for users and roles with the
     /// prefix of [`V2Path::auth`]. Returns false if the node is invalid or exists already.
-    pub fn put_node(&mut self, node: &Node) -> bool {
+    pub fn put_node(&mut self, node: &Node) -> Checked<bool> {
         let path = V2Path::of_text(&node.key);
         let modified = node.modified_index;
         let created = node.created_index;
         let is_sound = path.as_str() == node.key && !path.is_root() && !path.is_too_long();
         if !is_sound || created > modified || modified > self.numbers.index {
-            return false;
+            return Ok(false);
         }
         let value = if node.dir { Bytes::new() } else { node.value.clone().unwrap_or_default() };
         if path == V2Path::auth(AUTH_ENABLED) {
@@ -77,11 +79,11 @@ impl V2Importer<'_> {
         }
         let Node { dir, expiration, .. } = *node;
         let record = Record { dir, modified, created, expiration, value };
-        let is_new = self.engine.get(&keys::node(path.as_str())).is_none();
+        let is_new = self.engine.get(&keys::node(path.as_str()))?.is_none();
         if is_new {
-            record.insert(self.engine, path.as_str());
+            record.insert(self.engine, path.as_str())?;
         }
-        is_new
+        Ok(is_new)
     }
 }
 
@@ -92,17 +94,19 @@ impl View {
     }
 
     /// Whether v2 has any key, directory, user or role.
-    pub fn v2_has_nodes(&self) -> bool {
-        let first = self.snapshot().cursor_at(&keys::node("/")).next();
-        first.is_some_and(|(key, _)| keys::path(key).is_some())
+    pub fn v2_has_nodes(&self) -> Checked<bool> {
+        let first = self.snapshot().cursor_at(&keys::node("/"))?.try_next()?;
+        Ok(first.is_some_and(|(key, _)| keys::path(key).is_some()))
     }
 
     /// Calls `show` for all v2 nodes, hidden ones too: clients' keys first, then users and roles, each directory before its
     /// contents. Each node's key is its whole path, as in [`V2Importer::put_node`].
-    pub fn v2_for_each_node(&self, mut show: impl FnMut(Node)) {
-        for (key, value) in self.snapshot().cursor_at(&keys::node("/")) {
-            let Some(path) = keys::path(key) else { return };
+    pub fn v2_for_each_node(&self, mut show: impl FnMut(Node)) -> Checked<()> {
+        let mut records = self.snapshot().cursor_at(&keys::node("/"))?;
+        while let Some((key, value)) = records.try_next()? {
+            let Some(path) = keys::path(key) else { return Ok(()) };
             show(Record::known(value).node(&path, 0));
         }
+        Ok(())
     }
 }

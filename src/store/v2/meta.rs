@@ -91,7 +91,7 @@ impl Numbers {
 
     /// Reads v2's index and counters, or their defaults if there is no record. Fails if the record is damaged.
     pub(crate) fn open(reader: &EngineReader) -> Result<Self, StoreFault> {
-        match reader.get(V2_NUMBERS_KEY) {
+        match reader.get(V2_NUMBERS_KEY)? {
             None => Ok(Self::default()),
             Some(numbers) => Self::decode(numbers)
                 .ok_or_else(|| StoreFault::new("v2's numbers are not readable")),

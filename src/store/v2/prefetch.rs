@@ -1,6 +1,7 @@
 //! Prefetches the pages that v2's requests need; see [`prefetch`](crate::prefetch()).
 
 use std::hint::black_box;
+use urd_engine::Checked;
 
 use super::keys;
 use super::record::Record;
@@ -11,13 +12,15 @@ use crate::view::View;
 const LOOKUP_COST_BYTES: usize = 64;
 
 /// Prefetches the pages that applying `request` would read. Stops after about `budget` bytes of records.
-pub(crate) fn prefetch(view: &View, request: &V2Request, budget: usize) {
-    Prefetch { view, budget, spent: 0 }.request(request);
+pub(crate) fn prefetch(view: &View, request: &V2Request, budget: usize) -> Checked<()> {
+    Prefetch { view, budget, spent: 0 }.request(request)?;
+    Ok(())
 }
 
 /// Prefetches the pages that the removal of expired v2 nodes would read. Stops after about `budget` bytes of records.
-pub(crate) fn prefetch_expiry(view: &View, request: &Expiry, budget: usize) {
-    Prefetch { view, budget, spent: 0 }.expiry(request);
+pub(crate) fn prefetch_expiry(view: &View, request: &Expiry, budget: usize) -> Checked<()> {
+    Prefetch { view, budget, spent: 0 }.expiry(request)?;
+    Ok(())
 }
 
 struct Prefetch<'a> {
@@ -27,44 +30,47 @@ struct Prefetch<'a> {
 }
 
 impl Prefetch<'_> {
-    fn request(&mut self, request: &V2Request) {
-        self.history();
+    fn request(&mut self, request: &V2Request) -> Checked<()> {
+        self.history()?;
         let next = self.view.v2_index() + 1;
         let path = request.target(next);
         // Prefetch all ancestors: applying reads them, and creates those that are missing.
         for above in path.ancestors() {
-            self.look_up(&keys::node(above));
+            self.look_up(&keys::node(above))?;
         }
         let key = keys::node(path.as_str());
         let removes = matches!(request.action(), Action::Delete | Action::CompareAndDelete);
-        let created = self.nodes(&key, removes && request.recursive).unwrap_or(next);
+        let created = self.nodes(&key, removes && request.recursive)?.unwrap_or(next);
         if let Some(expiration) = request.expiration {
             let keeps = matches!(request.action(), Action::Update | Action::CompareAndSwap);
             let created = if keeps { created } else { next };
-            self.look_up(&keys::expiring(expiration, created, &key));
+            self.look_up(&keys::expiring(expiration, created, &key))?;
         }
+        Ok(())
     }
 
-    fn expiry(&mut self, request: &Expiry) {
-        self.history();
-        let records = self.view.snapshot().cursor_at(keys::EXPIRING);
-        for (nodes, (expiration, _, path)) in
-            (0..).zip(records.map_while(|(key, _)| keys::expiring_key(key)))
-        {
+    fn expiry(&mut self, request: &Expiry) -> Checked<()> {
+        self.history()?;
+        let mut records = self.view.snapshot().cursor_at(keys::EXPIRING)?;
+        for nodes in 0.. {
+            let Some((key, _)) = records.try_next()? else { break };
+            let Some((expiration, _, path)) = keys::expiring_key(key) else { break };
             if self.spent >= self.budget
                 || nodes >= request.nodes_max
                 || expiration > request.cutoff
             {
-                return;
+                return Ok(());
             }
-            self.nodes(&keys::node(&path), true);
+            self.nodes(&keys::node(&path), true)?;
         }
+        Ok(())
     }
 
     /// Prefetches the v2 node at `key`, and with `content` all nodes below it. Returns its created index, if it was read.
-    fn nodes(&mut self, key: &[u8], content: bool) -> Option<u64> {
+    fn nodes(&mut self, key: &[u8], content: bool) -> Checked<Option<u64>> {
         let mut created = None;
-        for (found, value) in self.view.snapshot().cursor_at(key) {
+        let mut records = self.view.snapshot().cursor_at(key)?;
+        while let Some((found, value)) = records.try_next()? {
             let is_own = found == key;
             let is_content = || content && keys::is_within(found, key);
             if self.spent >= self.budget || !is_own && !is_content() {
@@ -72,7 +78,7 @@ impl Prefetch<'_> {
             }
             self.spent += LOOKUP_COST_BYTES + value.len();
             if let Some(record) = Record::read(value) {
-                self.expiration(&record, found);
+                self.expiration(&record, found)?;
                 if is_own {
                     created = Some(record.created);
                 }
@@ -81,26 +87,29 @@ impl Prefetch<'_> {
                 break;
             }
         }
-        created
+        Ok(created)
     }
 
     /// Looks up a node's record in the table of expirations, from which it will be removed.
-    fn expiration(&mut self, record: &Record, node: &[u8]) {
+    fn expiration(&mut self, record: &Record, node: &[u8]) -> Checked<()> {
         if let Some(expiration) = record.expiration {
             let key = keys::expiring(expiration, record.created, node);
-            self.look_up(&key);
+            self.look_up(&key)?;
         }
+        Ok(())
     }
 
     /// Prefetches both ends of the v2 event history: a write appends an event, and may remove the oldest one.
-    fn history(&mut self) {
-        self.look_up(&keys::history(self.view.v2().first));
-        self.look_up(&keys::history(self.view.v2_index() + 1));
+    fn history(&mut self) -> Checked<()> {
+        self.look_up(&keys::history(self.view.v2().first))?;
+        self.look_up(&keys::history(self.view.v2_index() + 1))?;
+        Ok(())
     }
 
     /// Prefetches the pages of the table record at `key` by looking it up, whether it exists or not.
-    fn look_up(&mut self, key: &[u8]) {
+    fn look_up(&mut self, key: &[u8]) -> Checked<()> {
         self.spent += LOOKUP_COST_BYTES;
-        black_box(self.view.snapshot().get(key));
+        black_box(self.view.snapshot().get(key)?);
+        Ok(())
     }
 }

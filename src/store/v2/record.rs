@@ -10,7 +10,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
-use urd_engine::Engine;
+use urd_engine::{Checked, Engine};
 
 use super::event::{Node, ttl};
 use super::keys;
@@ -58,14 +58,15 @@ impl Record {
     }
 
     /// Stores this v2 node at `path`. A node with a TTL is also added to the table that orders nodes by expiration.
-    pub(super) fn insert(&self, engine: &mut Engine, path: &str) {
+    pub(super) fn insert(&self, engine: &mut Engine, path: &str) -> Checked<()> {
         let key = keys::node(path);
         let mut value = Vec::new();
         self.write(&mut value);
-        engine.insert(&key, &value);
+        engine.insert(&key, &value)?;
         if let Some(expiration) = self.expiration {
-            engine.insert(&keys::expiring(expiration, self.created, &key), &[]);
+            engine.insert(&keys::expiring(expiration, self.created, &key), &[])?;
         }
+        Ok(())
     }
 
     pub(super) fn write(&self, buffer: &mut Vec<u8>) {

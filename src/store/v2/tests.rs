@@ -35,7 +35,7 @@ impl Feed {
         let mut batch = BatchBuilder::default();
         batch.append_command(command);
         let batch = Batch::decode(batch.finish()).expect("own bytes");
-        let mut outcomes = self.store.apply(self.store.applied().next(), Term(1), &batch);
+        let mut outcomes = self.store.apply(self.store.applied().next(), Term(1), &batch).unwrap();
         outcomes.pop().expect("one outcome")
     }
 
@@ -92,7 +92,7 @@ fn first_event(
 ) -> Result<Option<V2Event>, super::Error> {
     let mut next = since;
     loop {
-        match view.v2_event_since(interest, next, 2)? {
+        match view.v2_event_since(interest, next, 2).unwrap()? {
             EventSearch::Found(event) => return Ok(Some(*event)),
             EventSearch::NotYet => return Ok(None),
             EventSearch::More(from) => {

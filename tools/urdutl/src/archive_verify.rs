@@ -12,8 +12,8 @@ use urd_client::{Client, Login, Password, SourceCluster};
 use urd_formats::archive::catalogue::RestoreTarget;
 use urd_formats::archive::restore::restore;
 use urd_proto::etcdserverpb::{CompactionRequest, HashKvRequest, HashKvResponse};
-use urd_store::Store;
 use urd_store::command::{Batch, BatchBuilder, Command};
+use urd_store::{Checked, Store};
 use urd_tools::login::{ClientCredentials, Secret, ask_password};
 use urd_wal::disk::plain::PlainDisk;
 
@@ -80,7 +80,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let keys = restored.store.view().live_keys();
     writeln!(out, "restored revision {revision} of {time} with {keys} keys")?;
     let Some((client, mut theirs)) = client.zip(theirs.transpose()?) else {
-        let hash = restored.store.view().hash_kv(Revision(0))?.hash;
+        let hash = restored.store.view().hash_kv(Revision(0))??.hash;
         return Ok(writeln!(out, "HashKV is {hash}; --endpoints compares it with the cluster")?);
     };
     if theirs.compact_revision < restored.store.view().compacted().0 {
@@ -91,8 +91,8 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
             return Err(Failure::Unusable(reason));
         }
     }
-    compact(&mut restored.store, theirs.compact_revision);
-    let own = restored.store.view().hash_kv(Revision(revision))?;
+    compact(&mut restored.store, theirs.compact_revision)?;
+    let own = restored.store.view().hash_kv(Revision(revision))??;
     if (own.hash, own.compact_revision.0) != (theirs.hash, theirs.compact_revision) {
         return Err(Failure::damaged(format!(
             "HashKV of revision {revision} is {} in the archive, and {} in the cluster",
@@ -112,14 +112,15 @@ fn request_hash(client: &Client, revision: i64) -> Result<HashKvResponse, Failur
 }
 
 /// Compacts the restored `store` to the live cluster's compacted `revision`, so that their hashes are comparable.
-fn compact(store: &mut Store, revision: i64) {
+fn compact(store: &mut Store, revision: i64) -> Checked<()> {
     if revision > store.view().compacted().0 {
         let mut batch = BatchBuilder::default();
         batch.append_command(&Command::Compaction(CompactionRequest { revision, physical: false }));
         let batch = Batch::decode(batch.finish()).expect("invariant: it was built here");
-        store.apply(store.applied().next(), store.term(), &batch);
+        store.apply(store.applied().next(), store.term(), &batch)?;
         store.publish();
     }
+    Ok(())
 }
 
 impl Args {

@@ -45,7 +45,8 @@ pub(crate) fn open(file: &Path, accepts_loss: bool) -> Result<Database, Failure>
         }
     };
     check_store(&store)?;
-    Database::from_bytes(export::to_bytes(store.publish())).map_err(|error| failure(file, error))
+    let bytes = export::to_bytes(store.publish()).map_err(Failure::damaged)?;
+    Database::from_bytes(bytes).map_err(|error| failure(file, error))
 }
 
 /// Whether the directory `snap` has a member's state directory in it, or beside it as in release 0.2.0.

@@ -84,7 +84,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     if let Some(same) = first.iter_mut().find(|member| member.id == own.id) {
         same.client_ur_ls.clone_from(&own.client_ur_ls);
     }
-    store.begin_cluster(&first);
+    store.begin_cluster(&first)?;
     let owner = Owner { member: identity.member_id, cluster: identity.cluster_id };
     let view = store.view();
     new_member::write(&view, owner, !args.without_v2, &args.to).map_err(Failure::unusable)?;

@@ -8,8 +8,8 @@ use urd_base::command_line::is_called;
 use urd_base::error::Rejected;
 use urd_member::raft::Fatal;
 use urd_server::data_dir::DataDirError;
-use urd_store::StoreFault;
 use urd_store::storage;
+use urd_store::{Damage, StoreFault};
 use urd_wal::ReadError;
 
 #[derive(Debug)]
@@ -107,6 +107,7 @@ impl From<urd_wal::OpenError> for Failure {
 impl From<Fatal> for Failure {
     fn from(error: Fatal) -> Failure {
         match error {
+            Fatal::Damaged(damage) => damage.into(),
             Fatal::Read(ReadError::Io { .. }) => Failure::unusable(error),
             newer if newer.is_newer() => Failure::unusable(newer),
             other => Failure::damaged(other),
@@ -137,4 +138,10 @@ pub(crate) fn complain(text: &str) {
     let name = if is_etcdutl() && !text.starts_with("warning: ") { "Error" } else { "urdutl" };
     // A failed write to standard error is ignored: the exit code still reports the error.
     writeln!(io::stderr(), "{name}: {text}").ok();
+}
+
+impl From<Box<Damage>> for Failure {
+    fn from(damage: Box<Damage>) -> Self {
+        Failure::damaged(damage.with_remedy())
+    }
 }

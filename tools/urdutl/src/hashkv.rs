@@ -43,7 +43,7 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
     let member = OfflineMember::open(&Directories { data_dir, wal_dir: args.wal_dir.clone() })?;
     let store = if args.checkpoint_only { member.store()? } else { member.replayed()? };
     check_store(&store)?;
-    let found = store.view().hash_kv(Revision(args.rev))?;
+    let found = store.view().hash_kv(Revision(args.rev))??;
     let hash = json!({
         "hash": found.hash,
         "hash_revision": found.revision.0,
@@ -55,7 +55,7 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
 fn of_file(file: &Path, rev: i64) -> Result<Row, Failure> {
     let store = restore::read(&backup::open(file, false)?, 0);
     let found =
-        store.map_err(|error| backup::failure(file, error))?.view().hash_kv(Revision(rev))?;
+        store.map_err(|error| backup::failure(file, error))?.view().hash_kv(Revision(rev))??;
     let hash = found.hash;
     let revision = found.revision;
     let compacted = found.compact_revision;

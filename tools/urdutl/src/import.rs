@@ -69,7 +69,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let keys = view.live_keys();
     let index = view.v2_index();
     let mut v2_nodes = 0_u64;
-    view.v2_for_each_node(|_| v2_nodes += 1);
+    view.v2_for_each_node(|_| v2_nodes += 1)?;
     drop(view);
     member.finish(store)?;
     let place = args.data_dir.display();

@@ -133,10 +133,10 @@ impl OfflineMember {
     /// Gives a store what a start gives it before the log: the first members, and the history on which the founders have agreed.
     pub(crate) fn found(&self, log: &OfflineLog, store: &mut Store) -> Result<(), Failure> {
         if let Some(identity) = self.identity()? {
-            bootstrap::begin(store, &identity, &log.entries());
+            bootstrap::begin(store, &identity, &log.entries())?;
         }
         if let Some(record) = disk_file::read(&self.path)? {
-            record.found(store);
+            record.found(store)?;
         }
         Ok(())
     }
@@ -171,7 +171,7 @@ pub(crate) fn replay(
 ) -> Result<(), Failure> {
     let entries = log.entries();
     if let Some(identity) = identity {
-        bootstrap::begin(store, identity, &entries);
+        bootstrap::begin(store, identity, &entries)?;
     }
     let hard_state = replay::hard_state(&entries, log.hard_state(), store)?;
     let own = identity.map_or(MemberId(0), |identity| MemberId(identity.member_id));

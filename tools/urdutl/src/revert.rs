@@ -48,7 +48,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let revision = data.store.revision();
     let options =
         RevertOptions { has_v2: !args.without_v2, drops_uncommitted: args.drop_uncommitted };
-    let keeps_v2 = options.has_v2 && data.store.view().v2_has_nodes();
+    let keeps_v2 = options.has_v2 && data.store.view().v2_has_nodes()?;
     let kept = revert.run(data, options)?;
     if keeps_v2 {
         complain(&format!(

@@ -55,7 +55,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         };
         last = Some(version.key);
         written.map_or_else(ControlFlow::Break, ControlFlow::Continue)
-    });
+    })?;
     ended.break_value().map_or(Ok(()), |error| Err(error.into()))
 }
 

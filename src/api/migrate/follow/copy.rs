@@ -156,7 +156,10 @@ impl<M: MigratingMember> Follower<M> {
         let mut next = Revision(1);
         while next <= view.revision() {
             let budget = CLEARED_PER_ENTRY * CHANGE_COST_BYTES;
-            next = for_each_change(&view, next..view.revision().next(), budget, |_| 0);
+            next =
+                self.intact(for_each_change(&view, next..view.revision().next(), budget, |_| {
+                    Ok(0)
+                }))?;
             let clear = Clear { up_to: next.0 - 1, is_last: false };
             proposals.add(Step::Clear(clear)).await?;
         }

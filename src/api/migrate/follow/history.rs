@@ -26,7 +26,7 @@ impl<M: MigratingMember> Follower<M> {
         let Some(found) = ClusterHistory::decode(&status.urd_history) else { return Ok(()) };
         let view = self.member.view();
         let copied = Revision(view.mirror().ok_or(Interruption::Phase)?.revision);
-        let source = Source::read(view.snapshot()).unwrap_or_default();
+        let source = self.intact(Source::read(view.snapshot()))?.unwrap_or_default();
         drop(view);
         let recorded = source.history();
         if let Some(recorded) = &recorded

@@ -52,7 +52,10 @@ impl<M: MigratingMember> Follower<M> {
         let mut expiries = BTreeMap::new();
         let mut next_warning = Instant::now();
         loop {
-            let mut due = self.member.view().held_leases();
+            let Ok(mut due) = self.intact(self.member.view().held_leases()) else {
+                // The member restarts for a repair.
+                return std::future::pending().await;
+            };
             let held = due.len();
             let now = Instant::now();
             self.member.record_held(held);

@@ -36,8 +36,8 @@ use urd_base::version::Feature;
 use urd_client::Client;
 use urd_formats::etcd;
 use urd_proto::etcdserverpb as pb;
-use urd_store::View;
 use urd_store::mirror::{Begin, Change, Phase, Step};
+use urd_store::{Checked, Damage, View};
 
 use super::is_empty;
 
@@ -54,6 +54,9 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from
 
 pub trait MigratingMember: Send + Sync + 'static {
     fn view(&self) -> View;
+
+    /// Reports that a read of the store has met damage. The member restarts for a repair, but this call returns.
+    fn report_damage(&self, damage: &Damage);
 
     /// Whether this member is the leader and has applied all entries of earlier leaders.
     fn leads(&self) -> bool;
@@ -92,6 +95,8 @@ enum Interruption {
     Compacted,
     #[error("etcd: {}", .0.message())]
     Etcd(#[from] Status),
+    #[error(transparent)]
+    Damaged(Box<Damage>),
     #[error("etcd has closed the stream")]
     Closed,
     #[error("etcd is at revision {found}, but {copied} was copied already: it has lost data")]
@@ -196,6 +201,11 @@ struct Position {
 type Endless = Result<std::convert::Infallible, Interruption>;
 
 impl<M: MigratingMember> Follower<M> {
+    /// Reports the damage that `read` has met, if any.
+    fn intact<T>(&self, read: Checked<T>) -> Result<T, Interruption> {
+        read.inspect_err(|damage| self.member.report_damage(damage)).map_err(Interruption::Damaged)
+    }
+
     /// Depending on the migration's phase, begins the migration, copies etcd's snapshot, or follows etcd's changes.
     async fn work(&self) -> Endless {
         let view = self.member.view();

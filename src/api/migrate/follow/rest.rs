@@ -18,9 +18,9 @@ use tonic::{Code, Status};
 use urd_base::ids::{LeaseId, Revision};
 use urd_base::limits::LEASE_TTL_MAX;
 use urd_proto::etcdserverpb as pb;
-use urd_store::View;
 use urd_store::auth::ROOT;
 use urd_store::mirror::{Compaction, Lease, Leases, Phase, Settled, Step};
+use urd_store::{Checked, View};
 
 use super::{Endless, Follower, Interruption, LOOK_INTERVAL, MigratingMember};
 
@@ -74,7 +74,7 @@ impl<M: MigratingMember> Follower<M> {
                 self.fragments.set(!self.fragments.get());
                 return Err(Interruption::Silent);
             }
-            let leases = ttls(&self.member.view()).len();
+            let leases = self.intact(ttls(&self.member.view()))?.len();
             let more = u64::try_from(leases / LEASES_PER_SECOND).unwrap_or(u64::MAX);
             due = Instant::now() + INTERVAL + Duration::from_secs(more);
             // Declare the copy complete only if this whole comparison with etcd ran within one attempt to switch to this cluster.
@@ -115,7 +115,7 @@ impl<M: MigratingMember> Follower<M> {
 
     /// Compares this cluster's leases with etcd's, and copies the differences. False if a lease that etcd lacks is still here.
     async fn update_leases(&self, is_last: bool) -> Result<bool, Interruption> {
-        let known = ttls(&self.member.view());
+        let known = self.intact(ttls(&self.member.view()))?;
         let listed: pb::LeaseLeasesResponse =
             self.client.unary("/etcdserverpb.Lease/LeaseLeases", pb::LeaseLeasesRequest {}).await?;
         let listed: BTreeSet<LeaseId> =
@@ -150,7 +150,7 @@ impl<M: MigratingMember> Follower<M> {
         let removals = gone.chunks(LEASES_PER_ENTRY).map(|gone| (Vec::new(), gone.to_vec()));
         let steps = steps.chain(removals).map(|(set, gone)| Step::Leases(Leases { set, gone }));
         self.propose_all(steps).await?;
-        let now = ttls(&self.member.view());
+        let now = self.intact(ttls(&self.member.view()))?;
         Ok(gone.iter().all(|&id| !now.contains_key(&LeaseId(id))))
     }
 
@@ -225,10 +225,10 @@ impl<M: MigratingMember> Follower<M> {
     }
 }
 
-fn ttls(view: &View) -> BTreeMap<LeaseId, i64> {
+fn ttls(view: &View) -> Checked<BTreeMap<LeaseId, i64>> {
     let mut ttls = BTreeMap::new();
     view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
         ttls.insert(id, lease.ttl);
-    });
-    ttls
+    })?;
+    Ok(ttls)
 }

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
+use urd_rpc::status::Status;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, header};
@@ -9,7 +10,7 @@ use http::{HeaderMap, Method, Request, header};
 use super::model::{GUEST, ROOT, V2User};
 use super::records;
 use crate::http::user::basic;
-use crate::node::Tasks;
+use crate::node::{Tasks, intact};
 use crate::v2::refusal::V2Refusal;
 
 /// Hashes a v2 user's password with bcrypt, on another thread.
@@ -68,26 +69,42 @@ async fn user<N: Tasks>(
     request: &Request<Bytes>,
     name: String,
     password: Vec<u8>,
-) -> Option<V2User> {
+) -> Result<Option<V2User>, Status> {
     let view = node.published().view.clone();
-    let user = node.aside(move || records::user(&view, &name)).await?.0;
+    let found = node.aside(move || records::user(&view, &name)).await;
+    let Some((user, _)) = intact(&**node, found)? else { return Ok(None) };
     if !is_password(node, &user, password).await {
-        return None;
+        return Ok(None);
     }
     report_user(request, &user.name);
-    Some(user)
+    Ok(Some(user))
 }
 
 /// Whether a request has the rights of root. Always true while v2's authentication is disabled.
-pub(crate) async fn is_root<N: Tasks>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
+pub(crate) async fn is_root<N: Tasks>(
+    node: &Rc<N>,
+    request: &Request<Bytes>,
+) -> Result<bool, Status> {
     if !node.published().view.v2_auth_enabled() {
-        return true;
+        return Ok(true);
     }
-    match caller(request.headers()) {
+    Ok(match caller(request.headers()) {
         Caller::Named(name, password) => {
-            user(node, request, name, password).await.is_some_and(|user| user.has_role(ROOT))
+            user(node, request, name, password).await?.is_some_and(|user| user.has_role(ROOT))
         }
         Caller::Guest | Caller::Unknown => false,
+    })
+}
+
+/// Refuses the request unless [`is_root`] holds.
+pub(in crate::v2) async fn require_root<N: Tasks>(
+    node: &Rc<N>,
+    request: &Request<Bytes>,
+) -> Result<(), V2Refusal> {
+    match is_root(node, request).await {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(V2Refusal::unauthorized()),
+        Err(_) => Err(V2Refusal::internal()),
     }
 }
 
@@ -97,26 +114,31 @@ pub(in crate::v2) async fn is_permitted<N: Tasks>(
     request: &Request<Bytes>,
     key: &str,
     recursive: bool,
-) -> bool {
+) -> Result<bool, Status> {
     let view = node.published().view.clone();
     if !view.v2_auth_enabled() {
-        return true;
+        return Ok(true);
     }
     let writes = ![Method::GET, Method::HEAD].contains(request.method());
     let (roles, recursive) = match caller(request.headers()) {
         Caller::Guest => (vec![GUEST.to_owned()], false),
-        Caller::Unknown => return false,
-        Caller::Named(name, password) => match user(node, request, name, password).await {
+        Caller::Unknown => return Ok(false),
+        Caller::Named(name, password) => match user(node, request, name, password).await? {
             Some(user) => (user.roles.unwrap_or_default(), recursive),
-            None => return false,
+            None => return Ok(false),
         },
     };
     let key = key.to_owned();
     let is_permitted = move || {
-        let mut roles = roles.iter().filter_map(|name| records::role(&view, name));
-        roles.any(|(role, _)| role.permits(&key, writes, recursive))
+        for name in &roles {
+            let role = records::role(&view, name)?;
+            if role.is_some_and(|(role, _)| role.permits(&key, writes, recursive)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     };
-    node.aside(is_permitted).await
+    intact(&**node, node.aside(is_permitted).await)
 }
 
 #[cfg(test)]

@@ -12,13 +12,13 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use model::{GUEST, MalformedAuthJson, ROOT, V2Role, V2User, conflict};
 use urd_rpc::responses;
-use urd_store::View;
 use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, Error, ErrorCode};
+use urd_store::{Checked, View};
 
 use super::refusal::{V2Refusal, V2Result, finish, refusal};
 use super::{guard, json};
 use crate::http::paths::below;
-use crate::node::{LogAccess, linearizable};
+use crate::node::{LogAccess, intact, linearizable};
 
 /// Most attempts to update a user or a role. An attempt fails if another request has changed the same one meanwhile.
 const ATTEMPTS: usize = 16;
@@ -35,8 +35,10 @@ pub(super) async fn serve<N: LogAccess>(
         if !is_changed {
             return responses::method_not_allowed("GET,PUT,DELETE");
         }
-        if *method != Method::GET && !access::is_root(node, request).await {
-            return V2Refusal::unauthorized().into_response();
+        if *method != Method::GET
+            && let Err(refusal) = access::require_root(node, request).await
+        {
+            return refusal.into_response();
         }
         return finish(node.state().identity.cluster, enable(node, method).await);
     }
@@ -56,8 +58,8 @@ pub(super) async fn serve<N: LogAccess>(
     if !is_changed {
         return responses::method_not_allowed("GET,PUT,DELETE");
     }
-    if !access::is_root(node, request).await {
-        return V2Refusal::unauthorized().into_response();
+    if let Err(refusal) = access::require_root(node, request).await {
+        return refusal.into_response();
     }
     let outcome = match (are_users, name, method) {
         (true, "", _) => users(node).await,
@@ -89,10 +91,10 @@ async fn newest<N: LogAccess>(node: &Rc<N>) -> Result<View, V2Refusal> {
 /// Runs `work` on the store after a linearizable read: on another thread, if it may wait for the disk.
 async fn read<N: LogAccess, T: Send + 'static>(
     node: &Rc<N>,
-    work: impl FnOnce(&View) -> T + Send + 'static,
+    work: impl FnOnce(&View) -> Checked<T> + Send + 'static,
 ) -> Result<T, V2Refusal> {
     let view = newest(node).await?;
-    Ok(node.aside(move || work(&view)).await)
+    intact(&**node, node.aside(move || work(&view)).await).map_err(|_| V2Refusal::internal())
 }
 
 async fn enable<N: LogAccess>(node: &Rc<N>, method: &Method) -> V2Result {
@@ -201,10 +203,14 @@ fn wrong_name(kind: &str) -> V2Refusal {
 
 async fn users<N: LogAccess>(node: &Rc<N>) -> V2Result {
     let list = |view: &View| {
-        let names = records::names(view, records::USERS);
-        let users = names.iter().filter_map(|name| records::user(view, name));
-        // A user's roles that do not exist are left out.
-        users.map(|(user, _)| with_roles(view, &user).0).collect::<Vec<_>>()
+        let mut users = Vec::new();
+        for name in records::names(view, records::USERS)? {
+            if let Some((user, _)) = records::user(view, &name)? {
+                // A user's roles that do not exist are left out.
+                users.push(with_roles(view, &user)?.0);
+            }
+        }
+        Ok(users)
     };
     let users = read(node, list).await?;
     found(match users.as_slice() {
@@ -216,7 +222,7 @@ async fn users<N: LogAccess>(node: &Rc<N>) -> V2Result {
 async fn user<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
     let asked = name.to_owned();
     let read = read(node, move |view| {
-        records::user(view, &asked).map(|(user, _)| with_roles(view, &user))
+        records::user(view, &asked)?.map(|(user, _)| with_roles(view, &user)).transpose()
     });
     match read.await? {
         None => Err(unknown("User", name)),
@@ -226,11 +232,11 @@ async fn user<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
 }
 
 /// The JSON of a user with its existing roles, and the name of its first role that does not exist, if there is one.
-fn with_roles(view: &View, user: &V2User) -> (String, Option<String>) {
+fn with_roles(view: &View, user: &V2User) -> Checked<(String, Option<String>)> {
     let mut roles = Vec::new();
     let mut missing = None;
     for name in user.roles.iter().flatten() {
-        match records::role(view, name) {
+        match records::role(view, name)? {
             Some((role, _)) => roles.push(role.write()),
             None => missing = missing.or_else(|| Some(name.clone())),
         }
@@ -241,16 +247,19 @@ fn with_roles(view: &View, user: &V2User) -> (String, Option<String>) {
         text.push_str(&format!(",\"roles\":[{}]", roles.join(",")));
     }
     text.push('}');
-    (text, missing)
+    Ok((text, missing))
 }
 
 async fn roles<N: LogAccess>(node: &Rc<N>) -> V2Result {
     let list = |view: &View| {
-        let mut names = records::names(view, records::ROLES);
+        let mut names = records::names(view, records::ROLES)?;
         names.push(ROOT.to_owned());
         names.sort_unstable();
-        let roles = names.iter().filter_map(|name| records::role(view, name));
-        roles.map(|(role, _)| role.write()).collect::<Vec<_>>()
+        let mut roles = Vec::new();
+        for name in &names {
+            roles.extend(records::role(view, name)?.map(|(role, _)| role.write()));
+        }
+        Ok(roles)
     };
     let roles = read(node, list).await?;
     found(format!("{{\"roles\":[{}]}}", roles.join(",")))

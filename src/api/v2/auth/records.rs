@@ -5,8 +5,8 @@
 
 use std::rc::Rc;
 
-use urd_store::View;
 use urd_store::v2::{self, Action, Error, V2Path};
+use urd_store::{Checked, View};
 
 use super::model::{ROOT, V2Role, V2User};
 use crate::node::LogAccess;
@@ -22,33 +22,33 @@ pub(super) fn path(directory: &str, name: &str) -> Option<String> {
 }
 
 /// The JSON of a stored user or role, and its modified index. `None` if it does not exist.
-fn find(view: &View, directory: &str, name: &str) -> Option<(bytes::Bytes, u64)> {
-    let path = V2Path::auth(&path(directory, name)?);
-    let node = view.v2_get(&path, false, 0).ok()?.node;
-    Some((node.value?, node.modified_index))
+fn find(view: &View, directory: &str, name: &str) -> Checked<Option<(bytes::Bytes, u64)>> {
+    let Some(path) = path(directory, name) else { return Ok(None) };
+    let found = view.v2_get(&V2Path::auth(&path), false, 0)?.ok();
+    Ok(found.and_then(|event| Some((event.node.value?, event.node.modified_index))))
 }
 
 /// Reads a stored user, with the modified index of its v2 node. `None` if the record is missing or malformed.
-pub(super) fn user(view: &View, name: &str) -> Option<(V2User, u64)> {
-    let (text, index) = find(view, USERS, name)?;
-    Some((V2User::parse(&text).ok()?.with_own_role(), index))
+pub(super) fn user(view: &View, name: &str) -> Checked<Option<(V2User, u64)>> {
+    let found = find(view, USERS, name)?;
+    Ok(found.and_then(|(text, index)| Some((V2User::parse(&text).ok()?.with_own_role(), index))))
 }
 
 /// Reads a stored role, with the modified index of its v2 node (0 for `root`). `None` if the record is missing or malformed.
-pub(super) fn role(view: &View, name: &str) -> Option<(V2Role, u64)> {
+pub(super) fn role(view: &View, name: &str) -> Checked<Option<(V2Role, u64)>> {
     if name == ROOT {
-        return Some((V2Role::root(), 0));
+        return Ok(Some((V2Role::root(), 0)));
     }
-    let (text, index) = find(view, ROLES, name)?;
-    Some((V2Role::parse(&text).ok()?, index))
+    let found = find(view, ROLES, name)?;
+    Ok(found.and_then(|(text, index)| Some((V2Role::parse(&text).ok()?, index))))
 }
 
 /// The sorted names of all users or of all roles, depending on `directory`.
-pub(super) fn names(view: &View, directory: &str) -> Vec<String> {
-    let found = view.v2_get(&V2Path::auth(directory), false, 0);
+pub(super) fn names(view: &View, directory: &str) -> Checked<Vec<String>> {
+    let found = view.v2_get(&V2Path::auth(directory), false, 0)?;
     let nodes = found.map(|found| found.node.nodes).unwrap_or_default();
     let name = |key: &str| key.rsplit('/').next().unwrap_or_default().to_owned();
-    nodes.iter().map(|node| name(&node.key)).collect()
+    Ok(nodes.iter().map(|node| name(&node.key)).collect())
 }
 
 pub(super) async fn change<N: LogAccess>(

@@ -22,7 +22,7 @@ use urd_store::mirror::{Release, Step};
 
 use super::common::{ASK_TIMEOUT, within};
 use super::switch::{newest, propose, refused};
-use crate::node::{LeaderAccess, LogAccess, Tasks, after};
+use crate::node::{LeaderAccess, LogAccess, Tasks, after, intact};
 
 /// How long a client's request about a migrated lease waits for etcd to report the lease's TTL.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,9 +38,13 @@ pub(in crate::v3) fn revoke<N: LeaderAccess>(
 ) {
     let working = Rc::clone(node);
     node.spawn(async move {
-        match remaining_here(&*working, id).await {
-            Err(unavailable) => reply.fail(unavailable.into()),
-            Ok(here) if remaining(&*working, id, here).await > here => reply.fail(refused(&format!(
+        let here = match remaining_here(&*working, id).await {
+            Ok(here) => here,
+            Err(unavailable) => return reply.fail(unavailable.into()),
+        };
+        match remaining(&*working, id, here).await {
+            Err(status) => reply.fail(status),
+            Ok(anywhere) if anywhere > here => reply.fail(refused(&format!(
                 "lease {:016x} may be in use at etcd, whose clients would not learn that it was revoked: renew it in this \
                  cluster first, or stop etcd and run `urdctl migrate release`",
                 id.0
@@ -56,17 +60,17 @@ pub(in crate::v3) async fn remaining<N: Tasks>(
     node: &N,
     id: LeaseId,
     here: Option<i64>,
-) -> Option<i64> {
-    let here = here?;
-    if !node.published().view.is_held(id) {
-        return Some(here);
+) -> Result<Option<i64>, Status> {
+    let Some(here) = here else { return Ok(None) };
+    if !intact(node, node.published().view.is_held(id))? {
+        return Ok(Some(here));
     }
     let asking = async {
         let times = node.state().migration.client()?.lease_times(vec![id]).await.ok()?;
         times.first().map(|times| times.ttl.min(times.granted_ttl))
     };
     let late = after(node.sleep(TIMEOUT), None);
-    Some(here.max(or(asking, late).await.unwrap_or(1)))
+    Ok(Some(here.max(or(asking, late).await.unwrap_or(1))))
 }
 
 /// Asks this cluster's leader how long a lease has left. The request is sent at once, not when the future is polled.
@@ -76,9 +80,9 @@ fn remaining_here<N: LeaderAccess>(node: &N, id: LeaseId) -> impl Future<Output 
 }
 
 /// The number of held leases: those that this cluster does not expire after a migration, since clients may renew them at etcd.
-pub(super) async fn count<N: Tasks>(node: &N) -> i64 {
+pub(super) async fn count<N: Tasks>(node: &N) -> Result<i64, Status> {
     let view = node.published().view.clone();
-    node.compute(move || view.held_leases().len() as i64).await
+    Ok(intact(node, node.compute(move || view.held_leases()).await)?.len() as i64)
 }
 
 /// Adds to `remains` the leases that clients still renew at etcd, and those that live at etcd but not in this cluster. If the
@@ -121,7 +125,7 @@ pub(super) async fn release<N: LogAccess>(node: &Rc<N>) -> Result<i64, Status> {
             false => "no migration is under way, and no leases of etcd are held",
         }));
     }
-    let held = count(&**node).await;
+    let held = count(&**node).await?;
     if held > 0
         && let Some(client) = node.state().migration.client()
         && within(&**node, newest(client, ASK_TIMEOUT)).await.is_ok()

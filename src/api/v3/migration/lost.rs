@@ -14,7 +14,7 @@ use urd_store::mirror::{End, Failover};
 
 use super::common::{ASK_TIMEOUT, NO_CLIENT, why_incomplete, within};
 use super::switch::{newest, refused, take_over};
-use crate::node::{LogAccess, linearizable};
+use crate::node::{LogAccess, intact, linearizable};
 
 pub(super) async fn finish<N: LogAccess>(
     node: &Rc<N>,
@@ -37,11 +37,13 @@ pub(super) async fn finish<N: LogAccess>(
     }
     // Find the leases that still have the placeholder `LEASE_TTL_MAX`: a TTL is copied up to a second after its first key.
     let mut endless_leases = Vec::new();
-    node.published().view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
-        if lease.ttl == LEASE_TTL_MAX {
-            endless_leases.push(id.0);
-        }
-    });
+    let listed =
+        node.published().view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
+            if lease.ttl == LEASE_TTL_MAX {
+                endless_leases.push(id.0);
+            }
+        });
+    intact(&**node, listed)?;
     let response = FinishResponse { checks, revision, endless_leases, ..FinishResponse::default() };
     Ok(FinishResponse { raised_revision: raised, ..response })
 }

@@ -102,7 +102,7 @@ pub(super) fn call<N: ApiNode>(
 
 async fn status<N: LeaderAccess>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     let urdpb::StatusRequest {} = decode(message)?;
-    Ok(Encoded::new(&status::status(node).await))
+    Ok(Encoded::new(&status::status(node).await?))
 }
 
 async fn finish<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
@@ -111,7 +111,7 @@ async fn finish<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes) -> Result<
         true => lost::finish(node, request).await?,
         false => switch::finish(node, request.dry_run).await?,
     };
-    let held_leases = hold::count(&**node).await;
+    let held_leases = hold::count(&**node).await?;
     let header = Some(node.header(&node.published()));
     Ok(Encoded::new(&urdpb::FinishResponse { header, held_leases, ..answer }))
 }

@@ -28,7 +28,7 @@ use urd_store::{self as store, View};
 use super::super::lease;
 use super::common::NO_CLIENT;
 use super::{alarms, switch};
-use crate::node::{ApiNode, LogAccess, Serve, StateAccess, Tasks, after, linearizable};
+use crate::node::{ApiNode, LogAccess, Serve, StateAccess, Tasks, accepted, after, linearizable};
 use crate::v3::requests::{decode, decode_txn};
 
 /// Pause before a forwarded write is retried, if etcd has rejected it because `urdctl migrate finish` has stopped etcd's writes.
@@ -69,7 +69,7 @@ pub(in crate::v3) fn pass_on<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl S
     if !node.state().migration.has_copied() {
         return call.reply.fail(Unavailable::Incomplete.into());
     }
-    if let Err(status) = permit(&node.published().view, &call) {
+    if let Err(status) = permit(&**node, &node.published().view, &call) {
         return call.reply.fail(status);
     }
     let working = Rc::clone(node);
@@ -79,8 +79,8 @@ pub(in crate::v3) fn pass_on<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl S
         };
         if call.method == Method::LeaseLeases {
             let view = working.published().view.clone();
-            if let Err(rejected) = lease::permit_list(&*working, &view, &*call.reply).await {
-                return call.reply.fail(rejected.into());
+            if let Err(status) = lease::permit_list(&*working, &view, &*call.reply).await {
+                return call.reply.fail(status);
             }
         }
         let late = after(
@@ -97,7 +97,7 @@ pub(in crate::v3) fn pass_on<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl S
 }
 
 /// Checks the caller's key permissions before a call is forwarded to etcd. The right to call the method was checked earlier.
-fn permit(view: &View, call: &Call) -> Result<(), Status> {
+fn permit<N: StateAccess>(node: &N, view: &View, call: &Call) -> Result<(), Status> {
     let auth = view.auth();
     let message = &call.message;
     if !auth.is_enabled() {
@@ -114,7 +114,7 @@ fn permit(view: &View, call: &Call) -> Result<(), Status> {
             let request: LeaseTimeToLiveRequest = decode(message)?;
             let id = LeaseId(request.id);
             if request.keys {
-                view.permit_lease_keys(caller, id)?;
+                accepted(node, view.permit_lease_keys(caller, id))?;
             }
             return Ok(());
         }
@@ -122,7 +122,7 @@ fn permit(view: &View, call: &Call) -> Result<(), Status> {
         Method::LeaseLeases | Method::Alarm | Method::Compact | Method::LeaseGrant => return Ok(()),
         _ => return Ok(auth.check_root(caller)?),
     };
-    Ok(view.permit(caller, &command)?)
+    accepted(node, view.permit(caller, &command))
 }
 
 /// Any response from etcd, of which only the field `header` is decoded.

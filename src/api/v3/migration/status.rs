@@ -15,28 +15,29 @@ use super::{alarms, hold};
 use crate::migrate::watchers;
 use crate::node::{LeaderAccess, StateAccess};
 
-pub(super) async fn status<N: LeaderAccess>(node: &N) -> StatusResponse {
+pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, Status> {
     let migration = &node.state().migration;
     let is_holding = node.published().view.hold().is_some();
     if !is_holding && matches!(migration.progress().phase, None | Some(Phase::Aborted)) {
-        return without_etcd(node, String::new());
+        return Ok(without_etcd(node, String::new()));
     }
     let Some(client) = migration.client() else {
-        let held_leases = hold::count(node).await;
+        let held_leases = hold::count(node).await?;
         let remains =
             if is_holding { Some(Remains { held_leases, ..Remains::default() }) } else { None };
-        return StatusResponse { remains, ..without_etcd(node, NO_CLIENT.to_owned()) };
+        return Ok(StatusResponse { remains, ..without_etcd(node, NO_CLIENT.to_owned()) });
     };
     let remains = async { if is_holding { Some(remains(node, client).await) } else { None } };
     let (state, remains) = zip(within(node, etcd_state(client)), remains).await;
+    let remains = remains.transpose()?;
     let response = StatusResponse { remains, ..without_etcd(node, String::new()) };
-    match state {
+    Ok(match state {
         Ok((Revision(etcd_revision), etcd_version)) => {
             let failure = migration.recent_failure().unwrap_or_default();
             StatusResponse { etcd_revision, etcd_version, failure, ..response }
         }
         Err(status) => StatusResponse { problem: status.message.into_owned(), ..response },
-    }
+    })
 }
 
 /// The migration's status without a request to etcd: only this member's phase and revision, and `problem`.
@@ -63,11 +64,16 @@ async fn etcd_state(client: &Client) -> Result<(Revision, String), Status> {
     Ok((revision, version))
 }
 
-async fn remains<N: LeaderAccess>(node: &N, client: &Client) -> Remains {
+async fn remains<N: LeaderAccess>(node: &N, client: &Client) -> Result<Remains, Status> {
     let mut remains = Remains::default();
     // Ignore errors from etcd here: the status response reports an unreachable etcd, and unchecked leases, in other fields.
     let leases = zip(hold::count(node), within(node, hold::examine(node, client, &mut remains)));
     let others = zip(watchers::count(client), within(node, alarms::takes_writes(client)));
     let ((held_leases, _), (watchers, takes_writes)) = zip(leases, others).await;
-    Remains { held_leases, watchers, takes_writes: takes_writes == Ok(true), ..remains }
+    Ok(Remains {
+        held_leases: held_leases?,
+        watchers,
+        takes_writes: takes_writes == Ok(true),
+        ..remains
+    })
 }

@@ -38,7 +38,7 @@ use super::super::maintenance;
 use super::alarms;
 use super::common::{NO_CLIENT, why_incomplete};
 use crate::migrate::watchers;
-use crate::node::{LogAccess, StateAccess, Tasks, Upkeep, after};
+use crate::node::{LogAccess, StateAccess, Tasks, Upkeep, after, intact};
 use crate::quota;
 
 /// Timeout of switching writes from etcd to this cluster. If the switching member stops midway, the leader undoes the switch.
@@ -177,7 +177,7 @@ async fn switch<N: LogAccess + Upkeep>(
             "etcd takes writes in spite of the alarm, because another one was raised or disarmed",
         ));
     }
-    if !holds_leases && has_leases(&**node) {
+    if !holds_leases && has_leases(&**node)? {
         return Err(refused(&needs_upgrade("etcd has granted a lease")));
     }
     take_over(node, End::Finish(Finish { revision: revision.0, holds_leases })).await?;
@@ -390,7 +390,7 @@ async fn alarms_of_etcd(client: &Client, can_hold: bool) -> Result<String, Strin
 }
 
 async fn clients_of_etcd<N: StateAccess>(node: &N, client: &Client) -> Result<String, String> {
-    if !can_hold(node) && has_leases(node) {
+    if !can_hold(node) && has_leases(node).map_err(|status| status.message.into_owned())? {
         return Err(needs_upgrade("etcd has leases, and goes on renewing them after the switch"));
     }
     let members = watchers::count(client).await;
@@ -404,8 +404,9 @@ async fn clients_of_etcd<N: StateAccess>(node: &N, client: &Client) -> Result<St
     })
 }
 
-fn has_leases<N: StateAccess>(node: &N) -> bool {
-    node.published().view.for_each_lease(LeaseId(i64::MIN), 0, |_, _| {}).is_some()
+fn has_leases<N: StateAccess>(node: &N) -> Result<bool, Status> {
+    let first = node.published().view.for_each_lease(LeaseId(i64::MIN), 0, |_, _| {});
+    Ok(intact(node, first)?.is_some())
 }
 
 fn own_members<N: Upkeep>(node: &N) -> Result<String, String> {

@@ -4,8 +4,8 @@ use std::ops::ControlFlow;
 
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchResponse;
-use urd_store::View;
 use urd_store::watch::{CHANGE_COST_BYTES, WatchPosition, walk_changes};
+use urd_store::{Checked, View};
 
 use super::events::Events;
 use super::groups::WatcherId;
@@ -28,7 +28,7 @@ fn read(
     range: &WatchedRange,
     options: EventOptions,
     sizes: WatchSizes,
-) -> (Events, Revision) {
+) -> Checked<(Events, Revision)> {
     let mut events = Events::default();
     let mut work = 0;
     // `last` is the revision that is being read. `before` counts the events collected from earlier revisions.
@@ -40,21 +40,22 @@ fn read(
             last = change.revision();
             before = events.ends.len();
             if work >= sizes.read {
-                return ControlFlow::Break(());
+                return Ok(ControlFlow::Break(()));
             }
         }
         let is_wanted = options.wants(change) && range.contains(change.key);
-        let bytes = if is_wanted { events.push(view, change, options, sizes.own) } else { Some(0) };
+        let bytes =
+            if is_wanted { events.push(view, change, options, sizes.own)? } else { Some(0) };
         match bytes {
             Some(bytes) if work < STEP_BYTES => work += bytes + CHANGE_COST_BYTES,
-            _ => return ControlFlow::Break(()),
+            _ => return Ok(ControlFlow::Break(())),
         }
-        ControlFlow::Continue(())
-    });
+        Ok(ControlFlow::Continue(()))
+    })?;
     if stop.is_some() {
         events.truncate(before);
     }
-    (events, stop.map_or(view.revision().next().min(revisions.end), WatchPosition::revision))
+    Ok((events, stop.map_or(view.revision().next().min(revisions.end), WatchPosition::revision)))
 }
 
 impl WatchHub {
@@ -80,32 +81,33 @@ impl WatchHub {
             for (next, options, range) in
                 wanted.iter().filter(|(next, ..)| *next >= view.compacted())
             {
-                std::hint::black_box(read(view, *next..end, range, *options, sizes));
+                // Damage is ignored: the real read meets it.
+                std::hint::black_box(read(view, *next..end, range, *options, sizes).ok());
             }
         })
     }
 
     /// Reads events for a stream's lagging watchers, until its outbox is full or [`STEP_WORK`] is done. True if some still lag.
-    pub fn catch_up(&mut self, stream: usize, view: &View) -> bool {
+    pub fn catch_up(&mut self, stream: usize, view: &View) -> Checked<bool> {
         self.end_forbidden(view);
         let mut work = 0;
         while work < STEP_WORK && !self.is_full(stream) {
             // Pick the stream's next lagging watcher, round-robin by id.
             let watching = &mut self.streams[stream];
             let next = watching.behind.range(watching.read_next..).next();
-            let Some(&id) = next.or_else(|| watching.behind.first()) else { return false };
+            let Some(&id) = next.or_else(|| watching.behind.first()) else { return Ok(false) };
             watching.read_next = id.wrapping_add(1);
-            let is_done = self.read_on(WatcherId { stream, id }, view);
+            let is_done = self.read_on(WatcherId { stream, id }, view)?;
             work += if is_done { 1 } else { LONG_READ_WORK };
         }
-        !self.streams[stream].behind.is_empty()
+        Ok(!self.streams[stream].behind.is_empty())
     }
 
     /// Reads some events from the history for one lagging watcher. True if it has caught up, or has ended.
-    fn read_on(&mut self, member: WatcherId, view: &View) -> bool {
+    fn read_on(&mut self, member: WatcherId, view: &View) -> Checked<bool> {
         let WatcherId { stream, id } = member;
         let sizes = self.sizes();
-        let Some(watcher) = self.streams[stream].watchers.get(&id) else { return true };
+        let Some(watcher) = self.streams[stream].watchers.get(&id) else { return Ok(true) };
         let next = watcher.next;
         let fragment = watcher.fragment;
         debug_assert!(next < self.next, "invariant: a lagging watcher is before the synced ones");
@@ -119,14 +121,14 @@ impl WatchHub {
             self.remove(member);
             self.streams[stream].retire(id);
             self.streams[stream].push(&response);
-            return true;
+            return Ok(true);
         }
-        let Some(group) = self.groups.get(watcher.group) else { return true };
-        let (events, mut read) = read(view, next..self.next, &group.range, group.options, sizes);
+        let Some(group) = self.groups.get(watcher.group) else { return Ok(true) };
+        let (events, mut read) = read(view, next..self.next, &group.range, group.options, sizes)?;
         if read == next && next < self.next.min(view.revision().next()) {
             // Queue a large revision only in an empty outbox: it pins a view of the store while it waits to be sent.
             if !self.streams[stream].outbox.is_empty() {
-                return false;
+                return Ok(false);
             }
             let head = WatchResponse { watch_id: id, ..self.response(next) };
             let fragment_bytes = if fragment { Some(self.fragment_bytes) } else { None };
@@ -155,6 +157,6 @@ impl WatchHub {
         }
         debug_assert!(read <= self.next, "invariant: a watcher does not overtake the hub");
         self.go_on_at(member, read);
-        read >= self.next
+        Ok(read >= self.next)
     }
 }

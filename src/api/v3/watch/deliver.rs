@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use urd_base::ids::Revision;
-use urd_store::View;
 use urd_store::watch::{CHANGE_COST_BYTES, WatchPosition, WatchedChange, walk_changes};
+use urd_store::{Checked, View};
 
 use super::events::{EncodedEvents, Events};
 use super::groups::{WatcherGroups, WatcherId};
@@ -52,7 +52,12 @@ struct Reading {
 
 impl Reading {
     /// Encodes a change as an event for each watcher group that it matches. Returns an estimate of the work done, in bytes.
-    fn add(&mut self, groups: &mut WatcherGroups, view: &View, change: WatchedChange<'_>) -> usize {
+    fn add(
+        &mut self,
+        groups: &mut WatcherGroups,
+        view: &View,
+        change: WatchedChange<'_>,
+    ) -> Checked<usize> {
         let mut work = CHANGE_COST_BYTES;
         groups.find_all(change.key, &mut self.found);
         for key in self.found.drain(..) {
@@ -69,7 +74,7 @@ impl Reading {
                 continue;
             }
             let bytes_max = GROUP_BYTES_MIN.max(events.bytes.len() + self.space);
-            match events.push(view, change, group.options, bytes_max) {
+            match events.push(view, change, group.options, bytes_max)? {
                 Some(bytes) => {
                     work += bytes;
                     self.space = self.space.saturating_sub(bytes);
@@ -77,18 +82,32 @@ impl Reading {
                 None => **events = Events { has_overflowed: true, ..Events::default() },
             }
         }
-        work
+        Ok(work)
     }
 }
 
 impl WatchHub {
     /// Reads some of the new events in `view`, and queues them for synced watchers. True if no events are left.
-    pub fn step(&mut self, view: &View) -> bool {
+    ///
+    /// # Errors
+    /// A file is damaged. Some events may be lost, so the hub delivers nothing any more, and all its streams have to end.
+    pub fn step(&mut self, view: &View) -> Checked<bool> {
+        if self.has_failed {
+            return Ok(true);
+        }
+        self.advance(view).inspect_err(|_| {
+            self.has_failed = true;
+            self.is_current = false;
+            self.wake_all();
+        })
+    }
+
+    fn advance(&mut self, view: &View) -> Checked<bool> {
         self.end_forbidden(view);
         if self.delivery.is_none() {
-            self.read(view);
+            self.read(view)?;
         }
-        self.is_current = self.deliver() && self.next > view.revision();
+        self.is_current = self.deliver()? && self.next > view.revision();
         if self.is_current {
             for stream in std::mem::take(&mut self.progress_wanted) {
                 if let Some(watching) = self.streams.get_mut(stream)
@@ -98,11 +117,11 @@ impl WatchHub {
                 }
             }
         }
-        self.is_current
+        Ok(self.is_current)
     }
 
     /// Reads the next revisions from `view`, and encodes their events for delivery to the synced watchers.
-    fn read(&mut self, view: &View) {
+    fn read(&mut self, view: &View) -> Checked<()> {
         if self.watchers == 0 {
             self.next = view.revision().next();
         }
@@ -111,7 +130,7 @@ impl WatchHub {
             self.end_waits();
         }
         if self.next > view.revision() {
-            return;
+            return Ok(());
         }
         let begin = self.next;
         let sizes = self.sizes();
@@ -122,12 +141,12 @@ impl WatchHub {
         let stop = walk_changes(view, WatchPosition::first_of(begin), end, |change| {
             let work_max = if change.revision() == last { STEP_BYTES } else { sizes.read };
             if work >= work_max {
-                return ControlFlow::Break(());
+                return Ok(ControlFlow::Break(()));
             }
             last = change.revision();
-            work += reading.add(&mut self.groups, view, change);
-            ControlFlow::Continue(())
-        });
+            work += reading.add(&mut self.groups, view, change)?;
+            Ok(ControlFlow::Continue(()))
+        })?;
         let mut delivery = Delivery { begin, unread: None, groups: VecDeque::new(), last: None };
         if let Some(position) = stop.filter(|stop| stop.revision() == last) {
             self.next = last.next();
@@ -140,23 +159,25 @@ impl WatchHub {
         debug_assert!(self.next > begin, "invariant: the hub reads each revision once, in order");
         self.delivery = Some(delivery);
         self.end_waits();
+        Ok(())
     }
 
     /// Encodes the next part of a large revision's events, if `delivery` has a revision that is only partly read.
-    fn read_rest(&mut self, delivery: &mut Delivery) {
-        let Some((mut reading, position, view)) = delivery.unread.take() else { return };
+    fn read_rest(&mut self, delivery: &mut Delivery) -> Checked<()> {
+        let Some((mut reading, position, view)) = delivery.unread.take() else { return Ok(()) };
         let mut work = 0;
         let stop = walk_changes(&view, position, self.next, |change| {
             if work >= STEP_BYTES {
-                return ControlFlow::Break(());
+                return Ok(ControlFlow::Break(()));
             }
-            work += reading.add(&mut self.groups, &view, change);
-            ControlFlow::Continue(())
-        });
+            work += reading.add(&mut self.groups, &view, change)?;
+            Ok(ControlFlow::Continue(()))
+        })?;
         match stop {
             Some(position) => delivery.unread = Some((reading, position, view)),
             None => delivery.groups = self.take_events(reading),
         }
+        Ok(())
     }
 
     fn take_events(&mut self, reading: Reading) -> VecDeque<(u32, Option<EncodedEvents>)> {
@@ -182,19 +203,19 @@ impl WatchHub {
     }
 
     /// Queues the pending events for up to `STEP_WATCHERS` more synced watchers. True once all of them have the events.
-    fn deliver(&mut self) -> bool {
-        let Some(mut delivery) = self.delivery.take() else { return true };
-        self.read_rest(&mut delivery);
+    fn deliver(&mut self) -> Checked<bool> {
+        let Some(mut delivery) = self.delivery.take() else { return Ok(true) };
+        self.read_rest(&mut delivery)?;
         if delivery.unread.is_some() {
             self.delivery = Some(delivery);
-            return false;
+            return Ok(false);
         }
         let mut members = Vec::new();
         let mut work = 0;
         while let Some((group, events)) = delivery.groups.front() {
             if work >= STEP_WATCHERS {
                 self.delivery = Some(delivery);
-                return false;
+                return Ok(false);
             }
             let space = STEP_WATCHERS - work;
             if let Some(group) = self.groups.get(*group) {
@@ -211,7 +232,7 @@ impl WatchHub {
             }
             members.clear();
         }
-        true
+        Ok(true)
     }
 
     /// Queues events for synced watchers of one stream. If `events` is `None` (too large) or the stream's queue is full, the

@@ -7,8 +7,8 @@ use prost::Message;
 use urd_proto::etcdserverpb::WatchResponse;
 use urd_rpc::encoded::Encoded;
 use urd_rpc::fair::{MemoryBudget, counted};
-use urd_store::View;
 use urd_store::watch::{EventField, WatchedChange};
+use urd_store::{Checked, View};
 
 use super::range::EventOptions;
 
@@ -32,7 +32,7 @@ impl Events {
         change: WatchedChange<'_>,
         options: EventOptions,
         bytes_max: usize,
-    ) -> Option<usize> {
+    ) -> Checked<Option<usize>> {
         EventField::with(view, change, options.prev_kv, |event| {
             let bytes = event.bytes();
             if self.bytes.len() + bytes > bytes_max {

@@ -105,7 +105,7 @@ impl WatcherGroups {
                 }
             }
             WatchedRangeEnd::Before(_) | WatchedRangeEnd::None => {
-                drop(self.others.remove(&(range, options)))
+                self.others.remove(&(range, options));
             }
         }
         if self.slab.is_empty() {
@@ -148,7 +148,7 @@ impl WatcherGroups {
             }
             WatchedRangeEnd::Prefix => self.prefixes.entry(range.key).or_default().insert(group),
             WatchedRangeEnd::Before(_) | WatchedRangeEnd::None => {
-                drop(self.others.insert((range, options), group))
+                self.others.insert((range, options), group);
             }
         }
         group

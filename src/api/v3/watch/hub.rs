@@ -62,6 +62,8 @@ pub struct WatchHub {
     pub(super) delivery: Option<Delivery>,
     /// Whether all events up to the newest revision that the hub has seen are queued for the synced watchers.
     pub(super) is_current: bool,
+    /// Whether the reading of new events has met damage.
+    pub(super) has_failed: bool,
     /// Streams with a progress request, which is answered once all current events are queued.
     pub(super) progress_wanted: Vec<usize>,
     /// Size from which a watch response is split into fragments, if its watcher has set `fragment`.
@@ -95,6 +97,7 @@ impl WatchHub {
             waiting: BTreeSet::new(),
             delivery: None,
             is_current: true,
+            has_failed: false,
             progress_wanted: Vec::new(),
             fragment_bytes,
             outbox_bytes_max: OUTBOX_BYTES_MAX,

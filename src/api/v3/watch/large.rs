@@ -14,8 +14,8 @@ use prost::Message;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchResponse;
 use urd_rpc::fair::{MemoryBudget, MemoryPressure, counted};
-use urd_store::View;
 use urd_store::watch::{CHANGE_COST_BYTES, EventField, WatchPosition, WatchedChange, walk_changes};
+use urd_store::{Checked, View};
 
 pub(super) use self::send::send;
 use super::range::{EventOptions, WatchedRange};
@@ -82,24 +82,24 @@ impl LargeRevision {
     }
 
     /// Adds up the sizes of some events of the next response. True once the response's length is known.
-    fn measure(&mut self) -> bool {
-        let Some(from) = self.unmeasured else { return true };
+    fn measure(&mut self) -> Checked<bool> {
+        let Some(from) = self.unmeasured else { return Ok(true) };
         let view = self.view.clone();
         let mut work = 0;
         let mut is_full = false;
         self.unmeasured = walk_changes(&view, from, self.revision.next(), |change| {
             if work >= STEP_BYTES {
-                return ControlFlow::Break(());
+                return Ok(ControlFlow::Break(()));
             }
             work += CHANGE_COST_BYTES;
             if !self.wants(change) {
-                return ControlFlow::Continue(());
+                return Ok(ControlFlow::Continue(()));
             }
-            let bytes = EventField::with(&view, change, self.options.prev_kv, |it| it.bytes());
+            let bytes = EventField::with(&view, change, self.options.prev_kv, |it| it.bytes())?;
             is_full =
                 self.left > 0 && self.fragment_bytes.is_some_and(|max| self.left + bytes >= max);
             if is_full {
-                return ControlFlow::Break(());
+                return Ok(ControlFlow::Break(()));
             }
             // A change that matches the watcher counts as extra work, because its value and previous value are looked up.
             work += 2 * CHANGE_COST_BYTES;
@@ -108,9 +108,9 @@ impl LargeRevision {
             }
             self.left += bytes;
             self.events += 1;
-            ControlFlow::Continue(())
-        });
-        is_full || self.unmeasured.is_none()
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(is_full || self.unmeasured.is_none())
     }
 
     /// Encodes the fields of the current `WatchResponse` that precede its events, such as the header and the watch id.
@@ -120,10 +120,10 @@ impl LargeRevision {
     }
 
     /// Encodes up to `bytes_max` more bytes of the response's events. Empty if no change read in this call matches the watcher.
-    fn part(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Bytes {
+    fn part(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Checked<Bytes> {
         let bytes_max = bytes_max.min(self.left);
         let part = match self.kept.len() {
-            0 => self.encode(bytes_max, memory),
+            0 => self.encode(bytes_max, memory)?,
             kept if kept <= bytes_max => std::mem::take(&mut self.kept),
             _ => self.kept.split_to(bytes_max),
         };
@@ -133,21 +133,21 @@ impl LargeRevision {
             self.left > 0 || !is_in_event,
             "invariant: the measured length ends with an event"
         );
-        part
+        Ok(part)
     }
 
-    fn encode(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Bytes {
+    fn encode(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Checked<Bytes> {
         let view = self.view.clone();
         let (from, mut sent) = self.next;
         let mut part = BytesMut::with_capacity(bytes_max);
         let mut work = 0;
         let stop = walk_changes(&view, from, self.revision.next(), |change| {
             if part.len() == bytes_max || work >= STEP_BYTES {
-                return ControlFlow::Break(());
+                return Ok(ControlFlow::Break(()));
             }
             work += CHANGE_COST_BYTES;
             if !self.wants(change) {
-                return ControlFlow::Continue(());
+                return Ok(ControlFlow::Continue(()));
             }
             EventField::with(&view, change, self.options.prev_kv, |event| {
                 let space = bytes_max - part.len();
@@ -171,9 +171,9 @@ impl LargeRevision {
                 self.kept.advance(skipped + taken);
                 ControlFlow::Continue(())
             })
-        });
+        })?;
         self.next = (stop.unwrap_or(WatchPosition::first_of(self.revision.next())), sent);
-        counted(memory, part.freeze())
+        Ok(counted(memory, part.freeze()))
     }
 
     /// Encodes all responses of the revision at once, without flow control. Tests and the simulator use this.
@@ -182,13 +182,15 @@ impl LargeRevision {
         let mut messages = Vec::new();
         let memory = Arc::new(MemoryBudget::new(0));
         loop {
-            while !self.measure() {}
+            while !self.measure().expect("the files of a test are sound") {}
             if self.left == 0 {
                 return messages;
             }
             let mut message = self.head().to_vec();
             while self.left > 0 {
-                message.extend_from_slice(&self.part(PART_BYTES_MIN, &memory));
+                message.extend_from_slice(
+                    &self.part(PART_BYTES_MIN, &memory).expect("the files of a test are sound"),
+                );
             }
             messages.push(message.into());
         }

@@ -42,7 +42,7 @@ use self::stream::WatchStreamEnd;
 use super::access;
 use super::requests::decode;
 use super::waits::end_without_leader;
-use crate::node::{LeaderAccess, Tasks, WatchAccess};
+use crate::node::{DAMAGED, LeaderAccess, Tasks, WatchAccess, intact};
 
 /// Requests that a stream takes before other tasks run.
 const REQUESTS_PER_PASS: usize = 64;
@@ -155,9 +155,9 @@ pub fn deliver_events<N: WatchAccess>(node: &N) -> bool {
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();
     hub.set_header(node.header(&published));
-    let more = !hub.step(&published.view);
+    let Ok(is_current) = intact(node, hub.step(&published.view)) else { return false };
     node.set_watched(hub.next());
-    more
+    !is_current
 }
 
 /// Handles a watch stream's requests and sends its responses. Returns `Poll::Ready` when a revision must be sent in parts, or
@@ -181,12 +181,15 @@ fn pass<N: Tasks + WatchAccess>(
     let more = {
         let published = node.published();
         let mut hub = node.state().watchers.borrow_mut();
+        if hub.has_failed {
+            return Poll::Ready(Err(Some(DAMAGED)));
+        }
         hub.register(key, context.waker());
         // Lagging watchers read the history only while the client can take responses.
         (!hub.is_behind(key) || stream.poll_ready(context).is_ready())
             && poll_done(&mut turn.waits, context)
             && prefetch.is_done(node, &hub, key, &published.view, context)
-            && hub.catch_up(key, &published.view)
+            && intact(&**node, hub.catch_up(key, &published.view)).map_err(Some)?
     };
     while node.state().watchers.borrow().has_output(key) {
         ready!(stream.poll_ready(context)).map_err(|_| None)?;

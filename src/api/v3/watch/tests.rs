@@ -38,7 +38,7 @@ impl World {
         commands.iter().for_each(|command| batch.append_command(command));
         let batch = Batch::decode(batch.finish()).unwrap();
         let index = Index(self.store.applied().0 + 1);
-        for outcome in self.store.apply(index, Term(1), &batch) {
+        for outcome in self.store.apply(index, Term(1), &batch).unwrap() {
             outcome.unwrap();
         }
         self.store.publish()
@@ -59,7 +59,7 @@ impl World {
 
     fn watch(&mut self, stream: usize, request: WatchCreateRequest) {
         let view = self.store.view();
-        while !self.hub.step(&view) {}
+        while !self.hub.step(&view).unwrap() {}
         self.hub.create(stream, &request, &view, Ok(None));
     }
 
@@ -70,7 +70,7 @@ impl World {
         batch.append_command(&Command::Auth(request));
         let batch = Batch::decode(batch.finish()).unwrap();
         let index = Index(self.store.applied().0 + 1);
-        self.store.apply(index, Term(1), &batch).remove(0).unwrap();
+        self.store.apply(index, Term(1), &batch).unwrap().remove(0).unwrap();
         self.store.publish();
     }
 
@@ -112,7 +112,7 @@ impl World {
 
     fn watch_for(&mut self, stream: usize, user: &str, request: &WatchCreateRequest) {
         let view = self.store.view();
-        while !self.hub.step(&view) {}
+        while !self.hub.step(&view).unwrap() {}
         let owner = WatchOwner { user: user.into(), password_hash: None };
         self.hub.create(stream, request, &view, Ok(Some(owner)));
     }
@@ -127,10 +127,10 @@ impl World {
     /// All responses of a stream, after its watchers have caught up.
     fn receive(&mut self, stream: usize) -> Vec<WatchResponse> {
         let view = self.store.view();
-        while !self.hub.step(&view) {}
+        while !self.hub.step(&view).unwrap() {}
         let mut received = Vec::new();
         loop {
-            let more = self.hub.catch_up(stream, &view);
+            let more = self.hub.catch_up(stream, &view).unwrap();
             while let Some(output) = self.hub.pop(stream) {
                 received.extend(decoded(output));
             }
@@ -361,10 +361,11 @@ fn stored_events(view: &View, start: i64, prefix: &str) -> Vec<Event> {
     let mut events = Vec::new();
     for_each_change(view, Revision(start)..view.revision().next(), usize::MAX, |change| {
         if change.key.starts_with(prefix.as_bytes()) {
-            events.push(event(view, change, true));
+            events.push(event(view, change, true).unwrap());
         }
-        0
-    });
+        Ok(0)
+    })
+    .unwrap();
     events
 }
 
@@ -422,7 +423,7 @@ fn a_revision_with_many_changes_is_read_in_steps() {
     world.watch(early, request.clone());
     world.delete("k", "l");
     let view = world.store.view();
-    assert!(!world.hub.step(&view));
+    assert!(!world.hub.step(&view).unwrap());
     // This watcher joins the group after some of the revision was read.
     let start_revision = view.revision().0;
     world.hub.create(between, &WatchCreateRequest { start_revision, ..request }, &view, Ok(None));
@@ -531,7 +532,7 @@ fn closed_streams_leave_nothing() {
     }
     assert!(world.hub.is_empty());
     world.put("k", "v");
-    assert!(world.hub.step(&world.store.view()));
+    assert!(world.hub.step(&world.store.view()).unwrap());
 }
 
 /// The member installs a snapshot in which revisions were removed that the hub has not read.
@@ -583,7 +584,7 @@ fn put_as_root(world: &mut World, key: &str) {
     batch.append_command(&Command::Put(request));
     let batch = Batch::decode(batch.finish()).unwrap();
     let index = Index(world.store.applied().0 + 1);
-    world.store.apply(index, Term(1), &batch).remove(0).unwrap();
+    world.store.apply(index, Term(1), &batch).unwrap().remove(0).unwrap();
     world.store.publish();
 }
 
@@ -599,7 +600,7 @@ fn a_watch_ends_when_its_user_loses_a_permission() {
     put_as_root(&mut world, "a");
     // It waits in the outbox when the permission is revoked.
     let view = world.store.view();
-    while !world.hub.step(&view) {}
+    while !world.hub.step(&view).unwrap() {}
     // It would say that the event was sent.
     world.hub.progress(alice);
     let role = "ab".to_owned();
@@ -629,7 +630,7 @@ fn a_watch_ends_when_the_password_of_its_user_changes() {
     let mut world = World::with_alice();
     let stream = world.hub.open();
     let view = world.store.view();
-    while !world.hub.step(&view) {}
+    while !world.hub.step(&view).unwrap() {}
     let hash = view.auth().user("alice").unwrap().password_hash().clone();
     for password_hash in [hash, "former".into()] {
         let owner = WatchOwner { user: "alice".into(), password_hash: Some(password_hash) };
@@ -685,7 +686,7 @@ fn many_watchers_get_an_event_in_several_steps() {
     }
     world.put("k", "1");
     let view = world.store.view();
-    assert!(!world.hub.step(&view), "the shard does other work now");
+    assert!(!world.hub.step(&view).unwrap(), "the shard does other work now");
     let sent = world.hub.watched().events_pending;
     assert!(sent > 0 && sent < STREAMS * WATCHERS, "{sent}");
     // Requests that arrive meanwhile.
@@ -724,11 +725,11 @@ fn watchers_that_are_behind_catch_up_while_others_get_new_events() {
     for nth in 0..40 {
         world.put("k", &format!("{nth} {}", "v".repeat(300)));
         let view = world.store.view();
-        world.hub.step(&view);
+        world.hub.step(&view).unwrap();
         // The first stream is read at once, the others now and then.
         for (place, stream) in streams.iter().enumerate() {
             if nth % (1 + 6 * place) == 0 {
-                world.hub.catch_up(*stream, &view);
+                world.hub.catch_up(*stream, &view).unwrap();
                 if let Some(output) = world.hub.pop(*stream) {
                     received[place].extend(decoded(output));
                 }

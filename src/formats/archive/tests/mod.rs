@@ -64,7 +64,7 @@ fn settings(seed: u64) -> UploaderSettings {
 }
 
 fn state(store: &mut Store) -> (u32, i64) {
-    let hash = store.publish().hash_kv(Revision(0)).unwrap();
+    let hash = store.publish().hash_kv(Revision(0)).unwrap().unwrap();
     (hash.hash, hash.compact_revision.0)
 }
 
@@ -142,7 +142,9 @@ impl Lab {
                 one.append_command(&part);
                 let index = self.reference.applied().next();
                 let before = self.reference.revision();
-                self.reference.apply(index, Term(1), &Batch::decode(one.finish()).unwrap());
+                self.reference
+                    .apply(index, Term(1), &Batch::decode(one.finish()).unwrap())
+                    .unwrap();
                 if self.reference.revision() > before {
                     self.states.push(state(&mut self.reference));
                 }
@@ -151,7 +153,7 @@ impl Lab {
         let index = self.store.applied().next();
         let term = Term(1);
         let batch = builder.finish();
-        self.store.apply(index, term, &Batch::decode(batch.clone()).unwrap());
+        self.store.apply(index, term, &Batch::decode(batch.clone()).unwrap()).unwrap();
         let revision = self.store.revision();
         let time = UtcTime(index.0 * STEP);
         assert_eq!(revision, self.reference.revision());

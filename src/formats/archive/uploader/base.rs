@@ -1,7 +1,6 @@
 //! A base that is being uploaded, part by part. After an error only the failed part is sent again.
 
 use std::io::ErrorKind;
-use std::path::Path;
 use std::time::Duration;
 
 use urd_engine::EngineExport;
@@ -81,9 +80,8 @@ impl Base {
     }
 
     fn fill(&mut self, part_bytes: usize) -> Result<(), Error> {
-        let damaged = |damage| Error::damaged(Path::new(&self.piece.name()), damage);
         while let Some(export) = &mut self.export {
-            let Some(chunk) = export.next_chunk().map_err(damaged)? else { break };
+            let Some(chunk) = export.next_chunk()? else { break };
             let length =
                 u32::try_from(chunk.len()).expect("invariant: a chunk has at most 512 KiB");
             self.part.extend(length.to_le_bytes());

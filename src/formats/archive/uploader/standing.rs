@@ -1,9 +1,9 @@
 //! Decides the [`Standing`] of new files, and the [`Descent`] of a new series.
 
 use urd_base::ids::{Index, LeaseId, Revision, Term};
-use urd_store::View;
 use urd_store::auth::{AuthRequest, ROOT};
 use urd_store::command::{Batch, Command};
+use urd_store::{Checked, View};
 
 use super::inputs::{UploaderInput, UploaderRole};
 use super::ownership::Evidence;
@@ -14,15 +14,15 @@ use crate::archive::series::Series;
 use crate::archive::time::UtcTime;
 
 /// Whether clients have stored nothing. The user root does not count, because a flag can create it.
-fn is_empty(view: &View) -> bool {
-    let has_leases = view.for_each_lease(LeaseId(i64::MIN), 0, |_, _| {}).is_some();
+fn is_empty(view: &View) -> Checked<bool> {
+    let has_leases = view.for_each_lease(LeaseId(i64::MIN), 0, |_, _| {})?.is_some();
     let has_users = view.auth().users().any(|user| &**user.name() != ROOT);
     let has_roles = view.auth().roles().any(|role| &**role.name() != ROOT);
-    view.revision() <= Revision(1)
-        && !view.v2_has_nodes()
+    Ok(view.revision() <= Revision(1)
+        && !view.v2_has_nodes()?
         && !has_leases
         && !has_users
-        && !has_roles
+        && !has_roles)
 }
 
 /// Whether an entry has a request by which a client changes data. Members propose the others by themselves.
@@ -44,19 +44,23 @@ fn is_write(record: &ArchivedEntry) -> bool {
 }
 
 /// The standing of a log with `records`, which continues `before`.
-pub(super) fn of_log(before: &ArchiveFile, records: &[ArchivedEntry], view: &View) -> Standing {
-    if before.standing != Standing::Used && !is_empty(view) && records.iter().any(is_write) {
-        return Standing::Used;
+pub(super) fn of_log(
+    before: &ArchiveFile,
+    records: &[ArchivedEntry],
+    view: &View,
+) -> Checked<Standing> {
+    if before.standing != Standing::Used && !is_empty(view)? && records.iter().any(is_write) {
+        return Ok(Standing::Used);
     }
-    before.standing
+    Ok(before.standing)
 }
 
 /// The standing of a base of `view`, which continues `before`, perhaps after a gap.
-pub(super) fn of_base(before: &ArchiveFile, view: &View, writes: &Writes) -> Standing {
+pub(super) fn of_base(before: &ArchiveFile, view: &View, writes: &Writes) -> Checked<Standing> {
     let has_changed = before.standing == Standing::Empty
         || view.revision() > before.end.revision
         || writes.has_new();
-    if has_changed && !is_empty(view) { Standing::Used } else { before.standing }
+    Ok(if has_changed && !is_empty(view)? { Standing::Used } else { before.standing })
 }
 
 /// The writes of clients that this process has seen.
@@ -134,17 +138,17 @@ impl Beginning<'_> {
         }
     }
 
-    pub(super) fn standing(&self, descent: &Descent) -> Standing {
-        if is_empty(self.evidence.view) {
-            return Standing::Empty;
+    pub(super) fn standing(&self, descent: &Descent) -> Checked<Standing> {
+        if is_empty(self.evidence.view)? {
+            return Ok(Standing::Empty);
         }
         let all = self.catalogue.series();
         let is_first = all.iter().all(|series| series.newest().standing == Standing::Empty);
         let mut used = all.iter().filter(|series| series.newest().standing == Standing::Used);
         if is_first || self.writes.has_new() || used.any(|it| self.has_outgrown(it, descent)) {
-            return Standing::Used;
+            return Ok(Standing::Used);
         }
-        Standing::Unused
+        Ok(Standing::Unused)
     }
 
     /// Whether the member's data seem to include all of `series`, so that a restore of that one would lose writes.

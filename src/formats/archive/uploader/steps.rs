@@ -215,6 +215,9 @@ impl Uploader {
             }
             return;
         };
+        if let Error::Store(damage) = &error {
+            self.status.damage.get_or_init(|| damage.clone());
+        }
         self.schedule.record_error(&self.settings, now);
         self.base.take_if(|base| base.is_lost(now));
         if !self.status.is_failing.swap(true, Relaxed) {

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use urd_base::ids::MemberId;
+use urd_store::Checked;
 
 use super::base::Base;
 use super::inputs::UploaderInput;
@@ -44,7 +45,7 @@ impl Uploader {
         let mut piece = self.base_of(seen, newest.series);
         // A restore takes the later one of two bases that end with the same entry.
         piece.end.time = piece.end.time.max(UtcTime(newest.end.time.0 + 1));
-        piece.standing = standing::of_base(&newest, &seen.view, &self.writes);
+        piece.standing = standing::of_base(&newest, &seen.view, &self.writes)?;
         let series = self.inventory.catalogue.get(newest.series);
         piece.descent = match series.and_then(|series| series.descent()) {
             Some(descent) => descent,
@@ -102,7 +103,7 @@ impl Uploader {
             follows_numbered: self.follows_numbered(&seen.view),
         };
         piece.descent = beginning.descent(seen.time);
-        piece.standing = beginning.standing(&piece.descent);
+        piece.standing = beginning.standing(&piece.descent)?;
         let former = evidence.related(beginning.catalogue).last().map(|series| series.id());
         self.begin_base(seen, piece)?;
         if let Some(former) = former {
@@ -158,7 +159,7 @@ impl Uploader {
         seen: &UploaderInput,
         mut newest: ArchiveFile,
     ) -> Result<ArchiveFile, Error> {
-        while let Some((piece, bytes)) = self.next_log(seen, &newest) {
+        while let Some((piece, bytes)) = self.next_log(seen, &newest)? {
             let bytes = self.storage.put(&piece, &bytes)?;
             self.inventory.add(piece, bytes);
             self.record_own(piece);
@@ -172,7 +173,7 @@ impl Uploader {
         &self,
         seen: &UploaderInput,
         before: &ArchiveFile,
-    ) -> Option<(ArchiveFile, Vec<u8>)> {
+    ) -> Checked<Option<(ArchiveFile, Vec<u8>)>> {
         let first = before.end.index.next();
         let mut end = before.end;
         let mut records: Vec<ArchivedEntry> = Vec::new();
@@ -189,16 +190,18 @@ impl Uploader {
             end = Moment { revision: record.moment.revision.max(end.revision), ..record.moment };
             records.push(record);
         }
+        let Some(last) = records.last() else { return Ok(None) };
+        let Some(link) = self.backlog.link(end.index) else { return Ok(None) };
         let piece = ArchiveFile {
             series: before.series,
             kind: ArchiveFileKind::Log,
             first,
             end,
-            term: records.last()?.term,
-            link: self.backlog.link(end.index)?,
+            term: last.term,
+            link,
             before: before.link,
             keys: self.storage.keys(),
-            standing: standing::of_log(before, &records, &seen.view),
+            standing: standing::of_log(before, &records, &seen.view)?,
             ..ArchiveFile::default()
         };
         let mut bytes = Vec::with_capacity(file::HEAD_BYTES + length + file::END_BYTES);
@@ -208,6 +211,6 @@ impl Uploader {
             bytes.extend_from_slice(&record.batch);
         }
         bytes.extend(file::encode_end(records.len() as u64, end, piece.term));
-        Some((piece, bytes))
+        Ok(Some((piece, bytes)))
     }
 }

@@ -36,7 +36,7 @@ impl Feed {
         batch.append_command(command);
         let batch = Batch::decode(batch.finish()).expect("own bytes");
         self.index = self.index.next();
-        for outcome in self.store.apply(self.index, Term(3), &batch) {
+        for outcome in self.store.apply(self.index, Term(3), &batch).unwrap() {
             outcome.expect("the request is valid");
         }
     }
@@ -64,7 +64,7 @@ fn put(key: &[u8], value: &[u8], lease: i64) -> PutRequest {
 /// Exports the whole file, and checks the announced sizes.
 fn export(view: View, records: usize) -> Vec<u8> {
     let mut plan = ExportPlan::new(view);
-    while !plan.step(records) {}
+    while !plan.step(records).unwrap() {}
     let mut export = plan.finish();
     let mut file = BytesMut::new();
     let mut remaining = None;
@@ -72,7 +72,7 @@ fn export(view: View, records: usize) -> Vec<u8> {
         assert!((1..=PIECE_BYTES_MAX).contains(&bytes));
         let begin = file.len();
         let after = export.remaining_after_next();
-        export.write_next(&mut file);
+        export.write_next(&mut file).unwrap();
         assert_eq!(file.len() - begin, bytes);
         assert!(remaining.is_none_or(|before| before == after + bytes as u64 || before == 0));
         remaining = Some(after);
@@ -148,7 +148,7 @@ fn exports_have_the_changes_that_etcd_keeps() {
             }
             let view = feed.store.publish();
             let found = database(&view);
-            let expected = view.hash_kv(Revision(0)).expect("a hash").hash;
+            let expected = view.hash_kv(Revision(0)).unwrap().expect("a hash").hash;
             assert_eq!(hash_kv(&found, view.compacted()), expected, "seed {seed}");
             while !feed.store.run_compaction() {}
             let compacted = database(&feed.store.publish());
@@ -172,7 +172,7 @@ fn large_and_small_changes_are_in_order() {
     assert_eq!(changes.len(), 3000);
     assert_eq!(
         hash_kv(&database, view.compacted()),
-        view.hash_kv(Revision(0)).expect("a hash").hash
+        view.hash_kv(Revision(0)).unwrap().expect("a hash").hash
     );
     let values: usize = changes.iter().map(|(key, value)| key.len() + value.len()).sum();
     let waste = database.database_bytes() as f64 / values as f64;
@@ -257,7 +257,7 @@ fn the_position_equals_that_of_the_view() {
 
 /// Restores a snapshot of `store`, with `bump` added to the revision.
 fn restored(store: &mut Store, bump: u64) -> Store {
-    let database = Database::from_bytes(to_bytes(store.publish())).expect("a database");
+    let database = Database::from_bytes(to_bytes(store.publish()).unwrap()).expect("a database");
     let mut restored = restore::read(&database, bump).expect("a store");
     history::restore(&database, &mut restored).expect("a history");
     restored
@@ -271,10 +271,10 @@ fn a_restore_branches_where_the_snapshot_was_taken() {
 
     let first =
         ClusterHistory::new(Origin(7), Timeline(1)).branch(Timeline(2), Index(1), Revision(1));
-    feed.store.restore_history(&first);
+    feed.store.restore_history(&first).unwrap();
     feed.put(b"a", b"2", 0);
     let mut store = restored(&mut feed.store, 1000);
-    store.begin_cluster(&[]);
+    store.begin_cluster(&[]).unwrap();
     let expected = first.branch(Timeline::PENDING, Index(2), Revision(3));
     assert_eq!(store.members().history(), Some(&expected));
     assert_eq!(restored(&mut store, 0).members().history(), Some(&expected), "it has never run");
@@ -330,7 +330,11 @@ fn a_conversion_beside_writes_and_compactions_has_the_keys_of_the_last_database(
         let Ok(store) = conversion.finish(&database(&view)) else { continue };
         finished += 1;
         assert_eq!(store.check(), [], "seed {seed}");
-        assert_eq!(store.view().hash_kv(Revision(0)), view.hash_kv(Revision(0)), "seed {seed}");
+        assert_eq!(
+            store.view().hash_kv(Revision(0)).unwrap(),
+            view.hash_kv(Revision(0)).unwrap(),
+            "seed {seed}"
+        );
         assert_eq!(store.view().live_keys(), view.live_keys(), "seed {seed}");
     }
     assert!(restarts > 10 && finished > 30, "{restarts} restarts, {finished} finished");

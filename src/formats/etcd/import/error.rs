@@ -1,6 +1,7 @@
 //! Why an etcd's data cannot be imported.
 
 use std::path::{Path, PathBuf};
+use urd_store::Damage;
 
 use thiserror::Error;
 
@@ -19,6 +20,9 @@ pub enum Error {
     #[error("{}: {source}", path.display())]
     Database { path: PathBuf, source: etcd::Error },
     /// etcd's write-ahead log cannot be read.
+    /// A file of the store that is being built is damaged.
+    #[error(transparent)]
+    Damaged(#[from] Box<Damage>),
     #[error(transparent)]
     Log(#[from] wal::Error),
     /// There is no log where etcd has it by default.
@@ -55,7 +59,7 @@ pub enum Error {
     LogEnds { last: u64, committed: u64 },
     /// v2's keys are not readable.
     #[error(transparent)]
-    V2(v2::MalformedV2),
+    V2(#[from] v2::MalformedV2),
     /// The raft entry at `index` in etcd's write-ahead log is invalid or missing.
     #[error("entry {index} of the log: {reason}")]
     Entry { index: u64, reason: String },

@@ -106,7 +106,7 @@ impl<'a> Replay<'a> {
         let removed = removed.iter().filter(|id| !members.contains_key(id));
         let removed: Vec<_> = removed.map(|id| MemberId(*id)).collect();
         let members: Vec<_> = members.values().map(record).collect();
-        import.store.continue_cluster(&members, &removed, Index(index), Term(term));
+        import.store.continue_cluster(&members, &removed, Index(index), Term(term))?;
 
         let tail = tail.iter().map(|entry| {
             let batch = import.decode(entry)?.into_batch(entry.index - 1);
@@ -173,8 +173,8 @@ impl<'a> Replay<'a> {
             EntryDecoder { members, now, salt, is_before_3_5, consistent_index, has_v2, learners };
         let mut import = Import { store, decoder, entries: 0 };
         match snapshot {
-            Some(snapshot) => import.v2(&snapshot.data).map_err(Error::V2)?,
-            None if has_v2 => drop(import.store.v2_importer().begin(0, Counts::default())),
+            Some(snapshot) => import.v2(&snapshot.data)?,
+            None if has_v2 => drop(import.store.v2_importer().begin(0, Counts::default())?),
             None => {}
         }
         for member in known_members {
@@ -192,36 +192,39 @@ struct Import<'a> {
 
 impl Import<'_> {
     /// Loads v2's keys, events and members from the JSON of a `.snap` file.
-    fn v2(&mut self, json: &[u8]) -> Result<(), MalformedV2> {
-        let V2Contents { index, events, counts, root } = V2Contents::read(json)?;
+    fn v2(&mut self, json: &[u8]) -> Result<(), Error> {
+        let V2Contents { index, events, counts, root } =
+            V2Contents::read(json).map_err(Error::V2)?;
         if self.decoder.has_v2 {
             let before = index.saturating_sub(events.len() as u64);
-            if !self.store.v2_importer().begin(before, counts) {
-                return Err(MalformedV2::new(format!("its index is {index}")));
+            if !self.store.v2_importer().begin(before, counts)? {
+                return Err(Error::V2(MalformedV2::new(format!("its index is {index}"))));
             }
             for event in events {
                 let (event, refresh) = event.map_or((None, false), |(event, it)| (Some(event), it));
-                self.store.v2_importer().add_event(event, refresh);
+                self.store.v2_importer().add_event(event, refresh)?;
             }
         }
         root.read("/", &mut |node| self.node(node))
     }
 
-    fn node(&mut self, node: Node) -> Result<(), MalformedV2> {
+    fn node(&mut self, node: Node) -> Result<(), Error> {
         match NodeSpace::of(&node.key) {
             Some(NodeSpace::Store(path)) if path.is_root() || !self.decoder.has_v2 => Ok(()),
             Some(NodeSpace::Store(path)) => {
                 let key = path.as_str().to_owned();
-                if self.store.v2_importer().put_node(&Node { key, ..node }) {
+                if self.store.v2_importer().put_node(&Node { key, ..node })? {
                     return Ok(());
                 }
-                Err(MalformedV2::new(format!(
+                Err(Error::V2(MalformedV2::new(format!(
                     "node {path} has impossible indexes, or a path that is too long"
-                )))
+                ))))
             }
-            Some(NodeSpace::Cluster(path)) => {
-                self.decoder.members.read(&path, &node).map_err(MalformedV2::new)
-            }
+            Some(NodeSpace::Cluster(path)) => self
+                .decoder
+                .members
+                .read(&path, &node)
+                .map_err(|what| Error::V2(MalformedV2::new(what))),
             None => Ok(()),
         }
     }
@@ -235,8 +238,8 @@ impl Import<'_> {
     fn apply(&mut self, entry: &Entry) -> Result<(), Error> {
         let effect = self.decode(entry)?;
         match &effect.command {
-            Some(Command::V2(request)) => drop(self.store.v2_importer().apply(request)),
-            Some(Command::V2Expiry(expiry)) => self.store.v2_importer().expire(expiry),
+            Some(Command::V2(request)) => drop(self.store.v2_importer().apply(request)?),
+            Some(Command::V2Expiry(expiry)) => self.store.v2_importer().expire(expiry)?,
             None
             | Some(
                 Command::MemberAdd(_)
@@ -246,7 +249,7 @@ impl Import<'_> {
                 | Command::MemberPublish(_),
             ) => {
                 for _ in 0..effect.v2_changes {
-                    self.store.v2_importer().add_event(None, false);
+                    self.store.v2_importer().add_event(None, false)?;
                 }
             }
             Some(_) => {
@@ -254,7 +257,7 @@ impl Import<'_> {
                 let batch = Batch::decode(effect.into_batch(applied.0)).map_err(|error| {
                     Error::Entry { index: entry.index, reason: error.to_string() }
                 })?;
-                self.store.apply(applied.next(), self.store.term(), &batch);
+                self.store.apply(applied.next(), self.store.term(), &batch)?;
                 self.entries += 1;
             }
         }

@@ -87,7 +87,7 @@ fn each_entry_is_applied_to_the_data_before_it() {
     let view = store.view();
     assert_eq!((view.revision(), view.live_keys()), (Revision(2), 1));
     // Adding the member has used the index before.
-    let node = view.v2_get(&V2Path::new("/a"), false, 0).unwrap().node;
+    let node = view.v2_get(&V2Path::new("/a"), false, 0).unwrap().unwrap().node;
     assert_eq!((node.created_index, view.v2_index()), (2, 2));
 }
 
@@ -162,11 +162,11 @@ fn translated_entries_have_the_same_result_as_committed_ones() {
         assert_eq!(state, HardState { term: 3, vote: 0, commit }, "the last entry has a new term");
         assert!(store.applied().0 <= commit && store.applied().0 + tail.len() as u64 == 15);
         for (at, batch) in tail {
-            store.apply(Index(at.index), Term(at.term), &Batch::decode(batch).unwrap());
+            store.apply(Index(at.index), Term(at.term), &Batch::decode(batch).unwrap()).unwrap();
         }
         let view = store.publish();
         assert_eq!(store.check(), []);
-        let node = view.v2_get(&V2Path::new("/despite-the-alarm"), false, 0).unwrap().node;
+        let node = view.v2_get(&V2Path::new("/despite-the-alarm"), false, 0).unwrap().unwrap().node;
         (view.members().clone(), view.removed_members(), view.revision(), node.created_index)
     });
     let results: Vec<_> = results.collect();
@@ -214,7 +214,8 @@ fn leases_keep_the_remaining_ttl_of_a_checkpoint() {
     ];
     let (store, _) = apply(&log(1, &requests, 6), 0).unwrap();
     let view = store.view();
-    let lease = |id| view.lease(LeaseId(id)).map(|lease| (lease.ttl, lease.seconds_left()));
+    let lease =
+        |id| view.lease(LeaseId(id)).unwrap().map(|lease| (lease.ttl, lease.seconds_left()));
     // etcd grants 2 s at least.
     assert_eq!([lease(7), lease(8)], [Some((2, 2)), Some((60, 5))]);
     assert_eq!(view.compacted(), Revision(2));

@@ -29,14 +29,16 @@ pub struct Stored<'a> {
 impl Stored<'_> {
     /// Calls `show` for this v2 node and its descendants, children first, with their full paths as keys. Skips the root `/`.
     /// Fails if this node's stored path is not `path`, or at the first error of `show`.
-    pub fn read(
+    pub fn read<E: From<MalformedV2>>(
         self,
         path: &str,
-        show: &mut dyn FnMut(Node) -> Result<(), MalformedV2>,
-    ) -> Result<(), MalformedV2> {
+        show: &mut dyn FnMut(Node) -> Result<(), E>,
+    ) -> Result<(), E> {
         if self.path != path {
             let found = self.path;
-            return Err(MalformedV2::new(format!("node {found:?} is in the place of {path:?}")));
+            return Err(
+                MalformedV2::new(format!("node {found:?} is in the place of {path:?}")).into()
+            );
         }
         let value = if self.children.is_none() { Some(self.value.into_owned()) } else { None };
         for (name, child) in self.children.into_iter().flatten() {

@@ -27,18 +27,18 @@ const EXPIRATION: i64 = 2_000_000_000_500_000_000;
 fn load(json: &[u8]) -> (Store, Vec<Node>) {
     let mut store = Store::new();
     let V2Contents { index, events, counts, root } = V2Contents::read(json).unwrap();
-    assert!(store.v2_importer().begin(index - events.len() as u64, counts));
+    assert!(store.v2_importer().begin(index - events.len() as u64, counts).unwrap());
     for event in events {
         let (event, refresh) = event.map_or((None, false), |(event, it)| (Some(event), it));
-        store.v2_importer().add_event(event, refresh);
+        store.v2_importer().add_event(event, refresh).unwrap();
     }
     let mut cluster = Vec::new();
-    root.read("/", &mut |node| {
+    root.read::<super::MalformedV2>("/", &mut |node| {
         match NodeSpace::of(&node.key) {
             Some(NodeSpace::Store(path)) if path.is_root() => {}
             Some(NodeSpace::Store(path)) => {
                 assert!(
-                    store.v2_importer().put_node(&Node { key: path.to_string(), ..node }),
+                    store.v2_importer().put_node(&Node { key: path.to_string(), ..node }).unwrap(),
                     "{path}"
                 );
             }
@@ -59,18 +59,20 @@ fn a_store_of_etcd_is_loaded() {
     assert_eq!((view.v2_index(), view.v2_first_event(), view.v2_auth_enabled()), (9, 7, true));
     let counts = view.v2_statistics();
     assert_eq!((counts.sets.success, counts.deletes.fail, counts.expired), (5, 2, 4));
-    let hidden = view.v2_get(&V2Path::new("/a/_b"), false, EXPIRATION - 1).unwrap().node;
+    let hidden = view.v2_get(&V2Path::new("/a/_b"), false, EXPIRATION - 1).unwrap().unwrap().node;
     assert_eq!(hidden.value.as_deref(), Some("<\u{2028}é\n".as_bytes()));
     assert_eq!((hidden.created_index, hidden.modified_index, hidden.ttl), (6, 8, 1));
-    assert_eq!(view.v2_first_expiration(), Some(EXPIRATION));
-    assert!(view.v2_get(&V2Path::new("/c"), false, 0).unwrap().node.dir);
+    assert_eq!(view.v2_first_expiration().unwrap(), Some(EXPIRATION));
+    assert!(view.v2_get(&V2Path::new("/c"), false, 0).unwrap().unwrap().node.dir);
     let keys: Vec<&str> = cluster.iter().map(|node| node.key.as_str()).collect();
     assert_eq!(keys, ["/0/version", "/0"]);
     let mut events = Vec::new();
-    let next = view.v2_for_each_event(7, 10, |seen| {
-        events.push((seen.index(), seen.is_refresh(), seen.event().action));
-        true
-    });
+    let next = view
+        .v2_for_each_event(7, 10, |seen| {
+            events.push((seen.index(), seen.is_refresh(), seen.event().action));
+            true
+        })
+        .unwrap();
     let expected = [
         (7, true, EventAction::Set),
         (8, true, EventAction::Update),
@@ -83,9 +85,9 @@ fn a_store_of_etcd_is_loaded() {
 fn a_written_store_is_read_back() {
     let (store, mut cluster) = load(STORE.as_bytes());
     cluster.retain(|node| node.key != CLUSTER);
-    let json = write::store(&store.view(), &cluster, true);
+    let json = write::store(&store.view(), &cluster, true).unwrap();
     let (again, _) = load(&json);
-    assert_eq!(store.view().v2_hash(), again.view().v2_hash());
+    assert_eq!(store.view().v2_hash().unwrap(), again.view().v2_hash().unwrap());
     let text = str::from_utf8(&json).unwrap();
     assert!(
         text.contains(
@@ -95,7 +97,7 @@ fn a_written_store_is_read_back() {
     // Go accepts fields in any order. The names in a directory are sorted as in the tree.
     assert!(text.starts_with(r#"{"Root":{"Path":"/","CreatedIndex":0,"ModifiedIndex":0,"ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{"0":{"Path":"/0","#));
 
-    let empty = write::store(&Store::new().view(), &[], true);
+    let empty = write::store(&Store::new().view(), &[], true).unwrap();
     let value: serde_json::Value = serde_json::from_slice(&empty).unwrap();
     let history = &value["WatcherHub"]["EventHistory"];
     assert_eq!((&history["StartIndex"], &history["LastIndex"]), (&4.into(), &3.into()));
@@ -122,20 +124,21 @@ fn invalid_stores_are_refused() {
         let json = STORE.replace(from, to);
         assert_ne!(json, STORE);
         let contents = V2Contents::read(json.as_bytes());
-        let read = contents.and_then(|contents| contents.root.read("/", &mut |_| Ok(())));
+        let read = contents
+            .and_then(|contents| contents.root.read::<super::MalformedV2>("/", &mut |_| Ok(())));
         assert!(read.is_err(), "{to}");
     }
     let mut store = Store::new();
     let node =
         |key: &str, modified_index| Node { key: key.into(), modified_index, ..Node::default() };
     for (key, index) in [("/", 1), ("", 1), ("a", 1), ("/a/", 1), ("/a", 4), ("2/", 1)] {
-        assert!(!store.v2_importer().put_node(&node(key, index)), "{key}");
+        assert!(!store.v2_importer().put_node(&node(key, index)).unwrap(), "{key}");
     }
     assert!(
-        store.v2_importer().put_node(&node("/a", 3))
-            && !store.v2_importer().put_node(&node("/a", 3))
+        store.v2_importer().put_node(&node("/a", 3)).unwrap()
+            && !store.v2_importer().put_node(&node("/a", 3)).unwrap()
     );
-    assert!(!Store::new().v2_importer().begin(u64::MAX, Counts::default()));
+    assert!(!Store::new().v2_importer().begin(u64::MAX, Counts::default()).unwrap());
 }
 
 #[test]

@@ -4,8 +4,8 @@ use std::io::Write as _;
 
 use urd_base::limits::V2_HISTORY_EVENTS_DEFAULT as CAPACITY;
 use urd_base::rfc3339::Rfc3339Time;
-use urd_store::View;
 use urd_store::v2::{Counts, Ends, Node};
+use urd_store::{Checked, View};
 
 use super::events::Stored;
 use super::fields::{AUTH, CLIENTS, CLUSTER, NEVER, etcd_path};
@@ -13,7 +13,7 @@ use super::fields::{AUTH, CLIENTS, CLUSTER, NEVER, etcd_path};
 /// Encodes `view` as the JSON of etcd's v2 store. `cluster` has the v2 nodes for members and cluster version, with full paths
 /// below [`CLUSTER`], parents first. Clients' keys, users and roles are included only if `has_keys`. Invalid UTF-8 in values is
 /// replaced, as in etcd's own files.
-pub fn store(view: &View, cluster: &[Node], has_keys: bool) -> Vec<u8> {
+pub fn store(view: &View, cluster: &[Node], has_keys: bool) -> Checked<Vec<u8>> {
     let mut nodes = Nodes { json: br#"{"Root":"#.to_vec(), open: Vec::new() };
     let directory = |key: &str| Node { key: key.to_owned(), dir: true, ..Node::default() };
     nodes.one(&directory("/"));
@@ -33,17 +33,17 @@ pub fn store(view: &View, cluster: &[Node], has_keys: bool) -> Vec<u8> {
             nodes.add(&directory(AUTH));
         }
         nodes.add(&node);
-    });
+    })?;
     let mut json = nodes.finish();
     json.extend_from_slice(br#","WatcherHub":{"EventHistory":"#);
-    events(view, &mut json);
+    events(view, &mut json)?;
     let index = view.v2_index();
     let stats = stats(&view.v2_statistics());
     write(
         &mut json,
         format_args!(r#"}},"CurrentIndex":{index},"Stats":{stats},"CurrentVersion":2}}"#),
     );
-    json
+    Ok(json)
 }
 
 fn write(json: &mut Vec<u8>, arguments: std::fmt::Arguments<'_>) {
@@ -107,7 +107,7 @@ impl Nodes {
 
 /// Appends the newest v2 events to `json`, as etcd's fixed-size event history. An empty history starts at the next v2 index, so
 /// etcd answers a watch from an earlier index with the error that its events are cleared.
-fn events(view: &View, json: &mut Vec<u8>) {
+fn events(view: &View, json: &mut Vec<u8>) -> Checked<()> {
     let index = view.v2_index();
     let from = (index + 1).saturating_sub(CAPACITY).max(view.v2_first_event());
     let mut first = index + 1;
@@ -120,7 +120,7 @@ fn events(view: &View, json: &mut Vec<u8>) {
         json.push(b',');
         size += 1;
         true
-    });
+    })?;
     assert!(shown.is_ok(), "invariant: the events from the first one on are kept");
     for _ in size..CAPACITY {
         json.extend_from_slice(b"null,");
@@ -133,6 +133,7 @@ fn events(view: &View, json: &mut Vec<u8>) {
             r#"],"Size":{size},"Front":0,"Back":{back},"Capacity":{CAPACITY}}},"StartIndex":{first},"LastIndex":{index}}}"#
         ),
     );
+    Ok(())
 }
 
 fn stats(counts: &Counts) -> serde_json::Value {

@@ -172,7 +172,7 @@ impl ApplyQueue {
             return Ok(Poll::Pending);
         };
         let mut left = given;
-        let outcomes = state.apply(entry, &mut prepared, &mut left);
+        let outcomes = state.apply(entry, &mut prepared, &mut left)?;
         self.spend(if outcomes.is_pending() { given } else { given - left });
         self.has_changed_members |= !std::ptr::eq(members, state.store().members());
         if outcomes.is_pending() {

@@ -8,7 +8,7 @@ use urd_base::ids::{Index, Term};
 use urd_engine::{EngineError, JobResult, JobStatistics};
 use urd_store::command::Batch;
 use urd_store::members::Member;
-use urd_store::{CommandOutcome, LookUp, Store, View};
+use urd_store::{Checked, CommandOutcome, LookUp, Store, View};
 
 use super::super::replay::{self, ApplyObserver};
 
@@ -39,9 +39,10 @@ impl AppliedState {
     }
 
     /// Makes `own` the only member in the store's table of members.
-    pub(super) fn force_new_cluster(&mut self, own: &Member, random: u64) {
+    pub(super) fn force_new_cluster(&mut self, own: &Member, random: u64) -> Checked<()> {
         self.has_changed = true;
-        self.store.force_new_cluster(own, random);
+        self.store.force_new_cluster(own, random)?;
+        Ok(())
     }
 
     /// Applies `entry`, decoded in `prepared`, to the store. `Pending` if the budget `work` runs out before the entry ends.
@@ -50,17 +51,17 @@ impl AppliedState {
         entry: &Entry,
         prepared: &mut PreparedEntry,
         work: &mut usize,
-    ) -> Poll<Vec<CommandOutcome>> {
+    ) -> Poll<Checked<Vec<CommandOutcome>>> {
         let PreparedEntry { batch, look_ups } = prepared;
         if !look_ups.is_empty() {
             self.store.offer(std::mem::take(look_ups));
         }
         let index = Index(entry.index);
         let term = Term(entry.term);
-        let outcomes = ready!(self.store.apply_slice(index, term, batch, work));
+        let outcomes = ready!(self.store.apply_slice(index, term, batch, work))?;
         self.has_changed = true;
         replay::observe(&self.store, entry, &mut self.observer);
-        Poll::Ready(outcomes)
+        Poll::Ready(Ok(outcomes))
     }
 
     /// Replaces the store by an installed snapshot.

@@ -145,7 +145,7 @@ impl Group {
         let is_first = first.iter().any(|member| member.id == id);
         let mut store = Store::open(opened).expect("a store");
         if is_new && is_first {
-            store.bootstrap(&first);
+            store.bootstrap(&first).unwrap();
         }
         let options = DriverOptions {
             member: MemberId(id),
@@ -524,7 +524,7 @@ impl Group {
         let running = self.members_running();
         let mut states = running.iter().map(|id| {
             let view = self.driver(*id).publish();
-            (view.applied(), view.revision(), view.hash_kv(Revision(0)).expect("a hash"))
+            (view.applied(), view.revision(), view.hash_kv(Revision(0)).unwrap().expect("a hash"))
         });
         let first = states.next().expect("a running member");
         for (other, id) in states.zip(&running[1..]) {
@@ -540,20 +540,21 @@ impl Group {
         for id in self.members_running() {
             let view = self.driver(id).publish();
             for_each_change(&view, Revision(2)..view.revision().next(), usize::MAX, |change| {
-                let kv = event(&view, change, false).kv.expect("each event has a key");
+                let kv = event(&view, change, false).unwrap().kv.expect("each event has a key");
                 let is_put =
                     |(key, value): &&(String, String)| kv.key == *key && kv.value == *value;
                 let found = refused.iter().find(is_put);
                 assert_eq!(found, None, "member {id} has a put that was refused");
-                0
-            });
+                Ok(0)
+            })
+            .unwrap();
             for (key, value, revision) in &acknowledged {
                 let request = RangeRequest {
                     key: Bytes::copy_from_slice(key.as_bytes()),
                     revision: *revision,
                     ..RangeRequest::default()
                 };
-                let found = view.range(&request).expect("not compacted").kvs;
+                let found = view.range(&request).unwrap().expect("not compacted").kvs;
                 let found: Vec<_> =
                     found.iter().map(|kv| (&kv.value[..], kv.mod_revision)).collect();
                 assert_eq!(

@@ -32,7 +32,7 @@ fn first() -> Member {
 /// The first store of a new cluster.
 fn first_store() -> Store {
     let mut store = Store::new();
-    store.bootstrap(&[first()]);
+    store.bootstrap(&[first()]).unwrap();
     store
 }
 
@@ -104,7 +104,7 @@ fn keys(driver: &mut TestDriver) -> u32 {
         range_end: Bytes::from_static(b"\0"),
         ..RangeRequest::default()
     };
-    let found = driver.publish().range(&all).unwrap().kvs;
+    let found = driver.publish().range(&all).unwrap().unwrap().kvs;
     for (expected, kv) in found.iter().enumerate() {
         assert_eq!(kv.key, format!("key {expected:04}"));
         assert_eq!(kv.value, kv.key);
@@ -275,7 +275,7 @@ fn open_both(disk: &MemoryDisk, start: u64) -> Option<Result<TestDriver, Fatal>>
     let (log, recovered) = unless_crashed(disk, Log::open(disk.clone(), options))?.unwrap();
     let mut store = Store::open(opened).unwrap();
     if store.statistics().checkpoint == 0 {
-        store.bootstrap(&[first()]);
+        store.bootstrap(&[first()]).unwrap();
     }
     let driver = Driver::open(&options_of(start), log, &recovered, store).map(|mut driver| {
         driver.campaign_if_alone().unwrap();
@@ -461,7 +461,7 @@ fn an_offline_replay_gives_the_same_store_as_a_restart() {
         driver.propose(put(proposal), proposal).unwrap();
         settle(&mut driver);
     }
-    let hash = driver.publish().hash_kv(Revision(0)).unwrap();
+    let hash = driver.publish().hash_kv(Revision(0)).unwrap().unwrap();
     drop(driver);
     let offline = block_on(Offline::open(disk)).unwrap();
     let entries = offline.entries();
@@ -470,7 +470,7 @@ fn an_offline_replay_gives_the_same_store_as_a_restart() {
     let hard_state = replay::hard_state(&entries, offline.hard_state(), &store).unwrap();
     assert!((1..entries.last()).contains(&hard_state.commit), "{hard_state:?}");
     replay::replay_all(&entries, Index(hard_state.commit), MemberId(1), &mut store).unwrap();
-    assert_eq!(store.view().hash_kv(Revision(0)).unwrap(), hash);
+    assert_eq!(store.view().hash_kv(Revision(0)).unwrap().unwrap(), hash);
     assert_eq!(store.applied().0, entries.last());
     // The log's member is not the sole voter: another leader may have replaced the uncommitted entries.
     let mut store = first_store();

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use thiserror::Error;
-use urd_store::{StoreFault, storage};
+use urd_store::{Damage, StoreFault, storage};
 
 use crate::data_dir::{DataDirError, listed};
 
@@ -24,4 +24,10 @@ pub enum Error {
     Store(#[from] StoreFault),
     #[error("{}: write the log: {reason}", directory.display())]
     Log { directory: PathBuf, reason: String },
+}
+
+impl From<Box<Damage>> for Error {
+    fn from(damage: Box<Damage>) -> Self {
+        Self::Checkpoint(damage.into())
+    }
 }

@@ -78,10 +78,10 @@ fn the_check_finds_faults_among_users() {
     assert_eq!(faults(&|_| {}), 0);
     let role = [&[0x0a], &b"reader"[..]].concat();
     let root = [&[0x09], &b"root"[..]].concat();
-    assert_eq!(faults(&|engine| _ = engine.remove(&role)), 1);
-    assert_eq!(faults(&|engine| _ = engine.remove(&root)), 1);
-    assert_eq!(faults(&|engine| engine.insert(&role, b"\x0a\x01a")), usize::MAX);
-    assert_eq!(faults(&|engine| engine.insert(&[0x08], b"")), usize::MAX);
+    assert_eq!(faults(&|engine| _ = engine.remove(&role).unwrap()), 1);
+    assert_eq!(faults(&|engine| _ = engine.remove(&root).unwrap()), 1);
+    assert_eq!(faults(&|engine| engine.insert(&role, b"\x0a\x01a").unwrap()), usize::MAX);
+    assert_eq!(faults(&|engine| engine.insert(&[0x08], b"").unwrap()), usize::MAX);
 }
 
 /// The records are etcd's own messages, so that other tools can read them.
@@ -90,7 +90,7 @@ fn records_are_etcds_messages() {
     let mut feed = guarded();
     let view = feed.view();
     let get = |table: u8, name: &[u8]| {
-        view.snapshot().get(&[&[table], name].concat()).map(|value| value.to_vec())
+        view.snapshot().get(&[&[table], name].concat()).unwrap().map(|value| value.to_vec())
     };
     let ann = b"\x0a\x03ann\x12\x04hash\x1a\x06reader\x1a\x06writer\x22\x00".to_vec();
     assert_eq!(get(0x09, b"ann"), Some(ann));

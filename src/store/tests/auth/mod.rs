@@ -119,7 +119,7 @@ impl Feed {
         self.index = self.index.next();
         let batch = Batch::decode(batch.finish()).expect("own bytes");
         let [outcome] =
-            <[CommandOutcome; 1]>::try_from(self.store.apply(self.index, Term(1), &batch))
+            <[CommandOutcome; 1]>::try_from(self.store.apply(self.index, Term(1), &batch).unwrap())
                 .expect("one outcome");
         outcome
     }

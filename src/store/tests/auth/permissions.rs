@@ -106,8 +106,8 @@ fn a_lease_needs_the_permissions_of_its_keys() {
     let root = caller(&feed, "root");
     let check = |caller: Option<&Caller>, id| {
         let id = LeaseId(id);
-        let keys = view.permit_lease_keys(caller, id).err();
-        (keys, view.permit_lease_renewal(caller, id).err())
+        let keys = view.permit_lease_keys(caller, id).unwrap().err();
+        (keys, view.permit_lease_renewal(caller, id).unwrap().err())
     };
     assert_eq!(check(Some(&ann), 1), (None, None));
     assert_eq!(check(Some(&ann), 2), (None, DENIED));
@@ -166,8 +166,10 @@ fn requests_of_one_entry_have_their_own_callers() {
     batch.append_command(&Command::Put(put("d", "1")));
     batch.append_caller(&caller(&feed, "eve"));
     batch.append_command(&Command::Put(put("d", "1")));
-    let outcomes =
-        feed.store.apply(feed.index.next(), Term(1), &Batch::decode(batch.finish()).unwrap());
+    let outcomes = feed
+        .store
+        .apply(feed.index.next(), Term(1), &Batch::decode(batch.finish()).unwrap())
+        .unwrap();
     let refusals: Vec<_> = outcomes.into_iter().map(Result::err).collect();
     assert_eq!(refusals, [None, Some(Rejected::UserNameEmpty), DENIED]);
 }
@@ -198,7 +200,7 @@ fn a_members_own_requests_need_no_permission() {
     ] {
         assert!(feed.apply(&command).is_ok(), "{command:?}");
     }
-    assert!(feed.store.publish().lease(LeaseId(1)).is_none());
+    assert!(feed.store.publish().lease(LeaseId(1)).unwrap().is_none());
     let publish = Command::MemberPublish(Member::default());
     assert_eq!(feed.apply(&publish), Err(Rejected::MemberNotFound));
     feed.finish();
@@ -271,8 +273,8 @@ fn reads_are_checked_against_their_own_view() {
     assert_eq!(check(&view, &ann, "a", ""), None);
     assert_eq!(check(&view, &caller(&feed, "ann"), "a", ""), Some(Rejected::AuthOldRevision));
     let read = txn_of(vec![Op::RequestRange(range("a", ""))]);
-    assert_eq!(view.permit_txn(Some(&ann), &read), Ok(()));
-    assert_eq!(newer.permit_txn(Some(&ann), &read), Err(Rejected::AuthOldRevision));
+    assert_eq!(view.permit_txn(Some(&ann), &read).unwrap(), Ok(()));
+    assert_eq!(newer.permit_txn(Some(&ann), &read).unwrap(), Err(Rejected::AuthOldRevision));
 
     feed.manage(&[disable()]);
     assert_eq!(feed.view().auth().check_range(None, b"a", b"\0"), Ok(()));

@@ -20,22 +20,22 @@ fn clients_do_not_see_them() {
         let everything = Interest { hidden, ..all_below("/") };
         assert_eq!(first_event(&view, &everything, since), Ok(None));
     }
-    let listed = view.v2_get(&V2Path::root(), true, START).unwrap().node;
+    let listed = view.v2_get(&V2Path::root(), true, START).unwrap().unwrap().node;
     assert_eq!(listed.nodes.len(), 1, "{listed:?}");
     for path in ["2/users/b", "/2/users/b", "/users/b", "/../2/users/b"] {
-        let found = view.v2_get(&V2Path::new(path), false, START);
+        let found = view.v2_get(&V2Path::new(path), false, START).unwrap();
         assert_eq!(found.unwrap_err().code, ErrorCode::KeyNotFound, "{path}");
     }
-    let value = |path| view.v2_get(&path, false, START).unwrap().node.value.unwrap();
+    let value = |path| view.v2_get(&path, false, START).unwrap().unwrap().node.value.unwrap();
     assert_eq!(value(V2Path::new("/users/a")), "client's");
     assert_eq!(value(V2Path::auth("/users/a")), "auth's");
-    let users = view.v2_get(&V2Path::auth("/users"), false, START).unwrap().node.nodes;
+    let users = view.v2_get(&V2Path::auth("/users"), false, START).unwrap().unwrap().node.nodes;
     assert_eq!(users.iter().map(|node| &node.key).collect::<Vec<_>>(), ["2/users/a", "2/users/b"]);
 
     let root = feed.apply(auth(delete("/"))).unwrap_err();
     assert_eq!(root.code, ErrorCode::RootReadOnly);
     feed.apply(delete("/users")).unwrap();
-    assert!(feed.view().v2_get(&V2Path::auth("/users/a"), false, START).is_ok());
+    assert!(feed.view().v2_get(&V2Path::auth("/users/a"), false, START).unwrap().is_ok());
     feed.apply(auth(delete("/users"))).unwrap();
     feed.finish();
 }

@@ -59,7 +59,7 @@ impl Bench {
         let expiring = V2Request { expiration, ..request(Action::Set, "/c") };
         feed.apply(expiring).expect("the request is valid");
         let view = feed.view();
-        let records = view.snapshot().cursor_at(&[]);
+        let records = crate::tests::records(view.snapshot().cursor_at(&[]));
         let records = records.map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
         Self { records, view }
     }
@@ -67,7 +67,7 @@ impl Bench {
     fn faults(&self, change: impl FnOnce(&mut Engine)) -> usize {
         let mut engine = Engine::new();
         for (key, value) in &self.records {
-            engine.insert(key, value);
+            engine.insert(key, value).unwrap();
         }
         change(&mut engine);
         check(&View::new(ViewParts {
@@ -95,9 +95,10 @@ fn the_check_finds_each_fault() {
         bytes
     };
     let file = |index| Record { dir: false, ..Record::on_the_way(index) };
-    let put =
-        |key: Vec<u8>, value: Vec<u8>| bench.faults(move |engine| engine.insert(&key, &value));
-    let remove = |key: Vec<u8>| bench.faults(move |engine| assert!(engine.remove(&key)));
+    let put = |key: Vec<u8>, value: Vec<u8>| {
+        bench.faults(move |engine| engine.insert(&key, &value).unwrap())
+    };
+    let remove = |key: Vec<u8>| bench.faults(move |engine| assert!(engine.remove(&key).unwrap()));
     assert_eq!(remove(keys::node("/a")), 1, "no directory");
     assert_eq!(put(keys::node("/a"), written(file(4))), 1, "a file is no directory");
     assert_eq!(put(keys::node("/x"), written(file(9))), 1, "beyond the index");

@@ -144,15 +144,17 @@ fn a_search_has_an_end() {
     let mut feed = Feed::new();
     (0..10).for_each(|_| drop(feed.apply(set("/a", "1"))));
     let view = feed.view();
-    assert_eq!(view.v2_event_since(&exactly("/b"), 4, 6), Ok(EventSearch::More(10)));
-    assert_eq!(view.v2_event_since(&exactly("/b"), 10, 6), Ok(EventSearch::NotYet));
+    assert_eq!(view.v2_event_since(&exactly("/b"), 4, 6).unwrap(), Ok(EventSearch::More(10)));
+    assert_eq!(view.v2_event_since(&exactly("/b"), 10, 6).unwrap(), Ok(EventSearch::NotYet));
     let mut seen = Vec::new();
-    let next = view.v2_for_each_event(6, 3, |event| {
-        seen.push(event.index());
-        true
-    });
+    let next = view
+        .v2_for_each_event(6, 3, |event| {
+            seen.push(event.index());
+            true
+        })
+        .unwrap();
     assert_eq!((next, seen), (Ok(9), vec![6, 7, 8]));
-    let next = view.v2_for_each_event(6, 9, |event| event.index() < 7);
+    let next = view.v2_for_each_event(6, 9, |event| event.index() < 7).unwrap();
     assert_eq!(next, Ok(8));
     feed.finish();
 }
@@ -169,14 +171,15 @@ fn the_number_of_expired_nodes_is_limited() {
     }
     (0..5).for_each(|nth| drop(feed.apply(set(&format!("/dir/{nth}"), "1"))));
     feed.now += 5 * SECOND;
-    assert_eq!(feed.view().v2_first_expiration(), at(1));
+    assert_eq!(feed.view().v2_first_expiration().unwrap(), at(1));
     assert_eq!(feed.expire(2), 1, "the directory alone has more");
-    assert_eq!(feed.view().v2_first_expiration(), at(2));
+    assert_eq!(feed.view().v2_first_expiration().unwrap(), at(2));
     assert_eq!(feed.expire(0), 0);
     assert_eq!(feed.expire(9), 2);
     let view = feed.view();
     assert_eq!(view.v2_statistics().expired, 3);
-    let left = view.v2_get(&V2Path::root(), true, feed.now).expect("it is there").node.nodes;
+    let left =
+        view.v2_get(&V2Path::root(), true, feed.now).unwrap().expect("it is there").node.nodes;
     assert_eq!(left.iter().map(|node| node.key.as_str()).collect::<Vec<_>>(), ["/late"]);
     assert_eq!(left[0].ttl, 4);
     feed.finish();
@@ -211,9 +214,9 @@ fn a_new_cluster_has_the_index_of_etcds() {
         |id| Member { id, peer_ur_ls: vec![format!("http://m:{id}")], ..Member::default() };
     for (members, index) in [(1, 3), (3, 7), (5, 11)] {
         let mut store = Store::new();
-        store.bootstrap(&(1..=members).map(member).collect::<Vec<_>>());
+        store.bootstrap(&(1..=members).map(member).collect::<Vec<_>>()).unwrap();
         assert_eq!(store.publish().v2_index(), index);
-        store.apply(store.applied().next(), Term(1), &Batch::default());
+        store.apply(store.applied().next(), Term(1), &Batch::default()).unwrap();
         assert_eq!(store.publish().v2_index(), index);
         assert_eq!(store.check(), []);
     }

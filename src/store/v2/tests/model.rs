@@ -99,9 +99,9 @@ fn content_bytes(node: &Node) -> usize {
 
 /// Reads in slices, as a shard does.
 fn listed(view: &View, path: &V2Path, recursive: bool, now: i64, slice: usize) -> Outcome {
-    let mut listing = V2Listing::new(view.clone(), path, recursive, now)?;
+    let mut listing = V2Listing::new(view.clone(), path, recursive, now).unwrap()?;
     loop {
-        if let Some(event) = listing.step(slice) {
+        if let Some(event) = listing.step(slice).unwrap() {
             assert!(listing.bytes() >= content_bytes(&event.node), "{}", event.node.key);
             return Ok(event);
         }
@@ -131,7 +131,7 @@ fn run(seed: u64) {
         let wanted = V2Path::new(path(&mut rng));
         let recursive = rng.bool();
         let expected = oracle.get(wanted.as_str(), recursive, feed.now);
-        assert_eq!(view.v2_get(&wanted, recursive, feed.now), expected, "{at}: {wanted}");
+        assert_eq!(view.v2_get(&wanted, recursive, feed.now).unwrap(), expected, "{at}: {wanted}");
         let slice = rng.usize(1..4);
         assert_eq!(listed(&view, &wanted, recursive, feed.now, slice), expected, "{at}: {wanted}");
         let interest = Interest { path: wanted, recursive, hidden: rng.bool() };
@@ -182,7 +182,7 @@ fn outcomes(seed: u64, publish: impl Fn(usize) -> bool) -> (Vec<String>, u32, u3
     let mut store = Store::new();
     let mut outcomes = Vec::new();
     for (nth, entry) in entries(seed).iter().enumerate() {
-        let applied = store.apply(store.applied().next(), Term(1), entry);
+        let applied = store.apply(store.applied().next(), Term(1), entry).unwrap();
         outcomes.extend(applied.iter().map(|outcome| format!("{outcome:?}")));
         if publish(nth) {
             store.publish();
@@ -191,8 +191,8 @@ fn outcomes(seed: u64, publish: impl Fn(usize) -> bool) -> (Vec<String>, u32, u3
     let view = store.publish();
     assert_eq!(store.check(), []);
     assert_eq!(view.revision(), Revision(1), "v3 knows nothing of it");
-    let all = StoreHash::new(view.clone()).step(usize::MAX).expect("there is no bound");
-    (outcomes, all, view.hash_kv(Revision(0)).expect("the newest").hash)
+    let all = StoreHash::new(view.clone()).step(usize::MAX).unwrap().expect("there is no bound");
+    (outcomes, all, view.hash_kv(Revision(0)).unwrap().expect("the newest").hash)
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn the_same_entries_give_the_same_data() {
         let each = outcomes(seed, |_| true);
         assert_eq!(outcomes(seed, |nth| nth % 7 == 0), each);
         assert_eq!(outcomes(seed, |_| false), each);
-        let empty = Store::new().publish().hash_kv(Revision(0)).expect("the newest").hash;
+        let empty = Store::new().publish().hash_kv(Revision(0)).unwrap().expect("the newest").hash;
         assert_eq!(each.2, empty, "v3's hash covers v3's keys alone");
     }
 }
@@ -215,7 +215,10 @@ fn a_reopened_store_continues_like_the_original() {
     let (before, after) = entries.split_at(entries.len() / 2);
     let apply = |store: &mut Store, entries: &[Batch]| -> Vec<String> {
         let index = |store: &Store| store.applied().next();
-        entries.iter().map(|it| format!("{:?}", store.apply(index(store), Term(1), it))).collect()
+        entries
+            .iter()
+            .map(|it| format!("{:?}", store.apply(index(store), Term(1), it).unwrap()))
+            .collect()
     };
     apply(&mut store, before);
     block_on(store.write_checkpoint(&disk)).expect("a disk without faults");
@@ -225,9 +228,9 @@ fn a_reopened_store_continues_like_the_original() {
     let view = store.view();
     let copied = copy.view();
     assert_eq!(copied.v2(), view.v2());
-    assert_eq!(copied.v2_hash(), view.v2_hash());
+    assert_eq!(copied.v2_hash().unwrap(), view.v2_hash().unwrap());
     assert_eq!(apply(&mut copy, after), apply(&mut store, after));
-    assert_eq!(copy.publish().v2_hash(), store.publish().v2_hash());
-    assert_ne!(store.view().v2_hash(), view.v2_hash());
+    assert_eq!(copy.publish().v2_hash().unwrap(), store.publish().v2_hash().unwrap());
+    assert_ne!(store.view().v2_hash().unwrap(), view.v2_hash().unwrap());
     assert_eq!((store.check(), copy.check()), (vec![], vec![]));
 }

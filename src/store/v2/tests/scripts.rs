@@ -48,7 +48,7 @@ fn answer(feed: &mut Feed, command: &str) -> String {
         "get" => {
             let now = feed.now;
             let view = feed.view();
-            return match view.v2_get(&V2Path::new(path), has("recursive"), now) {
+            return match view.v2_get(&V2Path::new(path), has("recursive"), now).unwrap() {
                 Ok(event) => show_tree(&event.node, 0),
                 Err(error) => show_error(&error),
             };

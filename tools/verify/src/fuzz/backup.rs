@@ -54,7 +54,12 @@ fn run(set: &BackupSample, edits: &Edits<'_>) -> FuzzOutcome {
             }
             if is_whole {
                 assert!(faults.is_empty(), "the restored store is inconsistent: {faults:?}");
-                let found = store.view().hash_kv(Revision(0)).expect("the newest revision").hash;
+                let found = store
+                    .view()
+                    .hash_kv(Revision(0))
+                    .expect("the files are sound")
+                    .expect("the newest revision")
+                    .hash;
                 assert_eq!(found, set.hash, "the restored store has other contents");
             }
         }
@@ -84,15 +89,18 @@ fn restored(bytes: Vec<u8>, outcome: &mut FuzzOutcome) -> Result<Store, urd_form
 fn write(entries: usize) -> BackupSample {
     let mut store = Store::new();
     samples::fill(&mut store, entries);
-    store.restore_history(&ClusterHistory::new(Origin(1), Timeline(2)));
+    store
+        .restore_history(&ClusterHistory::new(Origin(1), Timeline(2)))
+        .expect("the files are sound");
     let view = store.publish();
-    let hash = view.hash_kv(Revision(0)).expect("the newest revision").hash;
+    let hash =
+        view.hash_kv(Revision(0)).expect("the files are sound").expect("the newest revision").hash;
     let mut plan = ExportPlan::new(view);
-    while !plan.step(usize::MAX / 2) {}
+    while !plan.step(usize::MAX / 2).expect("the files are sound") {}
     let mut export = plan.finish();
     let mut bytes = BytesMut::new();
     while export.next_bytes().is_some() {
-        export.write_next(&mut bytes);
+        export.write_next(&mut bytes).expect("the files are sound");
     }
     BackupSample { file: EditedFile { name: "backup.db".to_owned(), bytes: bytes.to_vec() }, hash }
 }

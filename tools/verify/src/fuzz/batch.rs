@@ -97,7 +97,8 @@ fn store() -> Store {
 }
 
 fn apply(store: &mut Store, batch: &Batch) -> Vec<urd_store::CommandOutcome> {
-    let outcomes = store.apply(store.applied().next(), store.term(), batch);
+    let outcomes =
+        store.apply(store.applied().next(), store.term(), batch).expect("the files are sound");
     store.publish();
     while !store.run_compaction() {}
     store.publish();

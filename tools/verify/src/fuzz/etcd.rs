@@ -33,7 +33,7 @@ pub fn target() -> FileTarget<Vec<EditedFile>> {
         EtcdLog::read(vec![(file_name(0, 0), first.clone().into())]).expect("the log is valid");
     import(&log, None, &mut store).expect("the entries are valid");
     let position = Position { index: log.state.commit, term: 1 };
-    let data = v2::write::store(&store.view(), &[], true);
+    let data = v2::write::store(&store.view(), &[], true).expect("the files are sound");
     let snap = Snapshot { position, data: data.into() }.encode(vec![OWNER.member]);
     let snap = EditedFile { name: SNAP.to_owned(), bytes: snap };
     let sets = vec![
@@ -83,7 +83,7 @@ fn run(set: &[EditedFile], edits: &Edits<'_>) -> FuzzOutcome {
     let faults = store.check();
     assert!(faults.is_empty(), "the store is inconsistent: {faults:?}");
     let view = store.view();
-    let json = v2::write::store(&view, &[], true);
+    let json = v2::write::store(&view, &[], true).expect("the files are sound");
     v2::V2Contents::read(&json).expect("a written store can be read");
     outcome
 }

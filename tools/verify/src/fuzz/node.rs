@@ -181,7 +181,7 @@ impl RaftlessMember {
         let mut store = self.store.borrow_mut();
         let index = store.applied().next();
         let term = store.term();
-        let outcomes = store.apply(index, term, &batch);
+        let outcomes = store.apply(index, term, &batch).expect("the files are sound");
         store.publish();
         while !store.run_compaction() {}
         store.publish();
@@ -212,6 +212,10 @@ fn published(store: &Store) -> Published {
 }
 
 impl StateAccess for RaftlessMember {
+    fn report_damage(&self, damage: &urd_store::Damage) {
+        panic!("the store is in the heap: {damage}");
+    }
+
     fn state(&self) -> &ShardState {
         &self.state
     }

@@ -181,20 +181,22 @@ pub fn batch(commands: &[Command]) -> Bytes {
 /// Creates the store of a new cluster.
 pub fn first_store() -> Store {
     let mut store = Store::new();
-    store.bootstrap(&members());
+    store.bootstrap(&members()).expect("the files are sound");
     store
 }
 
 /// Applies the commands as one entry.
 pub fn apply(store: &mut Store, commands: &[Command]) {
     let batch = Batch::decode(batch(commands)).expect("the batch is valid");
-    store.apply(store.applied().next(), store.term().max(Term(2)), &batch);
+    store
+        .apply(store.applied().next(), store.term().max(Term(2)), &batch)
+        .expect("the files are sound");
     store.publish();
 }
 
 /// Fills an empty store with history, long keys and values, leases, and several levels of the tree.
 pub fn fill(store: &mut Store, entries: usize) {
-    store.bootstrap(&members());
+    store.bootstrap(&members()).expect("the files are sound");
     apply(store, &[Command::LeaseGrant(LeaseGrantRequest { id: 5, ttl: 60 })]);
     for nth in 0..entries {
         let key = if nth % 17 == 0 { "k".repeat(1500) } else { format!("key {nth:04}") };
@@ -212,7 +214,7 @@ pub fn fill(store: &mut Store, entries: usize) {
 
 /// Returns the index and a hash of a view, for comparisons.
 pub fn digest(view: &View) -> (Index, u32) {
-    let hash = StoreHash::new(view.clone()).step(usize::MAX);
+    let hash = StoreHash::new(view.clone()).step(usize::MAX).expect("the files are sound");
     (view.applied(), hash.expect("the budget is unbounded"))
 }
 

@@ -316,7 +316,7 @@ impl Opening<'_> {
         }
         let is_first = self.first.iter().any(|member| member.id == self.id);
         if !has_checkpoint && is_first && store.applied() == Index(0) {
-            store.bootstrap(self.first);
+            store.bootstrap(self.first).expect("the files are sound");
         }
         let entries = AppliedEntries::default();
         let tap = Some(Box::new(entries.clone()) as Box<dyn ApplyObserver>);
@@ -328,11 +328,15 @@ impl Opening<'_> {
 
 /// [`Canary::ApplyTwice`].
 fn forget_last(engine: &mut Engine) {
-    let Some(mut numbers) = engine.get(META_KEY).map(|numbers| numbers.to_vec()) else { return };
+    let Some(mut numbers) =
+        engine.get(META_KEY).expect("the files are sound").map(|numbers| numbers.to_vec())
+    else {
+        return;
+    };
     if let Some(applied) = numbers.first_chunk_mut::<8>() {
         *applied = (u64::from_be_bytes(*applied) - 1).to_be_bytes();
     }
-    engine.insert(META_KEY, &numbers);
+    engine.insert(META_KEY, &numbers).expect("the files are sound");
 }
 
 /// [`Canary::LoseVote`].

@@ -422,7 +422,7 @@ impl Process {
             let stream =
                 SnapshotExport::for_version(&MemoryDisk::new(512), &view, version, 0).await.ok()?;
             let mut stream = stream.in_chunks_of(chunk_bytes);
-            let next = async || stream.next_chunk();
+            let next = async || stream.next_chunk().map_err(|damage| damage.to_string());
             let received = snapshots::receive(disk, message, next, async || {}).await;
             received.ok().map(|arrived| MemberEvent::SnapshotArrived(Box::new(arrived)))
         });

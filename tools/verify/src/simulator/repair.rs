@@ -145,8 +145,13 @@ impl RepairServices for Mailbox {
         let mut stream = SnapshotExport::of(&transfer.view);
         let disk = self.disk.clone();
         let message = transfer.message.clone();
-        let received =
-            snapshots::receive(disk, message, async || stream.next_chunk(), async || {}).await;
+        let received = snapshots::receive(
+            disk,
+            message,
+            async || stream.next_chunk().map_err(|damage| damage.to_string()),
+            async || {},
+        )
+        .await;
         transfer.is_taken = received.is_ok();
         received
     }

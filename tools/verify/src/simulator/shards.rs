@@ -211,7 +211,7 @@ impl Shards {
             Some(Canary::ReadWithoutPermission) => Ok(()),
             _ => view.auth().check_range(caller.as_ref(), &it.key, &it.range_end),
         };
-        let reply = match permitted.and_then(|()| view.range(it)) {
+        let reply = match permitted.and_then(|()| view.range(it).expect("the files are sound")) {
             Ok(response) => ClientReply::Read(response),
             Err(rejected) => ClientReply::Refused(rejected.to_string()),
         };
@@ -284,7 +284,11 @@ impl Shards {
                 assert_eq!(owners.len(), outcomes.len(), "an outcome for each request");
                 for (owner, outcome) in owners.into_iter().zip(outcomes) {
                     let Some(owner) = owner else { continue };
-                    self.applied(owner, outcome.map(|response| view.complete(response)));
+                    self.applied(
+                        owner,
+                        outcome
+                            .map(|response| view.complete(response).expect("the files are sound")),
+                    );
                 }
             }
             ShardResponse::Failed { key, unavailable } => {

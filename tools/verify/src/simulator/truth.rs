@@ -31,9 +31,12 @@ impl ObservedHistory {
         if !index.0.is_multiple_of(COMPARE_EVERY) {
             return Ok(());
         }
-        let hash =
-            view.hash_kv(Revision(0)).map_err(|error| format!("member {member}: {error}"))?.hash;
-        let hash = [hash, view.v2_hash()];
+        let hash = view
+            .hash_kv(Revision(0))
+            .expect("the files are sound")
+            .map_err(|error| format!("member {member}: {error}"))?
+            .hash;
+        let hash = [hash, view.v2_hash().expect("the files are sound")];
         let found = (member, view.revision(), hash);
         let (other, revision, expected) = *self.states.entry(index).or_insert(found);
         if (revision, expected) != (view.revision(), hash) {
@@ -53,9 +56,13 @@ impl ObservedHistory {
         }
         let mut events: BTreeMap<i64, Vec<Event>> = BTreeMap::new();
         for_each_change(view, Revision(next)..view.revision().next(), usize::MAX, |change| {
-            events.entry(change.revision().0).or_default().push(event(view, change, true));
-            0
-        });
+            events
+                .entry(change.revision().0)
+                .or_default()
+                .push(event(view, change, true).expect("the files are sound"));
+            Ok(0)
+        })
+        .expect("the files are sound");
         for revision in next..=view.revision().0 {
             let of_revision = events.remove(&revision);
             let of_revision =

@@ -107,6 +107,7 @@ pub(super) fn check(view: &View, answered: &[V2Event], history: u64) -> Result<(
         events.push(seen.event());
         true
     })
+    .expect("the files are sound")
     .map_err(|error| format!("v2's events are not kept: {error}"))?;
     for event in answered.iter().filter(|event| event.index >= first) {
         let found = events.binary_search_by_key(&event.index, |event| event.index).ok();

@@ -73,7 +73,7 @@ impl Watchers {
         rng: &mut Rng,
     ) -> Result<(), String> {
         let view = process.view.clone();
-        while !process.hub.step(&view) {}
+        while !process.hub.step(&view).expect("the files are sound") {}
         for watcher in &mut self.watchers {
             watcher.drop_if_gone(member, life, &mut self.records);
             if watcher.open.is_none() && rng.u32(0..4) == 0 {
@@ -84,7 +84,9 @@ impl Watchers {
                 continue;
             }
             let stream = open.stream;
-            while !process.hub.is_full(stream) && process.hub.catch_up(stream, &view) {}
+            while !process.hub.is_full(stream)
+                && process.hub.catch_up(stream, &view).expect("the files are sound")
+            {}
             match rng.u32(0..40) {
                 0 => process.hub.progress(stream),
                 1 => {

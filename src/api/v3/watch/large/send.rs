@@ -11,7 +11,7 @@ use urd_rpc::reply::ReplyStream;
 use urd_rpc::status::{Code, Status};
 
 use super::{LargeRevision, PART_BYTES_MIN};
-use crate::node::Tasks;
+use crate::node::{Tasks, intact};
 use crate::v3::watch::groups::WatcherId;
 use crate::v3::watch::stream::WatchStreamEnd;
 
@@ -30,7 +30,9 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
         while !is_measured && large.left <= limits::RESPONSE_BYTES_MAX {
             capacity(node, stream).await?;
             state.turns.next(share).await;
-            (is_measured, large) = node.aside(move || (large.measure(), large)).await;
+            let measured;
+            (measured, large) = node.aside(move || (large.measure(), large)).await;
+            is_measured = intact(node, measured).map_err(Some)?;
         }
         if large.left > limits::RESPONSE_BYTES_MAX {
             let max = limits::RESPONSE_BYTES_MAX;
@@ -56,6 +58,7 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
             let part;
             let memory = Arc::clone(state.turns.memory());
             (part, large) = node.aside(move || (large.part(bytes, &memory), large)).await;
+            let part = intact(node, part).map_err(Some)?;
             if part.is_empty() {
                 // End this watcher's turn among the large reads: its scan used CPU time, though it found no events to send.
                 credit = Credit::default();

@@ -43,7 +43,7 @@ fn observed(disk: &MemoryDisk, start: u64, needed: u64) -> (TestDriver, Seen, Rc
     let (log, recovered) = block_on(Log::open(disk.clone(), options)).unwrap();
     let mut store = Store::open(opened).unwrap();
     if store.statistics().checkpoint == 0 {
-        store.bootstrap(&[first()]);
+        store.bootstrap(&[first()]).unwrap();
     }
     let seen = Seen::default();
     let needed = Rc::new(Cell::new(needed));

@@ -43,7 +43,7 @@ fn store_of(entries: Vec<Entry>) -> Store {
     for entry in entries {
         replay::apply(&mut store, entry).unwrap();
     }
-    store.set_members(&[1, 2, 3].map(|id| Member { id, ..Member::default() }));
+    store.set_members(&[1, 2, 3].map(|id| Member { id, ..Member::default() })).unwrap();
     store.publish();
     store
 }
@@ -98,7 +98,7 @@ impl Snapshot {
         let view = store.view();
         let mut export = view.export();
         let chunks = std::iter::from_fn(|| export.next_chunk().unwrap()).collect();
-        Snapshot { index, chunks, hash: view.hash_kv(Revision(0)).unwrap() }
+        Snapshot { index, chunks, hash: view.hash_kv(Revision(0)).unwrap().unwrap() }
     }
 }
 
@@ -129,7 +129,7 @@ fn start(disk: &MemoryDisk, snapshot: &Snapshot, old: &HashKv) -> (TestDriver, b
     let (log, recovered) = block_on(open_log(disk, 3));
     let mut driver = TestDriver::open(&options_of(3), log, &recovered, store).unwrap();
     let (hash, commit) = if is_new { (&snapshot.hash, snapshot.index) } else { (old, COMMON) };
-    assert_eq!(driver.publish().hash_kv(Revision(0)).unwrap(), *hash);
+    assert_eq!(driver.publish().hash_kv(Revision(0)).unwrap().unwrap(), *hash);
     assert_eq!(
         (driver.node().committed(), driver.publish().applied()),
         (Index(commit), Index(commit))
@@ -156,7 +156,7 @@ fn entries_after(driver: &mut TestDriver, index: u64) -> Vec<Entry> {
 
 #[test]
 fn a_power_cut_leaves_the_old_store_or_the_new_one() {
-    let old = store_of(old_history(1, COMMON)).view().hash_kv(Revision(0)).unwrap();
+    let old = store_of(old_history(1, COMMON)).view().hash_kv(Revision(0)).unwrap().unwrap();
     let before = receiver();
     // Before the last entry of the receiver's log, at that entry, and after it.
     for index in [20, LAST, 60] {
@@ -265,7 +265,7 @@ fn a_received_snapshot_is_verified() {
     }
     let store = Store::open(block_on(incoming.open_staged()).unwrap()).unwrap();
     assert_eq!(store.check(), []);
-    assert_eq!(store.view().hash_kv(Revision(0)).unwrap(), snapshot.hash);
+    assert_eq!(store.view().hash_kv(Revision(0)).unwrap().unwrap(), snapshot.hash);
 }
 
 #[test]
@@ -276,7 +276,7 @@ fn a_received_snapshot_with_an_unreadable_record_is_refused() {
         [(lease(0x00), &[9, 0, 1][..], true), (lease(0x00), &[], false), (lease(0xF0), &[], false)]
     {
         let mut store = store_of(new_history(1, 60));
-        store.insert_raw(&key, value);
+        store.insert_raw(&key, value).unwrap();
         store.publish();
         let disk = MemoryDisk::new(BLOCK);
         let incoming = block_on(receive(&disk, &Snapshot::of(&store, 60)));

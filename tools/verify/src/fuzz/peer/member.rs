@@ -43,7 +43,7 @@ impl FuzzedMember {
     /// Creates an initial member that has applied `commands`.
     pub(super) fn new(id: u64, commands: &[Command]) -> Self {
         Self::begin(id, |store| {
-            store.bootstrap(&samples::members());
+            store.bootstrap(&samples::members()).expect("the files are sound");
             for command in commands {
                 samples::apply(store, std::slice::from_ref(command));
             }
@@ -178,7 +178,7 @@ impl FuzzedMember {
             outcome.once("old-snapshot");
             return Ok(());
         }
-        store.apply(index, term, &Batch::default());
+        store.apply(index, term, &Batch::default()).expect("the files are sound");
         store.publish();
         // The log shard also waits for its writes first.
         while self.finish_write() {}

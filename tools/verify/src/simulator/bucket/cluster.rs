@@ -97,14 +97,14 @@ fn found(store: &mut Store, rng: &mut Rng) {
     let drawn = Origin::from_random(rng.u64(..));
     let origin = store.members().history().map_or(drawn, |history| history.origin);
     let timeline = Timeline::from_random(rng.u64(..));
-    store.found(LogId { origin, timeline, is_late: false });
+    store.found(LogId { origin, timeline, is_late: false }).expect("the files are sound");
 }
 
 impl ArchivedCluster {
     /// An empty cluster. One in four is like those of an earlier release, and has no history yet.
     pub(super) fn empty(members: usize, truth: &mut DigestGraph, rng: &mut Rng) -> Self {
         let mut store = Store::new();
-        store.bootstrap(&records(members));
+        store.bootstrap(&records(members)).expect("the files are sound");
         if rng.u8(..4) > 0 {
             found(&mut store, rng);
         }
@@ -118,7 +118,7 @@ impl ArchivedCluster {
         truth: &mut DigestGraph,
         rng: &mut Rng,
     ) -> Self {
-        store.begin_cluster(&records(members));
+        store.begin_cluster(&records(members)).expect("the files are sound");
         found(&mut store, rng);
         Self::of_store(store, members, truth)
     }
@@ -165,7 +165,9 @@ impl ArchivedCluster {
             builder.append_command(&command);
         }
         let batch = builder.finish();
-        self.store.apply(index, term, &Batch::decode(batch.clone()).expect("it was built here"));
+        self.store
+            .apply(index, term, &Batch::decode(batch.clone()).expect("it was built here"))
+            .expect("the files are sound");
         let view = self.store.publish();
         let state = truth.record(Some(self.entries[self.last()].state), &view);
         self.entries.push(Entry { proposal, batch, view, state });

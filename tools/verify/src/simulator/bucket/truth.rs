@@ -19,12 +19,17 @@ impl DataDigest {
         let mut hasher = DefaultHasher::new();
         view.term().hash(&mut hasher);
         view.revision().hash(&mut hasher);
-        view.hash_kv(Revision(0)).ok().map(|kv| (kv.hash, kv.compact_revision)).hash(&mut hasher);
-        view.v2_hash().hash(&mut hasher);
+        view.hash_kv(Revision(0))
+            .expect("the files are sound")
+            .ok()
+            .map(|kv| (kv.hash, kv.compact_revision))
+            .hash(&mut hasher);
+        view.v2_hash().expect("the files are sound").hash(&mut hasher);
         view.auth().revision().hash(&mut hasher);
         view.auth().users().for_each(|user| user.name().hash(&mut hasher));
         view.auth().roles().for_each(|role| role.name().hash(&mut hasher));
-        view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, _| id.hash(&mut hasher));
+        view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, _| id.hash(&mut hasher))
+            .expect("the files are sound");
         view.members().history().map(ClusterHistory::encode).hash(&mut hasher);
         Self { index: view.applied(), digest: hasher.finish() }
     }

@@ -161,8 +161,12 @@ impl SimulatedCluster {
         for (id, member) in &self.members {
             let Some(process) = &member.process else { continue };
             let view = &process.view;
-            let hash = view.hash_kv(Revision(0)).map_err(|error| error.to_string())?.hash;
-            let hash = [hash, view.v2_hash()];
+            let hash = view
+                .hash_kv(Revision(0))
+                .expect("the files are sound")
+                .map_err(|error| error.to_string())?
+                .hash;
+            let hash = [hash, view.v2_hash().expect("the files are sound")];
             let (other, expected) = *states.entry(view.applied()).or_insert((*id, hash));
             if hash != expected {
                 return Err(format!(

@@ -166,5 +166,5 @@ impl DisasterChecks {
 }
 
 fn hash(view: &View, revision: i64) -> Option<u32> {
-    view.hash_kv(Revision(revision)).ok().map(|found| found.hash)
+    view.hash_kv(Revision(revision)).expect("the files are sound").ok().map(|found| found.hash)
 }

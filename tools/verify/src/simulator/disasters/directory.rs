@@ -71,8 +71,9 @@ impl MachineDirectory {
         membership: Membership,
         random: u64,
     ) -> Self {
-        store.begin_cluster(&membership.members);
-        let record = DiskRecord::of_restored(DiskId::from_random(random), &store);
+        store.begin_cluster(&membership.members).expect("the files are sound");
+        let record = DiskRecord::of_restored(DiskId::from_random(random), &store)
+            .expect("the files are sound");
         let applied = store.applied();
         let hard_state =
             HardState { term: store.term().0, commit: applied.0, ..HardState::default() };
@@ -103,10 +104,10 @@ impl MachineDirectory {
         let opened = Log::open(self.disk.clone(), log_options(random)).await;
         let (log, recovered) = opened.map_err(|error| text(&error))?;
         if membership.is_founder && store.applied() == Index(0) {
-            store.bootstrap(&membership.members);
+            store.bootstrap(&membership.members).expect("the files are sound");
         }
         if let Some(record) = &self.record {
-            record.found(&mut store);
+            record.found(&mut store).expect("the files are sound");
         }
         let own = membership.identity.member;
         let options = DriverOptions {

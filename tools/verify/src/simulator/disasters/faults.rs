@@ -174,16 +174,19 @@ fn restore(site: &mut DisasterSite, source: usize, targets: Vec<usize>) {
 fn store_of(view: &View) -> Store {
     let all = bytes::Bytes::from_static(&[0]);
     let range = RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() };
-    let mut pairs = view.range(&range).map(|found| found.kvs).unwrap_or_default();
+    let mut pairs =
+        view.range(&range).expect("the files are sound").map(|found| found.kvs).unwrap_or_default();
     pairs.sort_by_key(|pair| pair.mod_revision);
     let mut puts = BatchBuilder::default();
     for pair in pairs {
         puts.append_command(&Command::Put(PutRequest { key: pair.key, ..PutRequest::default() }));
     }
     let mut store = Store::new();
-    store.apply(Index(1), Term(1), &Batch::decode(puts.finish()).expect("a batch of puts"));
+    store
+        .apply(Index(1), Term(1), &Batch::decode(puts.finish()).expect("a batch of puts"))
+        .expect("the files are sound");
     if let Some(history) = view.members().history() {
-        store.restore_history(history);
+        store.restore_history(history).expect("the files are sound");
     }
     store
 }
