@@ -4,6 +4,7 @@ use crc32c::crc32c_append;
 use serde::{Deserialize, Serialize};
 use urd_base::history::Origin;
 use urd_base::ids::Revision;
+use urd_engine::Checked;
 
 use super::keys;
 use super::view::View;
@@ -23,21 +24,23 @@ pub struct Seed {
 
 impl View {
     /// Reads all data. The result does not depend on how far compacted changes are removed.
-    pub fn seed(&self) -> Seed {
-        let keys = self.hash_kv(Revision(0)).expect("invariant: the newest revision can be hashed");
+    pub fn seed(&self) -> Checked<Seed> {
+        let keys =
+            self.hash_kv(Revision(0))?.expect("invariant: the newest revision can be hashed");
         let mut tables = 0;
-        for (key, value) in self.snapshot().cursor_at(&[]) {
+        let mut records = self.snapshot().cursor_at(&[])?;
+        while let Some((key, value)) = records.try_next()? {
             if key != keys::META_KEY {
                 tables = crc32c_append(crc32c_append(tables, key), value);
             }
         }
-        Seed {
+        Ok(Seed {
             origin: self.members().history().map(|history| history.origin),
             index: self.applied().0,
             term: self.term().0,
             revision: keys.revision.0,
             compacted: keys.compact_revision.0,
             hashes: [keys.hash, tables],
-        }
+        })
     }
 }

@@ -11,7 +11,7 @@ use urd_base::traffic::PeerTraffic;
 use urd_member::ShardRequest;
 use urd_member::defragmentation::DefragmentationStatus;
 use urd_rpc::Call;
-use urd_store::HashKv;
+use urd_store::{Damage, HashKv};
 
 use super::publication::Publication;
 use super::watching::WatcherProgress;
@@ -51,6 +51,8 @@ pub trait ShardHost: HostUpkeep + 'static {
     fn publication(&self) -> &Publication;
     /// The progress of this shard's watchers, which the log shard reads.
     fn watching(&self) -> &WatcherProgress;
+    /// Reports that a read has met damaged files, which the member must repair.
+    fn report_damage(&self, damage: &Damage);
 }
 
 /// The probes, metrics and maintenance that only a server has. The defaults record and report nothing.

@@ -32,6 +32,10 @@ use crate::samples::LoadSample;
 use crate::state::ShardState;
 
 impl<H: ShardHost> StateAccess for Shard<H> {
+    fn report_damage(&self, damage: &urd_store::Damage) {
+        self.host.report_damage(damage);
+    }
+
     fn is_starting(&self) -> bool {
         self.host.is_starting()
     }

@@ -122,6 +122,10 @@ impl ShardHost for ServerHost {
         self.uplink.post(ToLog { shard: self.id, request });
     }
 
+    fn report_damage(&self, damage: &urd_store::Damage) {
+        self.shared.restarter.read_failed(damage);
+    }
+
     fn publication(&self) -> &Publication {
         &self.shared.publication
     }

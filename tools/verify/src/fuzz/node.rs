@@ -130,7 +130,7 @@ impl RaftlessMember {
         let mut store = self.store.borrow_mut();
         let index = store.applied().next();
         let term = store.term();
-        let outcomes = store.apply(index, term, &batch);
+        let outcomes = store.apply(index, term, &batch).expect("the store is in the heap");
         store.publish();
         while !store.run_compaction() {}
         store.publish();

@@ -203,6 +203,10 @@ impl ShardHost for SteppedHost {
         self.requests.borrow_mut().push_back(request);
     }
 
+    fn report_damage(&self, damage: &urd_store::Damage) {
+        panic!("the files are sound: {damage}");
+    }
+
     fn publication(&self) -> &Publication {
         &self.publication
     }

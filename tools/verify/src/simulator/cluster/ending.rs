@@ -172,8 +172,9 @@ impl SimulatedCluster {
         for (id, member) in &self.members {
             let Some(process) = &member.process else { continue };
             let view = &process.view;
-            let hash = ClusterChecker::EqualData.check(view.hash_kv(Revision(0)))?.hash;
-            let hash = [hash, view.v2_hash()];
+            let hash = view.hash_kv(Revision(0)).expect("the files are sound");
+            let hash = ClusterChecker::EqualData.check(hash)?.hash;
+            let hash = [hash, view.v2_hash().expect("the files are sound")];
             let (other, expected) = *states.entry(view.applied()).or_insert((*id, hash));
             if hash != expected {
                 return Err(ClusterChecker::EqualData.violation(format!(
