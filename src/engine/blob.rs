@@ -144,7 +144,11 @@ impl Blob {
                 let word = &file.verified[page / 64];
                 let bit = 1 << (page % 64);
                 if (word.load(Relaxed) & bit == 0 || may_recheck()) && !file.is_trusted {
-                    self.verify_page(page)?;
+                    if let Err(damage) = self.verify_page(page) {
+                        // A prefetch ignores the error, so the next read must verify the page again.
+                        word.fetch_and(!bit, Relaxed);
+                        return Err(damage);
+                    }
                     word.fetch_or(bit, Relaxed);
                 }
             }
@@ -314,5 +318,25 @@ impl Sealer {
             bytes.chunks(PAGE_BYTES).flat_map(|page| crc32fast::hash(page).to_le_bytes());
         self.checksums.extend(checksums);
         self.offset += bytes.len() as u64;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_that_fails_a_repeated_check_fails_all_later_reads() {
+        let file = Sealer::default().finish(vec![7; PAGE_BYTES]);
+        let mut blob = Blob::of_file("file".to_owned(), 1, BlobStorage::Heap(file)).unwrap();
+        blob.get(0..1).unwrap();
+        let BlobStorage::Heap(bytes) = &mut blob.storage else { unreachable!() };
+        bytes[0] ^= 1;
+        // Tests that run beside this one may use up the budget.
+        while blob.get(0..1).is_ok() {
+            allow_rechecks(1);
+        }
+        assert!(!blob.was_read(0));
+        assert!(blob.get(0..1).is_err());
     }
 }

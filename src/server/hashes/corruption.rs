@@ -81,7 +81,7 @@ async fn compare(
     let right = poll.majority.unwrap_or(poll.own);
     for &(member, _) in poll.hashes.iter().filter(|(_, hash)| *hash != right) {
         if member == comparer.own {
-            divergence::replace_own(&shard.shared().restarter, stop);
+            divergence::replace_own(&shard.host().shared.restarter, stop);
         } else if poll.majority.is_some() && request_replacement(comparer, member).await {
             tracing::error!(%member, revision, "a member has other data than most, and replaces them");
         } else {

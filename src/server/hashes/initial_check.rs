@@ -92,7 +92,7 @@ pub async fn run(shard: &Rc<Shard>, comparer: &Comparer, opened: View) -> Result
         let is_tied = tally.same == tally.different.len();
         if (has_majority && !is_tied) || compared == members {
             if tally.different.len() > tally.same && comparer.is_outvoted(&view).await {
-                shard.shared().restarter.restart_now(RepairCause::Differs, divergence::REASON);
+                shard.host().shared.restarter.restart_now(RepairCause::Differs, divergence::REASON);
             }
             break tally;
         }

@@ -74,7 +74,7 @@ impl Scrubber {
     async fn watch(&self) {
         let mut written = None;
         loop {
-            if let Some(damage) = self.shard.shared().metrics.archive.damage.get()
+            if let Some(damage) = self.shard.host().shared.metrics.archive.damage.get()
                 && self.restarter().found().is_none()
             {
                 self.restarter().record(RepairCause::Damaged, &damage.to_string());
@@ -97,7 +97,7 @@ impl Scrubber {
     }
 
     fn restarter(&self) -> &Restarter {
-        &self.shard.shared().restarter
+        &self.shard.host().shared.restarter
     }
 
     fn known(&self) -> Option<KnownMembers> {
