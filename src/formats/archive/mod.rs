@@ -3,8 +3,8 @@
 //!
 //! - `queue` passes entries from the log shard to the thread of [`Archiver`], where the [`uploader`] decides what to write.
 //!   Without an archive this costs one branch for each entry.
-//! - The uploader writes to a [`ArchiveDirectory`], or to a [`bucket`] that a whole cluster shares (`--archive-url`). [`ArchiveSource`] reads
-//!   both.
+//! - The uploader writes to an [`ArchiveDirectory`], or to a [`bucket`] that a whole cluster shares (`--archive-url`).
+//!   [`ArchiveSource`] reads both.
 //! - `piece` defines the names of the files, and `file` their bytes. `output` and `input` write and read them.
 //! - An archive may have the data of several clusters and timelines. [`catalogue`] groups the files into `series`, whose names
 //!   show which moments can be restored. `link` keeps copies of one cluster apart. [`choice`] finds the series that a restore

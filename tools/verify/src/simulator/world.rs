@@ -264,7 +264,13 @@ impl World for SimulatedWorld {
         }));
     }
 
-    fn respond(&self, shard: usize, response: ShardResponse) {
+    fn respond(&self, shard: usize, mut response: ShardResponse) {
+        if self.settings.canary == Some(Canary::RespondBeforePublish)
+            && let ShardResponse::Applied { view, .. } = &mut response
+        {
+            // With its own view, the response would fail the shard's assertion before a checker sees the bug.
+            *view = self.publication.load().view.clone();
+        }
         self.responses.borrow_mut().push((shard, response));
     }
 
