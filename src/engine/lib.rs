@@ -6,10 +6,10 @@
 //!  Engine::insert ───────> tables    runs: records without versions
 //! ```
 //!
-//! [`Engine`] is the only writer. [`Engine::publish`] returns a [`EngineSnapshot`], which any thread may read without a lock.
-//! Both are read as a [`EngineReader`].
+//! [`Engine`] is the only writer. [`Engine::publish`] returns an [`EngineSnapshot`], which any thread may read without a lock.
+//! Both are read as an [`EngineReader`].
 //!
-//! New segments and runs are in memory. All other work is a [`EngineJob`], which [`Engine::next_job`] chooses, the owner runs,
+//! New segments and runs are in memory. All other work is an [`EngineJob`], which [`Engine::next_job`] chooses, the owner runs,
 //! and [`Engine::finish`] takes back: a checkpoint, a merge of runs, a compaction, or a rewrite of segments. [`EngineExport`] and
 //! [`EngineImport`] copy a snapshot to another directory. `docs/storage.md` explains the design, and `FORMAT.md` has the bytes.
 //! [`EngineSizes`] has the thresholds of the writer and the jobs.

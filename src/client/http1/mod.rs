@@ -1,6 +1,6 @@
 //! The HTTP/1.1 client of the server and the tools.
 //!
-//! A [`HttpSession`] is one connection, and runs on any executor. An [`HttpAgent`] serves callers that block: it opens sessions,
+//! An [`HttpSession`] is one connection, and runs on any executor. An [`HttpAgent`] serves callers that block: it opens sessions,
 //! keeps them between requests, and has the timeouts. Its [`Route`] may lead through a proxy.
 
 mod agent;

@@ -30,7 +30,7 @@ pub enum AdmissionRequest {
     },
 }
 
-/// The state of a process, after it has handled a [`AdmissionRequest`].
+/// The state of a process, after it has handled an [`AdmissionRequest`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum AdmissionResponse {
     Founder(Founder),
