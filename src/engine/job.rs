@@ -13,6 +13,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use urd_base::coverage::RarePath;
 use urd_wal::disk::Disk;
 
 use crate::blob::{Blob, FileId};
@@ -146,6 +147,7 @@ async fn discard<D: Disk>(
     draft: &str,
     files: &mut Vec<(OutputFile, Blob)>,
 ) -> Result<(), EngineError> {
+    RarePath::FilesOfFailedJob.mark_if(!files.is_empty());
     directory::remove(disk, draft).await?;
     while let Some((output, blob)) = files.pop() {
         // A mapped file keeps its blocks.

@@ -148,7 +148,6 @@ impl Engine {
         self.plan.is_idle = false;
         for (output, blob) in files {
             if result.is_err() || job.is_stale && output.role != FileRole::Tables {
-                RarePath::FilesOfFailedJob.mark_if(result.is_err());
                 self.plan.retire(output.role, &blob);
             } else {
                 self.install(&output, blob)?;
