@@ -267,7 +267,7 @@ impl Process {
         }
         let mut next = self.member.pass()?;
         let published = self.world().published();
-        let responses = self.world().responses.take();
+        let responses = self.world().take_responses();
         self.view = published.view.clone();
         self.shards.receive(responses, rng);
         let is_signalled = self.stops_since.is_some();

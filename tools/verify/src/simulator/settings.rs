@@ -45,7 +45,7 @@ pub enum Canary {
     CarryOutRefused,
     /// A member serves reads without checking permissions.
     ReadWithoutPermission,
-    /// New data are published one pass after the responses that depend on them.
+    /// New data are published one pass after the reads that wait for them are resumed.
     RespondBeforePublish,
     /// A member that has lost its log takes any member's snapshot, and votes before it has caught up.
     VoteTooEarly,

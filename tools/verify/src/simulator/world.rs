@@ -99,7 +99,7 @@ pub(super) struct SimulatedWorld {
     /// [`Canary::RespondBeforePublish`]: what is published with the next pass.
     late: RefCell<Option<Published>>,
     /// Responses on their way to the shards.
-    pub(super) responses: RefCell<Vec<(usize, ShardResponse)>>,
+    responses: RefCell<Vec<(usize, ShardResponse)>>,
     /// The revision that watchers need next.
     pub(super) watched_from: Cell<Option<Revision>>,
     pub(super) peers: RefCell<Peers>,
@@ -170,6 +170,20 @@ impl SimulatedWorld {
     fn store(&self, published: Published) {
         let (is_under_memory_pressure, _) = self.memory.get();
         self.publication.store(published, is_under_memory_pressure);
+    }
+
+    /// The responses that leave for the shards now. With [`Canary::RespondBeforePublish`], those to writes wait for their view:
+    /// they would fail the shard's assertion before a checker sees a stale read.
+    pub(super) fn take_responses(&self) -> Vec<(usize, ShardResponse)> {
+        if self.settings.canary != Some(Canary::RespondBeforePublish) {
+            return self.responses.take();
+        }
+        let published = self.published().view.applied();
+        let is_due = |(_, response): &mut (usize, ShardResponse)| match response {
+            ShardResponse::Applied { view, .. } => view.applied() <= published,
+            _ => true,
+        };
+        self.responses.borrow_mut().extract_if(.., is_due).collect()
     }
 
     /// A pass begins.
@@ -264,13 +278,7 @@ impl World for SimulatedWorld {
         }));
     }
 
-    fn respond(&self, shard: usize, mut response: ShardResponse) {
-        if self.settings.canary == Some(Canary::RespondBeforePublish)
-            && let ShardResponse::Applied { view, .. } = &mut response
-        {
-            // With its own view, the response would fail the shard's assertion before a checker sees the bug.
-            *view = self.publication.load().view.clone();
-        }
+    fn respond(&self, shard: usize, response: ShardResponse) {
         self.responses.borrow_mut().push((shard, response));
     }
 
