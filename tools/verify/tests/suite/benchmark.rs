@@ -16,7 +16,7 @@ use urd_proto::etcdserverpb as pb;
 use urd_tools::process::Child;
 
 use crate::harness::grpc::{get_request, prefix_request, put_request};
-use crate::harness::{Client, Program, Server, built, only_urd};
+use crate::harness::{Client, Launch, Program, Server, built, only_urd};
 
 /// Limit of a run, which takes less than a second on an idle machine.
 const RUN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -422,8 +422,9 @@ fn watchers_cost_few_bytes() {
     if only_urd("etcd needs several times as many") {
         return;
     }
-    for (keys, bytes_max) in [(1, 220), (50_000, 400)] {
-        let server = Server::start_fresh(Program::Subject);
+    for (keys, bytes_max) in [(1, 220), (50_000, 350)] {
+        // Freed memory that the allocator keeps would count, too, and its amount varies.
+        let server = Launch::new(Program::Subject).environment("MIMALLOC_PURGE_DELAY", "0").start();
         let pid = server.pid().as_raw_nonzero();
         let line = format!(
             "--conns=5 --clients=20 watch --streams=500 --watch-per-stream=100 --watched-key-total={keys} --put-total=20 \
