@@ -19,7 +19,7 @@ macro_rules! rare_paths {
         impl RarePath {
             pub const ALL: &[Self] = &[$($(Self::$name,)*)*];
 
-            /// What happens on this path.
+            /// A sentence that describes this path.
             pub fn sentence(self) -> &'static str {
                 match self {
                     $($(Self::$name => $sentence,)*)*

@@ -1,11 +1,11 @@
-//! What operators observe of a member or a proxy: its [`metrics`], the [`audit`] log and [`traces`].
+//! The [`metrics`], the [`audit`] log and the [`traces`] of a member or a proxy.
 //!
 //! The audit log and the traces follow each call from its arrival to its response.
 //!
 //! # What it may know
 //!
 //! The crates whose counters it shows, up to `urd_api`, and the calls of `urd_rpc`. It knows neither `urd_net`, nor the server,
-//! nor the proxies: they pass their counters in.
+//! nor the proxies, which pass their counters as arguments.
 //!
 //! # What always holds
 //!

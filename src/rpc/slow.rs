@@ -108,7 +108,7 @@ struct Budget {
     left_out: AtomicU64,
 }
 
-/// What the rate limit decides about a log line.
+/// The rate limit's decision about a log line.
 #[derive(Debug, PartialEq, Eq)]
 enum LineVerdict {
     /// `left_out` is the number of lines that were left out before this one, if any.

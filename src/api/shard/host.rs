@@ -1,4 +1,4 @@
-//! What a [`Shard`](super::Shard) needs of its surroundings.
+//! The traits through which a [`Shard`](super::Shard) reaches tasks, clocks, threads and the log shard.
 //!
 //! The server's host has an executor, threads and metrics. That of the simulator and the fuzzers has queues and a clock that they
 //! set.

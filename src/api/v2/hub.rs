@@ -34,7 +34,7 @@ pub struct V2WatchHub {
     checked_auth: V2AuthStamp,
 }
 
-/// What the permissions of v2 watches depend on.
+/// The state of authentication that decides the permissions of v2 watches.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct V2AuthStamp {
     is_v3_enabled: bool,

@@ -36,7 +36,7 @@ pub enum StartStage {
     Serving,
 }
 
-/// What the decision about a restart depends on, besides its cause.
+/// The state of the process that decides a restart, together with its cause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RestartFacts {
     /// Number of restarts between the last process that served clients and this one.

@@ -1,4 +1,4 @@
-//! What a shard has in the server: an executor, helper threads, the mesh, and the member's metrics.
+//! The server's host of a shard: an executor, helper threads, the mesh, and the member's metrics.
 
 use std::cell::Cell;
 use std::rc::Rc;

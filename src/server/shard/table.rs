@@ -1,4 +1,4 @@
-//! What all threads of a member know about each shard.
+//! The state of each shard that all threads of a member read.
 
 use urd_api::shard::WatcherProgress;
 use urd_system::progress::ShardProgress;

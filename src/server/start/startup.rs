@@ -1,4 +1,4 @@
-//! What a start of a member decides for as long as the member runs, and whether that start is complete.
+//! The values that a member chooses at its start and then keeps, and whether that start is complete.
 
 use std::io;
 use std::sync::atomic::AtomicBool;

@@ -6,7 +6,7 @@ use urd_api::busiest::Busiest;
 use urd_api::member_report::MemberReports;
 use urd_api::samples::LoadSamples;
 
-/// What the console shows beyond the store and the metrics. It stays empty while the console is disabled.
+/// The data that only the console shows. They stay empty while the console is disabled.
 pub struct ConsoleData {
     /// The key prefixes and clients with the most requests. `None` if the console is disabled.
     pub busiest: Option<Arc<Busiest>>,

@@ -75,7 +75,7 @@ pub struct WatchHub {
     /// The header template for all watch responses. Each response sets the revision itself.
     pub(super) header: ResponseHeader,
     events_sent: u64,
-    /// What the watchers' permissions were last checked against. A change triggers another check.
+    /// The state of authentication at the last check of the watchers' permissions. A change triggers another check.
     checked_auth: AuthStamp,
 }
 
