@@ -18,6 +18,7 @@ use urd_proto::etcdserverpb::{
 use super::command::Command;
 use super::encoding::header;
 use super::keys;
+use super::table_scan::TableScan;
 
 /// The raised alarms, cached from the table `alarm`. Probes and metrics read them, and must not wait for the disk.
 #[derive(Clone, Debug, Default)]
@@ -25,7 +26,12 @@ pub(super) struct RaisedAlarms(Arc<[AlarmMember]>);
 
 impl RaisedAlarms {
     pub(super) fn read(reader: &EngineReader) -> Checked<Self> {
-        Ok(Self(list(reader, AlarmType::None)?.into()))
+        let mut records = TableScan::new(reader, &keys::alarm(0, 0), keys::alarm_key)?;
+        let mut alarms = Vec::new();
+        while let Some(((alarm, member_id), _)) = records.try_next()? {
+            alarms.push(AlarmMember { member_id, alarm });
+        }
+        Ok(Self(alarms.into()))
     }
 
     /// The alarms of a kind; of all kinds for [`AlarmType::None`].
@@ -89,7 +95,7 @@ pub(super) fn apply(
     let key = keys::alarm(alarm.alarm, alarm.member_id);
     let is_known = alarm.alarm() != AlarmType::None;
     let alarms = match request.action() {
-        AlarmAction::Get => list(engine, request.alarm())?,
+        AlarmAction::Get => RaisedAlarms::read(engine)?.of_kind(request.alarm()),
         AlarmAction::Activate if is_known => {
             engine.insert(&key, b"")?;
             vec![alarm]
@@ -98,16 +104,4 @@ pub(super) fn apply(
         AlarmAction::Activate | AlarmAction::Deactivate => Vec::new(),
     };
     Ok(AlarmResponse { header: header(revision), alarms })
-}
-
-fn list(reader: &EngineReader, wanted: AlarmType) -> Checked<Vec<AlarmMember>> {
-    let mut records = reader.cursor_at(&keys::alarm(0, 0))?;
-    let mut alarms = Vec::new();
-    while let Some((key, _)) = records.try_next()?
-        && let Some((alarm, member_id)) = keys::alarm_key(key)
-    {
-        alarms.push(AlarmMember { member_id, alarm });
-    }
-    alarms.retain(|alarm| wanted == AlarmType::None || wanted == alarm.alarm());
-    Ok(alarms)
 }

@@ -23,6 +23,7 @@ use super::lease::{self, Lease};
 use super::members::Members;
 use super::meta::Meta;
 use super::record::{self, Live, VersionRecord};
+use super::table_scan::TableScan;
 use super::value::UnreadValue;
 use super::view::View;
 use super::{mirror, v2};
@@ -207,11 +208,9 @@ impl Check<'_> {
     /// Checks that there are as many lease-to-key records as live keys with a lease. Each such key's record was found earlier, so
     /// equal counts rule out stray records.
     fn attachments(&mut self) -> Checked<()> {
-        let mut records = self.view.snapshot().cursor_at(keys::ATTACHED_BEGIN)?;
-        let mut attached = 0;
-        while records.try_next()?.is_some_and(|(key, _)| keys::attached_key(key).is_some()) {
-            attached += 1;
-        }
+        let records =
+            TableScan::new(self.view.snapshot(), keys::ATTACHED_BEGIN, keys::attached_key)?;
+        let attached = records.count()?;
         if attached != self.leased {
             self.fault(format!("{attached} keys are attached, {} have a lease", self.leased));
         }

@@ -17,6 +17,7 @@ use urd_base::ids::MemberId;
 use urd_engine::{Checked, Engine, EngineReader};
 
 use super::keys;
+use super::table_scan::TableScan;
 
 /// Most marks that a store keeps. A further one drops the oldest.
 pub const MARKS_MAX: usize = 128;
@@ -134,16 +135,14 @@ impl Recorded {
             let Some(log) = LogId::decode(bytes) else { return Ok(None) };
             recorded.log = Some(log);
         }
-        let mut records = reader.cursor_at(&keys::mark(0))?;
-        while let Some((key, value)) = records.try_next()? {
-            let Some(index) = keys::mark_key(key) else { break };
+        let mut records = TableScan::new(reader, &keys::mark(0), keys::mark_key)?;
+        while let Some((index, value)) = records.try_next()? {
             let (&[term, number], []) = value.as_chunks::<8>() else { return Ok(None) };
             let term = u64::from_be_bytes(term);
             recorded.marks.push(Mark { index, term, number: u64::from_be_bytes(number) });
         }
-        let mut records = reader.cursor_at(&keys::disk(MemberId(0)))?;
-        while let Some((key, value)) = records.try_next()? {
-            let Some(member) = keys::disk_key(key) else { break };
+        let mut records = TableScan::new(reader, &keys::disk(MemberId(0)), keys::disk_key)?;
+        while let Some((member, value)) = records.try_next()? {
             let disk = value.try_into().ok().map(u64::from_le_bytes).and_then(DiskId::unless_zero);
             let Some(disk) = disk else { return Ok(None) };
             recorded.disks.insert(member, disk);

@@ -18,6 +18,7 @@ use urd_base::ids::{Index, LeaseId};
 use urd_engine::{Checked, Engine, EngineReader, TableCursor};
 
 use super::keys;
+use super::table_scan::TableScan;
 use super::view::View;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,10 +129,9 @@ impl View {
         leases_max: usize,
         mut show: impl FnMut(LeaseId, Lease),
     ) -> Checked<Option<LeaseId>> {
-        let mut records = self.snapshot().cursor_at(&keys::lease(from))?;
+        let mut records = TableScan::new(self.snapshot(), &keys::lease(from), keys::lease_key)?;
         for shown in 0.. {
-            let Some((key, value)) = records.try_next()? else { break };
-            let Some(id) = keys::lease_key(key) else { break };
+            let Some((id, value)) = records.try_next()? else { break };
             if shown == leases_max {
                 return Ok(Some(id));
             }

@@ -8,7 +8,7 @@
 //!   data that it keeps decoded.
 //! - `application`: applies an entry, in slices of `work` if it is long. `apply`: applies one of its requests. `estimate`: how
 //!   long it may be. `outcome`: its results. `failure`: keeps them apart from damage.
-//! - `keys`, `record`, `meta`: the records in the engine. `check`: checks them.
+//! - `keys`, `record`, `meta`: the records in the engine. `table_scan`: reads one table of them. `check`: checks them.
 //! - `value`, `compressed`, `compression`, `dictionary`: long values are stored compressed.
 //! - `mvcc`: puts and deletions. `txn`, `compare`: transactions. [`lease`], `lease_requests`: leases. [`members`],
 //!   `membership`: the members and their changes. `compactions`: the compacted revision.
@@ -87,6 +87,7 @@ mod scan;
 mod sorted;
 mod state;
 mod store;
+mod table_scan;
 mod tables;
 mod tree;
 mod txn;

@@ -25,6 +25,7 @@ use urd_engine::{Checked, Engine, EngineReader};
 use super::fault::StoreFault;
 use super::history::Recorded;
 use super::keys;
+use super::table_scan::TableScan;
 
 /// The raft index of a new cluster's initial state, which has the first members. The log continues after it.
 pub const FIRST_INDEX: Index = Index(1);
@@ -44,9 +45,8 @@ impl Members {
     /// Reads the members, the cluster version and the downgrade target from the tables. `None` if a record is invalid.
     pub(super) fn read(reader: &EngineReader) -> Checked<Option<Self>> {
         let mut members = Vec::new();
-        let mut records = reader.cursor_at(&keys::member(MemberId(0)))?;
-        while let Some((key, value)) = records.try_next()? {
-            let Some(id) = keys::member_key(key) else { break };
+        let mut records = TableScan::new(reader, &keys::member(MemberId(0)), keys::member_key)?;
+        while let Some((id, value)) = records.try_next()? {
             let Ok(member) = Member::decode(value) else { return Ok(None) };
             if member.id != id.0 {
                 return Ok(None);
@@ -66,9 +66,8 @@ impl Members {
             None => None,
         };
         let mut removed = Vec::new();
-        let mut records = reader.cursor_at(&keys::removed(MemberId(0)))?;
-        while let Some((key, _)) = records.try_next()? {
-            let Some(id) = keys::removed_key(key) else { break };
+        let mut records = TableScan::new(reader, &keys::removed(MemberId(0)), keys::removed_key)?;
+        while let Some((id, _)) = records.try_next()? {
             removed.push(id);
         }
         let recorded = Recorded::read(reader)?;

@@ -29,6 +29,7 @@ use crate::meta::Meta;
 use crate::mvcc::{KeyWriter, Scratch};
 use crate::record::KeyRecord;
 use crate::state::StoreState;
+use crate::table_scan::TableScan;
 use crate::value::ValueForm;
 use crate::work::{self, spend};
 
@@ -212,8 +213,8 @@ impl Migrator<'_> {
                 mirror.cluster_id == request.cluster_id && mirror.phase() != Phase::Aborted;
             return if is_same { Ok(*mirror) } else { Err(Rejected::NotEmpty.into()) };
         }
-        let first = self.engine.cursor_at(keys::LEASES_BEGIN)?.try_next()?;
-        let has_leases = first.is_some_and(|(key, _)| keys::lease_key(key).is_some());
+        let mut leases = TableScan::new(self.engine, keys::LEASES_BEGIN, keys::lease_key)?;
+        let has_leases = leases.try_next()?.is_some();
         if self.state.meta.revision != Meta::default().revision
             || has_leases
             || self.state.auth.has_changed()

@@ -10,6 +10,7 @@ use super::meta::Numbers;
 use super::path;
 use super::record::{Record, is_dir};
 use crate::keys::V2_NUMBERS_KEY;
+use crate::table_scan::TableScan;
 use crate::view::View;
 use urd_engine::Checked;
 
@@ -85,11 +86,7 @@ fn nodes(view: &View, fault: &mut impl FnMut(String)) -> Checked<u64> {
 /// Checks that the table of v2 expirations has exactly `expiring` records, the number of nodes with a TTL. That rules out stray
 /// records, since [`nodes`] has found the record of each such node.
 fn expirations(view: &View, expiring: u64, fault: &mut impl FnMut(String)) -> Checked<()> {
-    let mut records = view.snapshot().cursor_at(keys::EXPIRING)?;
-    let mut found = 0;
-    while records.try_next()?.is_some_and(|(key, _)| keys::expiring_key(key).is_some()) {
-        found += 1;
-    }
+    let found = TableScan::new(view.snapshot(), keys::EXPIRING, keys::expiring_key)?.count()?;
     if found != expiring {
         fault(format!("the table of v2 expirations has {found} nodes, {expiring} nodes expire"));
     }
@@ -100,10 +97,9 @@ fn events(view: &View, fault: &mut impl FnMut(String)) -> Checked<()> {
     let Numbers { index, first, bytes, .. } = *view.v2();
     let mut found = 0;
     let mut last = None;
-    let mut records = view.snapshot().cursor_at(&keys::history(0))?;
-    while let Some((key, value)) = records.try_next()? {
-        let Some(at) = keys::history_key(key) else { break };
-        found += (key.len() + value.len()) as u64;
+    let mut records = TableScan::new(view.snapshot(), &keys::history(0), keys::history_key)?;
+    while let Some((at, value)) = records.try_next()? {
+        found += (keys::history(at).len() + value.len()) as u64;
         if !(first..=index).contains(&at) || last.is_some_and(|last| at != last + 1) {
             fault(format!("v2 event {at} follows {last:?}, kept are {first} to {index}"));
         }

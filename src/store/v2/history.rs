@@ -13,6 +13,7 @@ use super::event::{Action, Node, V2Event};
 use super::keys;
 use super::meta::Numbers;
 use super::path::{V2Path, is_hidden_below};
+use crate::table_scan::TableScan;
 use crate::view::View;
 
 /// Most old events that one new event evicts while the v2 history has too many, so that no request takes long. This does not
@@ -161,10 +162,10 @@ impl View {
             let cause = format!("the requested history has been cleared [{first}/{since}]");
             return Ok(Err(Error::new(ErrorCode::EventIndexCleared, cause, index)));
         }
-        let mut records = self.snapshot().cursor_at(&keys::history(since))?;
+        let mut records =
+            TableScan::new(self.snapshot(), &keys::history(since), keys::history_key)?;
         for shown in 0.. {
-            let Some((key, record)) = records.try_next()? else { break };
-            let Some(at) = keys::history_key(key) else { break };
+            let Some((at, record)) = records.try_next()? else { break };
             if shown == events_max {
                 return Ok(Ok(at));
             }

@@ -14,6 +14,7 @@ use super::meta::{Counts, Numbers};
 use super::path::V2Path;
 use super::record::Record;
 use super::request::{Expiry, V2Request};
+use crate::table_scan::TableScan;
 use crate::view::View;
 use crate::work::at_once;
 
@@ -95,16 +96,15 @@ impl View {
 
     /// Whether v2 has any key, directory, user or role.
     pub fn v2_has_nodes(&self) -> Checked<bool> {
-        let first = self.snapshot().cursor_at(&keys::node("/"))?.try_next()?;
-        Ok(first.is_some_and(|(key, _)| keys::path(key).is_some()))
+        let mut nodes = TableScan::new(self.snapshot(), &keys::node("/"), keys::path)?;
+        Ok(nodes.try_next()?.is_some())
     }
 
     /// Calls `show` for all v2 nodes, hidden ones too: clients' keys first, then users and roles, each directory before its
     /// contents. Each node's key is its whole path, as in [`V2Importer::put_node`].
     pub fn v2_for_each_node(&self, mut show: impl FnMut(Node)) -> Checked<()> {
-        let mut records = self.snapshot().cursor_at(&keys::node("/"))?;
-        while let Some((key, value)) = records.try_next()? {
-            let Some(path) = keys::path(key) else { return Ok(()) };
+        let mut records = TableScan::new(self.snapshot(), &keys::node("/"), keys::path)?;
+        while let Some((path, value)) = records.try_next()? {
             show(Record::known(value).node(&path, 0));
         }
         Ok(())

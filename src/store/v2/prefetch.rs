@@ -6,6 +6,7 @@ use urd_engine::Checked;
 use super::keys;
 use super::record::Record;
 use super::request::{Action, Expiry, V2Request};
+use crate::table_scan::TableScan;
 use crate::view::View;
 
 /// Cost of one look-up in a prefetch's byte budget.
@@ -51,10 +52,9 @@ impl Prefetch<'_> {
 
     fn expiry(&mut self, request: &Expiry) -> Checked<()> {
         self.history()?;
-        let mut records = self.view.snapshot().cursor_at(keys::EXPIRING)?;
+        let mut records = TableScan::new(self.view.snapshot(), keys::EXPIRING, keys::expiring_key)?;
         for nodes in 0.. {
-            let Some((key, _)) = records.try_next()? else { break };
-            let Some((expiration, _, path)) = keys::expiring_key(key) else { break };
+            let Some(((expiration, _, path), _)) = records.try_next()? else { break };
             if self.spent >= self.budget
                 || nodes >= request.nodes_max
                 || expiration > request.cutoff

@@ -1,0 +1,35 @@
+//! Reads the records of one table, with their keys decoded.
+
+use urd_engine::{Checked, EngineReader, TableCursor};
+
+/// A scan of one table in the order of its keys. It ends at the first key that `decode_key` refuses.
+pub(crate) struct TableScan<'a, K> {
+    cursor: TableCursor<'a>,
+    decode_key: fn(&'a [u8]) -> Option<K>,
+}
+
+impl<'a, K> TableScan<'a, K> {
+    /// Begins at the first record at or after the key `from`.
+    pub(crate) fn new(
+        reader: &'a EngineReader,
+        from: &[u8],
+        decode_key: fn(&'a [u8]) -> Option<K>,
+    ) -> Checked<Self> {
+        Ok(Self { cursor: reader.cursor_at(from)?, decode_key })
+    }
+
+    /// The next record's decoded key and its value. Do not call it again after `None`.
+    pub(crate) fn try_next(&mut self) -> Checked<Option<(K, &'a [u8])>> {
+        let Some((key, value)) = self.cursor.try_next()? else { return Ok(None) };
+        Ok((self.decode_key)(key).map(|key| (key, value)))
+    }
+
+    /// Counts the remaining records.
+    pub(crate) fn count(mut self) -> Checked<u64> {
+        let mut records = 0;
+        while self.try_next()?.is_some() {
+            records += 1;
+        }
+        Ok(records)
+    }
+}
