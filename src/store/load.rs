@@ -17,8 +17,8 @@ use super::compressed::for_record;
 use super::fault::StoreFault;
 use super::lease::Lease;
 use super::meta::Meta;
-use super::mvcc::append;
-use super::record::{KeyRecord, Live};
+use super::mvcc::{KeyWriter, Scratch};
+use super::record::KeyRecord;
 use super::store::Store;
 use super::value::ValueForm;
 use super::{auth, keys, v2};
@@ -171,22 +171,14 @@ pub struct Loader {
     engine: Engine,
     orphans: Orphans,
     last: Option<ChangeId>,
-    head: Vec<u8>,
+    scratch: Scratch,
     compressed: Vec<u8>,
-    attached: Vec<u8>,
 }
 
 impl Loader {
     /// Begins in an empty engine.
     pub fn new(engine: Engine, orphans: Orphans) -> Self {
-        Self {
-            engine,
-            orphans,
-            last: None,
-            head: Vec::new(),
-            compressed: Vec::new(),
-            attached: Vec::new(),
-        }
+        Self { engine, orphans, last: None, scratch: Scratch::default(), compressed: Vec::new() }
     }
 
     /// The engine, so that the caller can run its jobs between two changes.
@@ -205,24 +197,12 @@ impl Loader {
         if self.last.replace(at) >= Some(at) {
             return Err(refused(OUT_OF_ORDER));
         }
-        let Self { engine, orphans, head, compressed, attached, .. } = self;
+        let Self { engine, orphans, scratch, compressed, .. } = self;
         let put = change.put.map(|put| {
             let lease = if orphans.0.contains(&at) { Lease::NONE } else { put.lease };
             KeyRecord { lease, value: for_record(put.value, compressed), ..put }
         });
-        let (place, previous) = engine.look_up_for_write(change.key)?;
-        let previous = previous.and_then(|entry| Live::of_entry(engine, entry));
-        let former_lease = previous.map_or(Lease::NONE, |it| it.record.lease);
-        let lease = put.map_or(Lease::NONE, |it| it.lease);
-        append(engine, place, at, change.key, put.as_ref(), head);
-        if former_lease != lease && former_lease != Lease::NONE {
-            keys::attached(attached, former_lease, change.key);
-            engine.remove(attached)?;
-        }
-        if former_lease != lease && lease != Lease::NONE {
-            keys::attached(attached, lease, change.key);
-            engine.insert(attached, &[])?;
-        }
+        KeyWriter::new(engine, scratch, at.main).copy(at, change.key, put.as_ref())?;
         if put.is_some_and(|put| put.value.form() != ValueForm::Plain) {
             engine.insert(keys::COMPRESSED_KEY, &[])?;
         }

@@ -114,8 +114,8 @@ impl<'a> KeyWriter<'a> {
         Ok(existed)
     }
 
-    /// Writes a change with the revision and version that a migration's source gave it. Earlier versions of the key may be
-    /// missing. `at` must be later than all stored changes. Without a record, the change is a deletion.
+    /// Writes a change with the revision and version that another store gave it, in a migration or an import. Earlier versions of
+    /// the key may be missing. `at` must be later than all stored changes. Without a record, the change is a deletion.
     pub(super) fn copy(
         &mut self,
         at: ChangeId,
