@@ -97,8 +97,7 @@ fn write_all(engine: &mut Engine, auth: &Auth, before: &Auth) -> Checked<()> {
         let key = keys::role(role.name().as_bytes());
         engine.insert(&key, &role.to_record().encode_to_vec())?;
     }
-    engine.insert(keys::AUTH_KEY, &auth.numbers())?;
-    Ok(())
+    engine.insert(keys::AUTH_KEY, &auth.numbers())
 }
 
 /// Applies auth requests both to the engine's records and to the users and roles in memory.
@@ -117,10 +116,7 @@ impl Editor<'_> {
     fn apply(&mut self, request: &AuthRequest) -> Result<(), RequestFailure> {
         match request {
             AuthRequest::Enable(_) => self.enable(),
-            AuthRequest::Disable(_) => {
-                self.disable()?;
-                Ok(())
-            }
+            AuthRequest::Disable(_) => Ok(self.disable()?),
             AuthRequest::Authenticate(request) => Ok(self.authenticate(request)?),
             AuthRequest::UserAdd(request) => self.add_user(request),
             AuthRequest::UserDelete(request) => self.delete_user(&request.name),
@@ -181,14 +177,12 @@ impl Editor<'_> {
         }
         let no_password = request.options.is_some_and(|options| options.no_password);
         let password = if no_password { Bytes::new() } else { hash(&request.hashed_password)? };
-        self.write_user(&authpb::User {
+        self.change_user(&authpb::User {
             name: request.name.clone().into(),
             password,
             roles: Vec::new(),
             options: Some(UserAddOptions { no_password }),
-        })?;
-        self.count_change()?;
-        Ok(())
+        })
     }
 
     fn delete_user(&mut self, name: &str) -> Result<(), RequestFailure> {
@@ -213,8 +207,7 @@ impl Editor<'_> {
         if !user.has_no_password() {
             record.password = hash(&request.hashed_password)?;
         }
-        self.write_user(&record)?;
-        self.count_change()?;
+        self.change_user(&record)?;
         self.changes.push(TokenChange::Logout { user: name });
         Ok(())
     }
@@ -231,9 +224,7 @@ impl Editor<'_> {
         let mut record = user.to_record();
         record.roles.push(request.role.clone());
         record.roles.sort();
-        self.write_user(&record)?;
-        self.count_change()?;
-        Ok(())
+        self.change_user(&record)
     }
 
     fn revoke_role(&mut self, request: &AuthUserRevokeRoleRequest) -> Result<(), RequestFailure> {
@@ -245,9 +236,7 @@ impl Editor<'_> {
             return Err(Rejected::RoleNotGranted.into());
         }
         let record = without_role(user, &request.role);
-        self.write_user(&record)?;
-        self.count_change()?;
-        Ok(())
+        self.change_user(&record)
     }
 
     fn add_role(&mut self, name: &str) -> Result<(), RequestFailure> {
@@ -257,12 +246,7 @@ impl Editor<'_> {
         if self.auth.role(name).is_some() {
             return Err(Rejected::RoleExists.into());
         }
-        self.write_role(&authpb::Role {
-            name: name.to_owned().into(),
-            key_permission: Vec::new(),
-        })?;
-        self.count_change()?;
-        Ok(())
+        self.change_role(&authpb::Role { name: name.to_owned().into(), key_permission: Vec::new() })
     }
 
     fn delete_role(&mut self, name: &str) -> Result<(), RequestFailure> {
@@ -301,9 +285,7 @@ impl Editor<'_> {
                 permissions.insert(after, granted.clone());
             }
         }
-        self.write_role(&record)?;
-        self.count_change()?;
-        Ok(())
+        self.change_role(&record)
     }
 
     fn revoke_permission(
@@ -316,9 +298,7 @@ impl Editor<'_> {
         if record.key_permission.len() == before {
             return Err(Rejected::PermissionNotGranted.into());
         }
-        self.write_role(&record)?;
-        self.count_change()?;
-        Ok(())
+        self.change_role(&record)
     }
 
     fn user(&self, name: &str) -> Result<&User, Rejected> {
@@ -327,6 +307,12 @@ impl Editor<'_> {
 
     fn role(&self, name: &str) -> Result<&Role, Rejected> {
         self.auth.role(name).ok_or(Rejected::RoleNotFound)
+    }
+
+    /// Stores a new or changed user, and raises the auth revision.
+    fn change_user(&mut self, record: &authpb::User) -> Result<(), RequestFailure> {
+        self.write_user(record)?;
+        Ok(self.count_change()?)
     }
 
     fn write_user(&mut self, record: &authpb::User) -> Checked<()> {
@@ -338,23 +324,22 @@ impl Editor<'_> {
         Ok(())
     }
 
-    fn write_role(&mut self, record: &authpb::Role) -> Checked<()> {
+    /// Stores a new or changed role, and raises the auth revision.
+    fn change_role(&mut self, record: &authpb::Role) -> Result<(), RequestFailure> {
         let bytes = Bytes::from(record.encode_to_vec());
         self.engine.insert(&keys::role(&record.name), &bytes)?;
         let role = Role::decode(&record.name, bytes);
         self.auth_mut().set_role(role.expect("invariant: a request's names are UTF-8"));
-        Ok(())
+        Ok(self.count_change()?)
     }
 
     fn count_change(&mut self) -> Checked<()> {
         self.auth_mut().revision += 1;
-        self.write_numbers()?;
-        Ok(())
+        self.write_numbers()
     }
 
     fn write_numbers(&mut self) -> Checked<()> {
-        self.engine.insert(keys::AUTH_KEY, &self.auth.numbers())?;
-        Ok(())
+        self.engine.insert(keys::AUTH_KEY, &self.auth.numbers())
     }
 }
 
