@@ -152,6 +152,5 @@ impl Recorded {
 }
 
 pub(super) fn write_disk(engine: &mut Engine, member: MemberId, disk: DiskId) -> Checked<()> {
-    engine.insert(&keys::disk(member), &disk.0.to_le_bytes())?;
-    Ok(())
+    engine.insert(&keys::disk(member), &disk.0.to_le_bytes())
 }

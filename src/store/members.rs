@@ -185,14 +185,12 @@ pub fn has_run(member: &Member) -> bool {
 }
 
 pub(super) fn write(engine: &mut Engine, member: &Member) -> Checked<()> {
-    engine.insert(&keys::member(MemberId(member.id)), &member.encode_to_vec())?;
-    Ok(())
+    engine.insert(&keys::member(MemberId(member.id)), &member.encode_to_vec())
 }
 
 pub(super) fn remove(engine: &mut Engine, id: MemberId) -> Checked<()> {
     engine.remove(&keys::member(id))?;
-    engine.insert(&keys::removed(id), b"")?;
-    Ok(())
+    engine.insert(&keys::removed(id), b"")
 }
 
 /// Reads the members of a store that may be damaged.

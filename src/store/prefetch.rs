@@ -152,8 +152,7 @@ impl Prefetch<'_> {
 
     fn put(&mut self, request: &PutRequest) -> Checked<()> {
         self.newest(&request.key, request.ignore_value)?;
-        self.lease(LeaseId(request.lease))?;
-        Ok(())
+        self.lease(LeaseId(request.lease))
     }
 
     /// Prefetches the newest version of a key, and with `whole` its value.

@@ -418,8 +418,7 @@ impl Store {
 
     /// Inserts an arbitrary table record, so that tests can make a damaged store.
     pub fn insert_raw(&mut self, key: &[u8], value: &[u8]) -> Checked<()> {
-        self.engine.insert(key, value)?;
-        Ok(())
+        self.engine.insert(key, value)
     }
 
     pub fn statistics(&self) -> EngineStatistics {

@@ -177,9 +177,7 @@ impl Migrator<'_> {
     }
 
     fn remove_mirror(&mut self) -> Checked<()> {
-        if self.engine.get(SOURCE_KEY)?.is_some() {
-            self.engine.remove(SOURCE_KEY)?;
-        }
+        self.engine.remove(SOURCE_KEY)?;
         self.engine.remove(MIRROR_KEY)?;
         self.state.mirror = None;
         self.lease_changes.push(LeaseChange::Replaced);
@@ -331,8 +329,7 @@ impl Migrator<'_> {
     fn remove_changes(&mut self) -> Checked<()> {
         self.engine.clear_keys();
         self.state.meta.finished_compaction = Revision(-1);
-        self.engine.remove_range(keys::ATTACHED_BEGIN, keys::ATTACHED_END)?;
-        Ok(())
+        self.engine.remove_range(keys::ATTACHED_BEGIN, keys::ATTACHED_END)
     }
 }
 

@@ -50,8 +50,7 @@ pub(crate) fn check(view: &View, mut fault: impl FnMut(String)) -> Checked<()> {
     }
     let expiring = nodes(view, &mut fault)?;
     expirations(view, expiring, &mut fault)?;
-    events(view, &mut fault)?;
-    Ok(())
+    events(view, &mut fault)
 }
 
 /// Checks the stored v2 keys and directories for consistency. Returns how many of them have an expiration time.

@@ -68,8 +68,7 @@ pub(super) fn add(
     let key = keys::history(event.index);
     engine.insert(&key, &record)?;
     numbers.bytes = numbers.bytes.saturating_add((key.len() + record.len()) as u64);
-    trim(engine, numbers, bound.clamp(1, limits::V2_HISTORY_EVENTS_MAX))?;
-    Ok(())
+    trim(engine, numbers, bound.clamp(1, limits::V2_HISTORY_EVENTS_MAX))
 }
 
 fn trim(engine: &mut Engine, numbers: &mut Numbers, bound: u64) -> Checked<()> {

@@ -49,8 +49,7 @@ impl V2Importer<'_> {
         };
         let refresh = refresh || event.is_none();
         let event = V2Event { index, ..event.unwrap_or_else(nothing) };
-        history::add(self.engine, self.numbers, &event, refresh, V2_HISTORY_EVENTS_DEFAULT)?;
-        Ok(())
+        history::add(self.engine, self.numbers, &event, refresh, V2_HISTORY_EVENTS_DEFAULT)
     }
 
     /// Applies a v2 request from an etcd log that is being imported, regardless of v3's alarms.

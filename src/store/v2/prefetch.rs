@@ -14,14 +14,12 @@ const LOOKUP_COST_BYTES: usize = 64;
 
 /// Prefetches the pages that applying `request` would read. Stops after about `budget` bytes of records.
 pub(crate) fn prefetch(view: &View, request: &V2Request, budget: usize) -> Checked<()> {
-    Prefetch { view, budget, spent: 0 }.request(request)?;
-    Ok(())
+    Prefetch { view, budget, spent: 0 }.request(request)
 }
 
 /// Prefetches the pages that the removal of expired v2 nodes would read. Stops after about `budget` bytes of records.
 pub(crate) fn prefetch_expiry(view: &View, request: &Expiry, budget: usize) -> Checked<()> {
-    Prefetch { view, budget, spent: 0 }.expiry(request)?;
-    Ok(())
+    Prefetch { view, budget, spent: 0 }.expiry(request)
 }
 
 struct Prefetch<'a> {
@@ -102,8 +100,7 @@ impl Prefetch<'_> {
     /// Prefetches both ends of the v2 event history: a write appends an event, and may remove the oldest one.
     fn history(&mut self) -> Checked<()> {
         self.look_up(&keys::history(self.view.v2().first))?;
-        self.look_up(&keys::history(self.view.v2_index() + 1))?;
-        Ok(())
+        self.look_up(&keys::history(self.view.v2_index() + 1))
     }
 
     /// Prefetches the pages of the table record at `key` by looking it up, whether it exists or not.
