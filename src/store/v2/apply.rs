@@ -104,7 +104,7 @@ impl V2Progress {
             {
                 let record = Record::known(value);
                 spend(work, work::DELETED_KEY + key.len() + value.len());
-                round.push((key.to_vec(), record.expiration, record.created));
+                round.push((key.to_vec(), record.expiring_key(key)));
                 if *work == 0 {
                     break;
                 }
@@ -113,9 +113,9 @@ impl V2Progress {
                 self.content = None;
             }
             self.removed += round.len() as u64;
-            for (key, expiration, created) in round {
-                if let Some(expiration) = expiration {
-                    engine.remove(&keys::expiring(expiration, created, &key))?;
+            for (key, expiring) in round {
+                if let Some(expiring) = expiring {
+                    engine.remove(&expiring)?;
                 }
                 engine.remove(&key)?;
             }

@@ -71,9 +71,8 @@ fn nodes(view: &View, fault: &mut impl FnMut(String)) -> Checked<u64> {
         if record.created > record.modified || record.modified > view.v2_index() {
             fault(format!("v2 node {path:?} is of {record:?}, the index is {}", view.v2_index()));
         }
-        if let Some(expiration) = record.expiration {
+        if let Some(key) = record.expiring_key(key) {
             expiring += 1;
-            let key = keys::expiring(expiration, record.created, key);
             if snapshot.get(&key)?.is_none() {
                 fault(format!("v2 node {path:?} expires, but is not in the table of expirations"));
             }

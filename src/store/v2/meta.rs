@@ -10,6 +10,7 @@
 //!
 //! All big-endian. Without a record, nothing has been written yet.
 
+use bytes::{Buf, BufMut};
 use urd_base::limits::NUMBER_MAX;
 use urd_engine::EngineReader;
 
@@ -75,17 +76,37 @@ impl Numbers {
         Self { index: 2 * members as u64 + 1, ..Self::default() }
     }
 
-    pub(crate) fn encode(&self) -> [u8; NUMBERS_BYTES] {
-        let Self { index, first, bytes, counts, auth_enabled } = self;
+    /// All fields but `auth_enabled`, in the order of the record.
+    fn fields(&mut self) -> [&mut u64; 3 + COUNTS] {
+        let Self { index, first, bytes, counts, auth_enabled: _ } = self;
         let Counts { sets, creates, updates, swaps, deletes, compared_deletes, expired } = counts;
+        [
+            index,
+            first,
+            bytes,
+            &mut sets.success,
+            &mut sets.fail,
+            &mut creates.success,
+            &mut creates.fail,
+            &mut updates.success,
+            &mut updates.fail,
+            &mut swaps.success,
+            &mut swaps.fail,
+            &mut deletes.success,
+            &mut deletes.fail,
+            &mut compared_deletes.success,
+            &mut compared_deletes.fail,
+            expired,
+        ]
+    }
+
+    pub(crate) fn encode(mut self) -> [u8; NUMBERS_BYTES] {
         let mut encoded = [0; NUMBERS_BYTES];
-        let ends = [sets, creates, updates, swaps, deletes, compared_deletes];
-        let ends = ends.into_iter().flat_map(|ends| [ends.success, ends.fail]);
-        let numbers = [*index, *first, *bytes].into_iter().chain(ends).chain([*expired]);
-        let numbers = numbers.chain([u64::from(*auth_enabled)]);
-        for (field, number) in encoded.chunks_exact_mut(8).zip(numbers) {
-            field.copy_from_slice(&number.to_be_bytes());
+        let mut rest = &mut encoded[..];
+        for field in self.fields() {
+            rest.put_u64(*field);
         }
+        rest.put_u64(self.auth_enabled.into());
         encoded
     }
 
@@ -99,32 +120,18 @@ impl Numbers {
     }
 
     /// Decodes the record with v2's index and counters. `None` if the bytes are invalid.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let bytes: &[u8; NUMBERS_BYTES] = bytes.try_into().ok()?;
-        let (numbers, _) = bytes.as_chunks::<8>();
-        let mut numbers = numbers.iter().map(|number| u64::from_be_bytes(*number));
-        let mut next = || numbers.next();
-        let index = next()?;
-        let first = next()?;
-        let bytes = next()?;
-        let mut ends = || Some(Ends { success: next()?, fail: next()? });
-        let sets = ends()?;
-        let creates = ends()?;
-        let updates = ends()?;
-        let swaps = ends()?;
-        let deletes = ends()?;
-        let compared_deletes = ends()?;
-        let expired = next()?;
-        let auth_enabled = match next()? {
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let mut numbers = Self::default();
+        for field in numbers.fields() {
+            *field = bytes.try_get_u64().ok()?;
+        }
+        numbers.auth_enabled = match u64::from_be_bytes(bytes.try_into().ok()?) {
             0 => false,
             1 => true,
             _ => return None,
         };
-        let counts = Counts { sets, creates, updates, swaps, deletes, compared_deletes, expired };
-        let is_sound = index <= NUMBER_MAX && (1..=index + 1).contains(&first);
-        if !is_sound {
-            return None;
-        }
-        Some(Self { index, first, bytes, counts, auth_enabled })
+        let is_sound =
+            numbers.index <= NUMBER_MAX && (1..=numbers.index + 1).contains(&numbers.first);
+        if is_sound { Some(numbers) } else { None }
     }
 }

@@ -76,7 +76,10 @@ impl Prefetch<'_> {
             }
             self.spent += LOOKUP_COST_BYTES + value.len();
             if let Some(record) = Record::read(value) {
-                self.expiration(&record, found)?;
+                // The node will also be removed from the table of expirations.
+                if let Some(expiring) = record.expiring_key(found) {
+                    self.look_up(&expiring)?;
+                }
                 if is_own {
                     created = Some(record.created);
                 }
@@ -86,15 +89,6 @@ impl Prefetch<'_> {
             }
         }
         Ok(created)
-    }
-
-    /// Looks up a node's record in the table of expirations, from which it will be removed.
-    fn expiration(&mut self, record: &Record, node: &[u8]) -> Checked<()> {
-        if let Some(expiration) = record.expiration {
-            let key = keys::expiring(expiration, record.created, node);
-            self.look_up(&key)?;
-        }
-        Ok(())
     }
 
     /// Prefetches both ends of the v2 event history: a write appends an event, and may remove the oldest one.

@@ -63,10 +63,15 @@ impl Record {
         let mut value = Vec::new();
         self.write(&mut value);
         engine.insert(&key, &value)?;
-        if let Some(expiration) = self.expiration {
-            engine.insert(&keys::expiring(expiration, self.created, &key), &[])?;
+        if let Some(expiring) = self.expiring_key(&key) {
+            engine.insert(&expiring, &[])?;
         }
         Ok(())
+    }
+
+    /// The key in the table of expirations for this record, which has the key `node`. `None` if the node has no TTL.
+    pub(super) fn expiring_key(&self, node: &[u8]) -> Option<Vec<u8>> {
+        Some(keys::expiring(self.expiration?, self.created, node))
     }
 
     pub(super) fn write(&self, buffer: &mut Vec<u8>) {
