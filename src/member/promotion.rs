@@ -51,9 +51,8 @@ impl Promotion {
         };
         let due = driver.members().iter().find(is_due).map(|member| member.id);
         let Some(id) = due else { return };
-        let mut batch = BatchBuilder::default();
-        batch.append_command(&Command::MemberPromote(MemberPromoteRequest { id }));
-        let batch = batch.finish();
+        let command = Command::MemberPromote(MemberPromoteRequest { id });
+        let batch = BatchBuilder::of_command(&command).finish();
         if check_change(world, settings, driver, &batch).is_err() {
             return;
         }

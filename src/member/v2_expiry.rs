@@ -57,11 +57,9 @@ impl V2Expiry {
         }
         self.under_way = true;
         self.propose_from = None;
-        let nodes_max = limits::V2_NODES_PER_EXPIRY;
-        let history = self.history;
-        let mut batch = BatchBuilder::default();
-        batch.append_command(&Command::V2Expiry(Expiry { cutoff: unix, nodes_max, history }));
-        Some(batch)
+        let expiry =
+            Expiry { cutoff: unix, nodes_max: limits::V2_NODES_PER_EXPIRY, history: self.history };
+        Some(BatchBuilder::of_command(&Command::V2Expiry(expiry)))
     }
 
     /// Records that the entry that expires v2 nodes was applied, so that the next one may be proposed.

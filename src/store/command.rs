@@ -378,6 +378,13 @@ impl BatchBuilder {
         Self { bytes: buffer, len: 0 }
     }
 
+    /// A batch with `command` as its only request.
+    pub fn of_command(command: &Command) -> Self {
+        let mut batch = Self::default();
+        batch.append_command(command);
+        batch
+    }
+
     /// Starts a batch with a copy of the data of a raft entry, which has `len` requests.
     pub fn of_entry(entry: &Bytes, len: usize) -> Self {
         Self { bytes: BytesMut::from(&entry[..]), len }
@@ -446,14 +453,12 @@ impl BatchBuilder {
     pub fn append_caller(&mut self, caller: &Caller) {
         let Caller { user, revision } = caller;
         let record = CallerRecord { user: user.to_string(), revision: *revision };
-        self.append_head(CALLER, record.encoded_len());
-        record.encode(&mut self.bytes).expect("invariant: a BytesMut grows as needed");
+        self.append_record(CALLER, &record);
     }
 
     /// Marks the entry as one from etcd's log.
     pub fn append_origin(&mut self, origin: FromEtcd) {
-        self.append_head(FROM_ETCD, origin.encoded_len());
-        origin.encode(&mut self.bytes).expect("invariant: a BytesMut grows as needed");
+        self.append_record(FROM_ETCD, &origin);
     }
 
     pub fn append_v2(&mut self, request: &V2Request) {
@@ -461,9 +466,14 @@ impl BatchBuilder {
     }
 
     fn append_message(&mut self, kind: CommandKind, message: &impl Message) {
-        self.append_head(kind as u8, message.encoded_len());
-        message.encode(&mut self.bytes).expect("invariant: a BytesMut grows as needed");
+        self.append_record(kind as u8, message);
         self.len += 1;
+    }
+
+    /// Appends a message with its kind and its length, and does not count it as a request.
+    fn append_record(&mut self, kind: u8, message: &impl Message) {
+        self.append_head(kind, message.encoded_len());
+        message.encode(&mut self.bytes).expect("invariant: a BytesMut grows as needed");
     }
 
     fn append_head(&mut self, kind: u8, message_bytes: usize) {
@@ -630,19 +640,16 @@ impl Batch {
         let found = entry.get_u8();
         let length = entry.get_u32_le() as usize;
         if found == CALLER {
-            require(at, entry, length)?;
-            let record = CallerRecord::decode(entry.split_to(length));
-            let CallerRecord { user, revision } = record.map_err(invalid)?;
+            let message = take(at, entry, length)?;
+            let CallerRecord { user, revision } = CallerRecord::decode(message).map_err(invalid)?;
             return Ok(Record::Caller(Caller { user: user.into(), revision }));
         }
         if found == FROM_ETCD {
-            require(at, entry, length)?;
-            return FromEtcd::decode(entry.split_to(length)).map(Record::Origin).map_err(invalid);
+            return FromEtcd::decode(take(at, entry, length)?).map(Record::Origin).map_err(invalid);
         }
         let kind =
             CommandKind::try_from(i32::from(found)).map_err(|_| DecodeError::Kind { at, found })?;
-        require(at, entry, length)?;
-        Self::decode_request(at, kind, entry.split_to(length)).map(Record::Command)
+        Self::decode_request(at, kind, take(at, entry, length)?).map(Record::Command)
     }
 
     fn decode_request(
@@ -691,6 +698,13 @@ impl Batch {
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }
+}
+
+/// Takes the message of the record that begins at byte `at`: the next `length` bytes of `entry`.
+#[inline]
+fn take(at: usize, entry: &mut Bytes, length: usize) -> Result<Bytes, DecodeError> {
+    require(at, entry, length)?;
+    Ok(entry.split_to(length))
 }
 
 fn require(at: usize, entry: &Bytes, bytes: usize) -> Result<(), DecodeError> {

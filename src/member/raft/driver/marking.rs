@@ -49,9 +49,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         let index = self.node.last_index().0;
         let mark = Mark { index, term, number: self.marking.random.draw() };
-        let mut batch = BatchBuilder::default();
-        batch.append_command(&Command::Identify(Identify::of_mark(mark)));
-        let data = batch.finish();
+        let data = BatchBuilder::of_command(&Command::Identify(Identify::of_mark(mark))).finish();
         let raft = &mut self.node.raw.raft;
         let unstable = &mut raft.r.raft_log.unstable;
         unstable.entries_size += data.len();

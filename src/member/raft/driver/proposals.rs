@@ -121,28 +121,25 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// # Errors
     /// This member is not the leader, or the log has no space.
     pub(crate) fn propose_unnamed(&mut self, command: &Command) -> Result<Index, Unavailable> {
-        if !self.node.leads() || !self.node.can_propose() {
-            return Err(Unavailable::NoLeader);
-        }
-        let mut batch = BatchBuilder::default();
-        batch.append_command(command);
-        if !self.writer.has_space(1, batch.byte_len()) {
-            return Err(Unavailable::DiskFull);
-        }
-        let entry = Entry { data: batch.finish(), ..Entry::default() };
-        self.node.step_proposal(entry).map_err(|_| Unavailable::NoLeader)?;
-        Ok(self.node.last_index())
+        self.append_unnamed(BatchBuilder::of_command(command).finish())
     }
 
     /// Proposes an empty entry, and returns its index. `None` unless this member leads and can append now.
     pub(crate) fn append_empty_entry(&mut self) -> Option<Index> {
-        let can_append =
-            self.node.leads() && self.node.can_propose() && self.writer.has_space(1, 0);
-        if !can_append {
-            return None;
+        self.append_unnamed(Bytes::new()).ok()
+    }
+
+    /// On the leader, appends an entry with `data` and without a proposal id. Returns its index.
+    fn append_unnamed(&mut self, data: Bytes) -> Result<Index, Unavailable> {
+        if !self.node.leads() || !self.node.can_propose() {
+            return Err(Unavailable::NoLeader);
         }
-        self.node.step_proposal(Entry::default()).ok()?;
-        Some(self.node.last_index())
+        if !self.writer.has_space(1, data.len()) {
+            return Err(Unavailable::DiskFull);
+        }
+        let entry = Entry { data, ..Entry::default() };
+        self.node.step_proposal(entry).map_err(|_| Unavailable::NoLeader)?;
+        Ok(self.node.last_index())
     }
 
     /// Requests one read index for all `readers`.
