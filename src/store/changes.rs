@@ -46,16 +46,14 @@ pub struct ChangeBlock {
 
 /// The `mvccpb.KeyValue` message of a change. For a deletion it has only the key.
 #[derive(Clone, Copy, Debug)]
-pub struct ChangeKeyValue<'a> {
-    user_key: &'a [u8],
-    live: Option<&'a Loaded<'a>>,
-}
+pub struct ChangeKeyValue<'a>(pub(super) &'a HistoryChange<'a>);
 
 impl ChangeKeyValue<'_> {
+    #[inline]
     pub fn encode(&self, out: &mut BytesMut) {
-        match self.live {
-            Some(live) => KeyValueFields::of(live, KeyValueShape::Whole).encode(out),
-            None => encode_key(self.user_key, out),
+        match Loaded::of_change(self.0) {
+            Some(live) => KeyValueFields::of(&live, KeyValueShape::Whole).encode(out),
+            None => encode_key(self.0.key, out),
         }
     }
 }
@@ -138,11 +136,7 @@ impl View {
                 continue;
             }
             left -= 1;
-            let live = Loaded::of_change(&change);
-            show(
-                ChangePlace::of(&change),
-                ChangeKeyValue { user_key: change.key, live: live.as_ref() },
-            );
+            show(ChangePlace::of(&change), ChangeKeyValue(&change));
         }
         Ok(())
     }

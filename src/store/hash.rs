@@ -23,8 +23,7 @@ use urd_base::ids::Revision;
 use urd_engine::{Checked, HistoryChange, ReplacedVersions};
 
 use super::change_id::ChangeId;
-use super::encoding::{KeyValueFields, KeyValueShape, encode_key};
-use super::record::Loaded;
+use super::changes::ChangeKeyValue;
 use super::view::View;
 use super::walk::{Direction, KeyBounds, Walk, WalkProgress};
 
@@ -186,13 +185,10 @@ fn encode_change(id: ChangeId, change: &HistoryChange<'_>, out: &mut BytesMut) {
     out.put_i64(id.main.0);
     out.put_u8(b'_');
     out.put_u64(id.sub.into());
-    match Loaded::of_change(change) {
-        Some(live) => KeyValueFields::of(&live, KeyValueShape::Whole).encode(out),
-        None => {
-            out.put_u8(b't');
-            encode_key(change.key, out);
-        }
+    if !change.is_live {
+        out.put_u8(b't');
     }
+    ChangeKeyValue(change).encode(out);
 }
 
 /// Computes a hash of all tables and changes of a view.

@@ -65,39 +65,37 @@ pub(super) struct Walk {
     rest: KeyBounds,
     /// Whether the walk's callback reads the keys' values. This flag only affects prefetching.
     pub(super) reads_values: bool,
-    done: bool,
 }
 
 impl Walk {
     /// A walk of the keys as they were after a change, which may be in the middle of a transaction.
     pub(super) fn new(bounds: KeyBounds, until: ChangeId, direction: Direction) -> Self {
-        Self { until, direction, rest: bounds, reads_values: false, done: false }
+        Self { until, direction, rest: bounds, reads_values: false }
     }
 
     /// Visits keys until none is left, `visit` breaks, or `budget` is spent. Each key costs the byte count that `visit` returns,
-    /// plus a fixed amount. Reads at least one key, if there is one.
+    /// plus a fixed amount. Reads at least one key, if there is one. Do not call it again after `Done`.
     pub(super) fn run(
         &mut self,
         reader: &EngineReader,
         budget: &mut usize,
         mut visit: impl FnMut(Live<'_>) -> Checked<ControlFlow<(), usize>>,
     ) -> Checked<WalkProgress> {
-        if !self.done && self.rest.is_one_key {
-            let flow = find(reader, &self.rest.from, self.until)?.map(&mut visit).transpose()?;
-            spend(budget, flow.and_then(ControlFlow::continue_value).unwrap_or(0));
-            self.done = true;
+        if !self.rest.is_one_key {
+            return self.run_range(reader, budget, visit);
         }
-        self.done = self.done || self.run_range(reader, budget, visit)?;
-        Ok(if self.done { WalkProgress::Done } else { WalkProgress::More })
+        let flow = find(reader, &self.rest.from, self.until)?.map(&mut visit).transpose()?;
+        spend(budget, flow.and_then(ControlFlow::continue_value).unwrap_or(0));
+        Ok(WalkProgress::Done)
     }
 
-    /// Visits the keys of a range until `budget` is spent. Returns true if no key is left or `visit` has stopped the walk.
+    /// Visits the keys of a range until `budget` is spent. `Done` if no key is left or `visit` has stopped the walk.
     fn run_range(
         &mut self,
         reader: &EngineReader,
         budget: &mut usize,
         mut visit: impl FnMut(Live<'_>) -> Checked<ControlFlow<(), usize>>,
-    ) -> Checked<bool> {
+    ) -> Checked<WalkProgress> {
         let (from, to) = self.rest.range();
         let until = self.until.into();
         let is_ascending = self.direction == Direction::Ascending;
@@ -117,7 +115,7 @@ impl Walk {
                 batch.extend(keys.try_next()?);
             }
             if batch.is_empty() {
-                return Ok(true);
+                return Ok(WalkProgress::Done);
             }
             size = BATCH_MAX.min(2 * size);
             if self.reads_values {
@@ -134,7 +132,7 @@ impl Walk {
                     None => ControlFlow::Continue(0),
                 };
                 let ControlFlow::Continue(bytes) = flow else {
-                    return Ok(true);
+                    return Ok(WalkProgress::Done);
                 };
                 spend(budget, bytes.saturating_add(KEY_COST_BYTES));
             }
@@ -143,7 +141,7 @@ impl Walk {
             Direction::Ascending => next.clone_into(&mut self.rest.from),
             Direction::Descending => last.clone_into(self.rest.to.get_or_insert_default()),
         }
-        Ok(false)
+        Ok(WalkProgress::More)
     }
 }
 
