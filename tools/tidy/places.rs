@@ -34,8 +34,8 @@ pub const FILES_WITH_IO: &[&str] = &[
     "src/engine/map.rs",
     "src/engine/transfer.rs",
     "src/store/tree/downgrade.rs",
-    "src/store/tree/import.rs",
     "src/store/tree/map.rs",
+    "src/store/tree/receive.rs",
 ];
 
 /// Programs with `test = false`, which spares building them twice.

@@ -13,7 +13,7 @@
 //! A page gets its id once all pages beneath it have theirs; its references are set then. So the file has no holes and is
 //! written from front to back, and memory holds only the pages from the root to the newest one, and one long key or value.
 //!
-//! [`import`](super::import) writes the pages.
+//! [`receive`](super::receive) writes the pages.
 
 use urd_base::limits::RECEIVED_NUMBER_MAX;
 use urd_engine::EngineError;

@@ -13,7 +13,7 @@ use super::page::{
     BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, Kind, LEAF_KEY_BYTES_MAX, Node, SLOT_BYTES, USABLE_BYTES,
 };
 use super::page_id::PageId;
-use super::run::write_run;
+use super::run::{run_pages, write_run};
 use crate::meta::Stamp;
 
 /// Each page records the version of the copy-on-write tree in which it was written. A newly built file has only this version.
@@ -195,12 +195,9 @@ impl Build {
     }
 
     fn add_run(&mut self, data: &[u8]) -> RunRef {
-        let page = self.next;
-        let begin = self.out.len();
-        write_run(data, VERSION, page, &mut self.out);
-        self.next.0 += ((self.out.len() - begin) / PAGE_BYTES) as u64;
-        let len = u32::try_from(data.len()).expect("invariant: keys and values are bounded");
-        RunRef { page, len }
+        let run = write_run(data, VERSION, self.next, &mut self.out);
+        self.next.0 += run_pages(data.len()) as u64;
+        run
     }
 }
 

@@ -3,7 +3,7 @@
 //! A cell is read and written through the same type, which borrows the page. Keys and values too long for a page leave a
 //! [`RunRef`] in the cell; a key also leaves its first bytes, which decide most comparisons without its overflow pages.
 
-use super::layout::{u16_at, u32_at, u64_at};
+use super::layout::{set_u16_at, u16_at, u32_at, u64_at};
 use super::page_id::PageId;
 
 /// Bytes of a long key that are also in its cell. The whole key is in overflow pages.
@@ -174,7 +174,7 @@ impl<'a> LeafCell<'a> {
         let counted = if self.counted { FLAG_COUNTED } else { 0 };
         let value_flag = if self.value.run().is_some() { FLAG_VALUE_IN_RUN } else { 0 };
         write_head(out, counted | self.key.flag() | value_flag, self.key.len());
-        write_u16(out, VALUE_LEN_AT, self.value.len());
+        set_u16_at(out, VALUE_LEN_AT, self.value.len());
         let (key, value) = out[LEAF_HEAD_BYTES..].split_at_mut(self.key.len());
         self.key.write(key);
         match self.value {
@@ -216,10 +216,5 @@ pub(super) fn key_part(bytes: &[u8], head: usize) -> CellKey<'_> {
 
 fn write_head(out: &mut [u8], flags: u8, key_len: usize) {
     out[0] = flags;
-    write_u16(out, KEY_LEN_AT, key_len);
-}
-
-fn write_u16(out: &mut [u8], at: usize, value: usize) {
-    let value = u16::try_from(value).expect("invariant: a cell part is shorter than a page");
-    out[at..at + 2].copy_from_slice(&value.to_le_bytes());
+    set_u16_at(out, KEY_LEN_AT, key_len);
 }

@@ -36,16 +36,19 @@ pub(super) fn seal(id: PageId, pages: &mut [u8]) {
 pub(super) fn verify(id: PageId, pages: &[u8]) -> Result<(), Mismatch> {
     let (body, trailer) = pages.split_at(pages.len() - TRAILER_BYTES);
     let expected = checksum(body, &trailer[..TRAILER_CRC_AT]);
-    let found = u32_at(trailer, TRAILER_CRC_AT);
-    if expected != found {
-        let show = |crc| format!("checksum {crc:08x}");
-        return Err(Mismatch::new(show(expected), show(found)));
-    }
+    compare_checksums(expected, u32_at(trailer, TRAILER_CRC_AT))?;
     let found = u64_at(trailer, TRAILER_PAGE_AT);
     if found != id.0 {
         return Err(Mismatch::new(format!("page {id}"), format!("page {found}")));
     }
     Ok(())
+}
+
+pub(super) fn compare_checksums(expected: u32, found: u32) -> Result<(), Mismatch> {
+    if expected == found {
+        return Ok(());
+    }
+    Err(Mismatch::new(format!("checksum {expected:08x}"), format!("checksum {found:08x}")))
 }
 
 fn checksum(body: &[u8], trailer: &[u8]) -> u32 {
@@ -70,4 +73,9 @@ pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
 pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     let field: [u8; 8] = bytes[at..at + 8].try_into().expect("invariant: eight bytes");
     u64::from_le_bytes(field)
+}
+
+pub(super) fn set_u16_at(bytes: &mut [u8], at: usize, value: usize) {
+    let value = u16::try_from(value).expect("invariant: offsets and lengths lie within a page");
+    bytes[at..at + 2].copy_from_slice(&value.to_le_bytes());
 }

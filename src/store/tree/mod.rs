@@ -5,7 +5,7 @@
 //! - `detect`: whether a directory has a tree. `upgrade`: converts a tree into files of the engine. `downgrade`: makes a tree
 //!   from a view. `records`: the conversion of the records in both directions.
 //! - `open`, `verify`, `read`: read a file. `build`: makes one from sorted records.
-//! - `export`, `import`: make and check the stream that earlier releases send as a snapshot, and that their archives have.
+//! - `export`, `assemble`: make and check the stream that earlier releases send as a snapshot, and that their archives have.
 //!   `receive`: converts such a stream.
 
 mod assemble;
@@ -16,7 +16,7 @@ mod detect;
 mod downgrade;
 mod export;
 mod file;
-mod import;
+
 mod layout;
 mod map;
 mod open;

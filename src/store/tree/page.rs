@@ -16,7 +16,7 @@ use super::cell::{
     BRANCH_HEAD_BYTES, BranchCell, CHILD_AT, COUNTED_AT, CellKey, FLAG_COUNTED, KEY_LEN_AT,
     KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, LeafCell, RUN_REF_BYTES, VALUE_LEN_AT, key_part,
 };
-use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal, u16_at, u64_at};
+use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal, set_u16_at, u16_at, u64_at};
 use super::page_id::PageId;
 
 /// Size of a page in memory, where it lacks the trailer that it has in a file.
@@ -86,7 +86,7 @@ impl Node {
             Kind::Leaf => KIND_LEAF,
             Kind::Branch => KIND_BRANCH,
         };
-        node.put_u16(HEAP_START_AT, BODY_BYTES);
+        set_u16_at(&mut node.bytes, HEAP_START_AT, BODY_BYTES);
         node.put_u64(VERSION_AT, version);
         node
     }
@@ -275,13 +275,13 @@ impl Node {
         );
         let index = self.count();
         let at = self.heap_start() - len;
-        self.put_u16(slot_at(index) + SLOT_OFFSET_AT, at);
-        self.put_u16(CELLS_AT, index + 1);
-        self.put_u16(HEAP_START_AT, at);
+        set_u16_at(&mut self.bytes, slot_at(index) + SLOT_OFFSET_AT, at);
+        set_u16_at(&mut self.bytes, CELLS_AT, index + 1);
+        set_u16_at(&mut self.bytes, HEAP_START_AT, at);
         // Record in the header that cells were inserted in ascending order. Earlier releases use this hint to split the page.
         let rising = index.min(3);
         let falling = usize::from(index == 0);
-        self.put_u16(TREND_AT, index | rising << 12 | falling << 14);
+        set_u16_at(&mut self.bytes, TREND_AT, index | rising << 12 | falling << 14);
         &mut self.bytes[at..at + len]
     }
 
@@ -313,11 +313,6 @@ impl Node {
 
     fn put_u64(&mut self, at: usize, value: u64) {
         self.bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
-    }
-
-    fn put_u16(&mut self, at: usize, value: usize) {
-        let value = u16::try_from(value).expect("invariant: an offset lies within the page");
-        self.bytes[at..at + 2].copy_from_slice(&value.to_le_bytes());
     }
 }
 

@@ -1,9 +1,10 @@
-//! Receives the stream of a tree into a temporary file, and converts that file.
+//! Receives the stream of a tree into a temporary file, and converts that file. Each chunk is verified before any of it is
+//! written (`assemble`).
 
 use urd_engine::{EngineError, StagedStore};
-use urd_wal::disk::Disk;
+use urd_wal::disk::{Disk, File};
 
-use super::import::Import;
+use super::assemble::{Assembly, BEGIN_BYTES};
 use super::upgrade::{convert, open_written};
 
 /// The file that holds the tree until it is converted. Opening the directory removes it.
@@ -12,29 +13,58 @@ const TREE_FILE: &str = "checkpoint.incoming";
 /// Receives a snapshot of an earlier release. After an error its files are removed.
 pub(crate) struct Receiver<D: Disk> {
     disk: D,
-    import: Box<Import<D>>,
+    file: D::File,
+    assembly: Box<Assembly>,
+    /// The offset in the tree's file at which the next received page is written.
+    end: u64,
 }
 
 impl<D: Disk> Receiver<D> {
     pub(crate) async fn begin(disk: D) -> Result<Self, EngineError> {
         urd_engine::remove(&disk, TREE_FILE).await?;
-        let import = Box::new(Import::begin(disk.clone(), TREE_FILE).await?);
-        Ok(Self { disk, import })
+        let file = disk
+            .open_cached(TREE_FILE)
+            .await
+            .map_err(EngineError::of(&disk, "create", TREE_FILE))?;
+        Ok(Self { disk, file, assembly: Box::default(), end: BEGIN_BYTES })
     }
 
     pub(crate) async fn write(mut self, chunk: &[u8]) -> Result<Self, EngineError> {
-        if let Err(failure) = self.import.write(chunk).await {
+        if let Err(failure) = self.write_pages(chunk).await {
             self.discard().await;
             return Err(failure);
         }
         Ok(self)
     }
 
+    /// Verifies the next chunk, and writes all pages that are now complete.
+    async fn write_pages(&mut self, chunk: &[u8]) -> Result<(), EngineError> {
+        self.assembly.take(chunk)?;
+        let pages = self.assembly.pages();
+        let offset = self.end;
+        self.end += pages.len() as u64;
+        self.write_at(offset, pages).await
+    }
+
+    async fn write_at(&self, offset: u64, bytes: Vec<u8>) -> Result<(), EngineError> {
+        let pieces = std::iter::once((offset, bytes)).filter(|(_, bytes)| !bytes.is_empty());
+        let written = self.file.write_pieces(pieces, 0).await;
+        written.map_err(|(_, source)| EngineError::of(&self.disk, "write", TREE_FILE)(source))
+    }
+
+    /// Completes the tree's file with its meta page, and closes it. Fails if chunks are still missing.
+    async fn close(self) -> Result<(), EngineError> {
+        let (set, meta) = self.assembly.finish()?;
+        self.write_at(self.end, set).await?;
+        self.write_at(meta.offset(), meta.encode()).await?;
+        self.file.close().await.map_err(EngineError::of(&self.disk, "close", TREE_FILE))
+    }
+
     /// Converts the tree into files of the engine. Fails if it is incomplete or damaged.
     pub(crate) async fn finish(self, step_bytes: u64) -> Result<StagedStore<D>, EngineError> {
-        let Self { disk, import } = self;
+        let disk = self.disk.clone();
         let conversion = async {
-            import.finish().await?;
+            self.close().await?;
             convert(&disk, open_written(&disk, TREE_FILE).await?, u64::MAX, step_bytes).await
         };
         let converted = conversion.await;

@@ -2,6 +2,7 @@
 //!
 //! A run takes as many pages as header, data and trailer need.
 
+use super::cell::RunRef;
 use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal};
 use super::page::{KIND_AT, KIND_RUN};
 use super::page_id::PageId;
@@ -12,7 +13,7 @@ pub(super) const RUN_LEN_AT: usize = 4;
 pub(super) const RUN_VERSION_AT: usize = 8;
 
 /// Appends `data` to `out` as overflow pages that begin at page `id`, with the tree's `version` in their header.
-pub(super) fn write_run(data: &[u8], version: u64, id: PageId, out: &mut Vec<u8>) {
+pub(super) fn write_run(data: &[u8], version: u64, id: PageId, out: &mut Vec<u8>) -> RunRef {
     let len = u32::try_from(data.len()).expect("invariant: keys and values are bounded");
     let begin = out.len();
     out.resize(begin + run_pages(data.len()) * PAGE_BYTES, 0);
@@ -22,6 +23,7 @@ pub(super) fn write_run(data: &[u8], version: u64, id: PageId, out: &mut Vec<u8>
     run[RUN_VERSION_AT..][..8].copy_from_slice(&version.to_le_bytes());
     run[RUN_HEADER_BYTES..][..data.len()].copy_from_slice(data);
     seal(id, run);
+    RunRef { page: id, len }
 }
 
 /// Number of overflow pages that a key or value of `len` bytes takes.

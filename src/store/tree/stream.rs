@@ -8,7 +8,7 @@ use urd_base::version::NEWER;
 use super::cell::RunRef;
 use super::damage::Mismatch;
 use super::file::Format;
-use super::layout::{PAGE_BYTES, u32_at, u64_at};
+use super::layout::{PAGE_BYTES, compare_checksums, u32_at, u64_at};
 use super::map::Shape;
 use super::page::{Kind, Node};
 use super::page_id::PageId;
@@ -125,30 +125,18 @@ impl Header {
         if magic != MAGIC {
             return Err(Mismatch::new("the beginning of a tree", magic.escape_ascii()));
         }
-        let page_bytes = u32::try_from(PAGE_BYTES).expect("invariant: a page is small");
-        for (what, at, expected) in [
-            ("a stream of format", FORMAT_AT, FORMAT),
-            ("pages of format", PAGE_FORMAT_AT, Format::NEWEST as u32),
-            ("bytes a page:", PAGE_BYTES_AT, page_bytes),
-        ] {
-            let found = u32_at(bytes, at);
-            if found > expected && at != PAGE_BYTES_AT {
-                return Err(Mismatch::new(
-                    format!("{what} {expected}"),
-                    format!("{found}, {NEWER}"),
-                ));
-            }
-            if found != expected && at != PAGE_FORMAT_AT {
-                return Err(Mismatch::new(format!("{what} {expected}"), found));
-            }
-        }
-        let expected = crc32fast::hash(&bytes[..CRC_AT]);
-        let found = u32_at(bytes, CRC_AT);
-        if expected != found {
-            let show = |crc| format!("checksum {crc:08x}");
-            return Err(Mismatch::new(show(expected), show(found)));
+        let framing = u32_at(bytes, FORMAT_AT);
+        refuse_newer("a stream of format", FORMAT, framing)?;
+        if framing != FORMAT {
+            return Err(Mismatch::new(format!("a stream of format {FORMAT}"), framing));
         }
         let format = u32_at(bytes, PAGE_FORMAT_AT);
+        refuse_newer("pages of format", Format::NEWEST as u32, format)?;
+        let page_bytes = u32_at(bytes, PAGE_BYTES_AT);
+        if page_bytes as usize != PAGE_BYTES {
+            return Err(Mismatch::new(format!("bytes a page: {PAGE_BYTES}"), page_bytes));
+        }
+        compare_checksums(crc32fast::hash(&bytes[..CRC_AT]), u32_at(bytes, CRC_AT))?;
         let format = Format::from_number(format)
             .ok_or_else(|| Mismatch::new("pages of format 1, 2 or 3", format))?;
         let number = |at| u64_at(bytes, at);
@@ -162,6 +150,14 @@ impl Header {
             stamp: Stamp { index: Index(number(INDEX_AT)), term: Term(number(TERM_AT)) },
         })
     }
+}
+
+/// Fails if the format number `found` is higher than `newest`, the highest one that this release reads.
+fn refuse_newer(what: &str, newest: u32, found: u32) -> Result<(), Mismatch> {
+    if found <= newest {
+        return Ok(());
+    }
+    Err(Mismatch::new(format!("{what} {newest}"), format!("{found}, {NEWER}")))
 }
 
 /// Encodes the trailer of a snapshot stream with `pages` pages, except for the final checksum, which also covers these bytes.
