@@ -34,7 +34,8 @@ impl EntryProgress {
         }
     }
 
-    /// Applies the remaining requests of `batch`, and returns all outcomes. `Pending` if the budget `work` runs out first.
+    /// Applies the requests of `batch` that have no outcome yet, and then returns the outcomes of all. `Pending` if the budget
+    /// `work` runs out first: the next call continues where this one has paused, even within a request.
     pub(super) fn run(
         &mut self,
         applier: &mut Applier<'_>,
@@ -42,19 +43,27 @@ impl EntryProgress {
         work: &mut usize,
     ) -> Poll<Checked<Vec<CommandOutcome>>> {
         for (command, caller) in batch.requests().skip(self.outcomes.len()) {
-            applier.look_up(batch, self.outcomes.len())?;
+            let position = self.outcomes.len();
+            applier.look_up_puts(batch, position)?;
             if *work == 0 {
                 RarePath::PausedBetweenRequests.mark();
                 return Poll::Pending;
             }
-            let outcome =
-                separate(ready!(applier.apply(command, caller, &mut self.progress, work)))?;
-            self.progress.assert_ended();
-            self.outcomes.push(outcome);
-            self.progress = RequestProgress::default();
+            let result = ready!(applier.apply(command, caller, &mut self.progress, work));
+            // A rejection is an outcome, equal on all members. Damage concerns only this member, and ends the whole entry.
+            let outcome = separate(result)?;
+            self.end_request(outcome);
         }
         assert_eq!(self.outcomes.len(), batch.len(), "invariant: each request has one outcome");
         Poll::Ready(Ok(std::mem::take(&mut self.outcomes)))
+    }
+
+    /// Records the outcome of the current request, so that the next one begins.
+    #[inline]
+    fn end_request(&mut self, outcome: CommandOutcome) {
+        self.progress.assert_ended();
+        self.outcomes.push(outcome);
+        self.progress = RequestProgress::default();
     }
 
     /// Panics unless this application has paused in the entry `index`, which has the requests `batch`.

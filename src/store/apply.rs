@@ -67,7 +67,7 @@ pub(super) struct Applier<'a> {
 
 impl Applier<'_> {
     /// Looks up the keys of the puts from command number `next` on, unless that is done already.
-    pub(super) fn look_up(&mut self, batch: &Batch, next: usize) -> Checked<()> {
+    pub(super) fn look_up_puts(&mut self, batch: &Batch, next: usize) -> Checked<()> {
         if self.look_ups.are_due(batch, next) {
             self.look_ups.prepare(self.engine, batch, next)?;
         }
