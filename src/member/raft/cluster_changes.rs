@@ -93,9 +93,7 @@ impl ClusterChanges {
 
     /// Forgets all entries: the log restarts after a snapshot.
     pub(super) fn clear(&mut self) {
-        self.members.clear();
-        self.versions.clear();
-        self.marks = Arc::default();
+        *self = Self::default();
     }
 }
 

@@ -193,10 +193,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let known = self.members().get(MemberId(own.id)).unwrap_or(own);
         let own = Member { peer_ur_ls: known.peer_ur_ls.clone(), ..own.clone() };
         self.state.force_new_cluster(&own, random)?;
-        let mut conf = self.node.raw.raft.prs().conf().to_conf_state();
-        while let Some(change) = conf_state::next_change(self.members(), &conf) {
-            conf = self.node.raw.apply_conf_change(&change)?;
-        }
+        self.node.configure(self.state.store().members())?;
         self.node.stage = MembershipStage::Member;
         Ok(())
     }

@@ -60,9 +60,8 @@ pub type UnknownOutcome<P> = (Unavailable, P);
 /// Proposals that wait for their entry to be applied. `P` is the caller's data for a proposal.
 #[derive(Debug)]
 pub(super) struct PendingProposals<P> {
-    member: MemberId,
-    start_id: u64,
-    last_sequence: u64,
+    /// The newest id that was given out. Before the first one, its sequence number is 0.
+    last_id: ProposalId,
     /// The proposals without an outcome, by sequence number. Invariant: their ticks and terms never decrease.
     waiting: BTreeMap<u64, Waiting<P>>,
 }
@@ -88,16 +87,13 @@ pub(super) struct FormerTerms<P> {
 impl<P> PendingProposals<P> {
     /// An empty set of proposals. `start_id` keeps their ids unique, so it must differ at each start of this member.
     pub(super) fn new(member: MemberId, start_id: u64) -> Self {
-        Self { member, start_id, last_sequence: 0, waiting: BTreeMap::new() }
+        Self { last_id: ProposalId { member, start_id, sequence: 0 }, waiting: BTreeMap::new() }
     }
 
     /// A new id for the next proposal.
     pub(super) fn next_id(&mut self) -> ProposalId {
-        self.last_sequence += 1;
-        let member = self.member;
-        let start_id = self.start_id;
-        let sequence = self.last_sequence;
-        ProposalId { member, start_id, sequence }
+        self.last_id.sequence += 1;
+        self.last_id
     }
 
     /// Adds a proposal, made at `tick` in `term`. `id` must be the newest. `is_bound`: only that term's leader may append it.
@@ -110,7 +106,7 @@ impl<P> PendingProposals<P> {
         proposal: P,
     ) {
         assert_eq!(
-            id.sequence, self.last_sequence,
+            id.sequence, self.last_id.sequence,
             "invariant: proposals are added in the order of their ids"
         );
         debug_assert!(
@@ -123,7 +119,7 @@ impl<P> PendingProposals<P> {
     /// Removes and returns the proposal whose id is in `context`, if this member waits for it.
     pub(super) fn take(&mut self, context: &[u8]) -> Option<P> {
         let id = ProposalId::from_context(context)?;
-        if (id.member, id.start_id) != (self.member, self.start_id) {
+        if (id.member, id.start_id) != (self.last_id.member, self.last_id.start_id) {
             return None;
         }
         self.waiting.remove(&id.sequence).map(|waiting| waiting.proposal)

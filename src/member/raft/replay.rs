@@ -198,20 +198,16 @@ pub trait ApplyObserver {
 /// Reports `entry`, which `store` has just applied, to `observer` (the archive), if there is one.
 pub(super) fn observe(store: &Store, entry: &Entry, observer: &mut Option<Box<dyn ApplyObserver>>) {
     if let Some(observer) = observer {
-        // Cloning the entry is cheap: its data is reference-counted.
-        let batch = batch_bytes(entry.clone());
-        observer.applied(
-            store.applied(),
-            store.term(),
-            Some(store.revision()),
-            proposal(entry),
-            batch,
-        );
+        report(observer.as_mut(), entry, Some(store.revision()));
     }
 }
 
-fn proposal(entry: &Entry) -> &[u8] {
-    entry.context.get(..ProposalId::BYTES).unwrap_or_default()
+/// Gives `observer` an applied entry. `revision` is the store's revision after it, if known.
+fn report(observer: &mut dyn ApplyObserver, entry: &Entry, revision: Option<Revision>) {
+    let proposal = entry.context.get(..ProposalId::BYTES).unwrap_or_default();
+    // Cloning the entry is cheap: its data is reference-counted.
+    let batch = batch_bytes(entry.clone());
+    observer.applied(Index(entry.index), Term(entry.term), revision, proposal, batch);
 }
 
 /// Gives `observer` (the archive) the already applied entries that it still needs, as far as the log has them.
@@ -226,10 +222,8 @@ pub(super) fn observe_applied<D: ReadDisk>(
         return Ok(());
     }
     for_each_entry(entries, needed.max(entries.first()), applied, |entry| {
-        let index = Index(entry.index);
-        let term = Term(entry.term);
-        let revision = if index == store.applied() { Some(store.revision()) } else { None };
-        observer.applied(index, term, revision, proposal(&entry), batch_bytes(entry.clone()));
+        let revision = if entry.index == applied { Some(store.revision()) } else { None };
+        report(observer, &entry, revision);
         Ok(())
     })
 }

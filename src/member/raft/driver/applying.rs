@@ -18,7 +18,7 @@ use urd_store::members::Members;
 use urd_wal::disk::Disk;
 
 use super::super::fatal::Fatal;
-use super::super::{conf_state, replay};
+use super::super::replay;
 use super::node::MembershipStage;
 use super::state::{AppliedState, PreparedEntry};
 use super::{Driver, DriverOutput};
@@ -156,10 +156,13 @@ impl ApplyQueue {
                     "invariant: entries are applied without a gap"
                 );
                 replay::check_next(state.store(), entry)?;
-                let decode = || replay::decode_batch(entry.clone()).map(Arc::new);
-                let unprepared =
-                    || decode().map(|batch| PreparedEntry { batch, look_ups: Vec::new() });
-                self.take_prepared(entry).map_or_else(unprepared, Ok)?
+                match self.take_prepared(entry) {
+                    Some(prepared) => prepared,
+                    None => {
+                        let batch = Arc::new(replay::decode_batch(entry.clone())?);
+                        PreparedEntry { batch, look_ups: Vec::new() }
+                    }
+                }
             }
         };
         let members: *const Members = state.store().members();
@@ -292,12 +295,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             output.failed_reads.extend(self.reads.take_unconfirmed());
             return Ok(());
         }
-        // The replacement of a member takes two changes: it adds a learner, and removes the former member.
-        let mut conf = self.node.raw.raft.prs().conf().to_conf_state();
-        while let Some(change) = conf_state::next_change(self.members(), &conf) {
-            conf = self.node.raw.apply_conf_change(&change)?;
-        }
-        Ok(())
+        Ok(self.node.configure(self.state.store().members())?)
     }
 
     /// Whether so many committed entries wait to be applied that this member should accept no further entries from peers.

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, RawNode, StateRole};
 use urd_base::ids::{Index, MemberId, Term};
+use urd_store::members::Members;
 
+use crate::raft::conf_state;
 use crate::raft::window::EntryWindow;
 
 /// This member's raft-rs node, with its role, term and entries. Only `Driver` changes it.
@@ -220,6 +222,16 @@ impl RaftNode {
         message.log_term = self.raw.raft.term;
         message.set_entries(vec![entry].into());
         self.raw.raft.step(message)
+    }
+
+    /// Changes raft's voters and learners to those of `members`.
+    pub(super) fn configure(&mut self, members: &Members) -> raft::Result<()> {
+        // The replacement of a member takes two changes: it adds a learner, and removes the former member.
+        let mut conf = self.raw.raft.prs().conf().to_conf_state();
+        while let Some(change) = conf_state::next_change(members, &conf) {
+            conf = self.raw.apply_conf_change(&change)?;
+        }
+        Ok(())
     }
 
     /// Drops unsent `MsgSnapshot`s from a term in which this member no longer leads: the snapshot they describe may be outdated.

@@ -41,8 +41,7 @@ impl AppliedState {
     /// Makes `own` the only member in the store's table of members.
     pub(super) fn force_new_cluster(&mut self, own: &Member, random: u64) -> Checked<()> {
         self.has_changed = true;
-        self.store.force_new_cluster(own, random)?;
-        Ok(())
+        self.store.force_new_cluster(own, random)
     }
 
     /// Applies `entry`, decoded in `prepared`, to the store. `Pending` if the budget `work` runs out before the entry ends.
