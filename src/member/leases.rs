@@ -1,5 +1,6 @@
 //! The leader's part in leases: it proposes what its lessor finds due, and responds to requests about leases.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use slab::Slab;
@@ -160,24 +161,21 @@ impl LeaseService {
         if renewed > 0 {
             world.measure(Measurement::LeasesRenewed(renewed));
         }
-        let mut responses: Vec<Vec<(RequestKey, LeaseResponse)>> = Vec::new();
-        for (client, response) in self.lessor.take_responses() {
-            let (shard, key) = match client {
-                LeaseRequester::Shard { shard, key } => (shard, key),
+        let mut by_shard: BTreeMap<usize, Vec<(RequestKey, LeaseResponse)>> = BTreeMap::new();
+        for (requester, response) in self.lessor.take_responses() {
+            match requester {
+                LeaseRequester::Shard { shard, key } => {
+                    by_shard.entry(shard).or_default().push((key, response))
+                }
                 LeaseRequester::Peer { call, position } => {
                     if let Some((ticket, all)) = self.complete(call, position, response) {
                         world.respond_to_peer(ticket, PeerResponse::Leases(all));
                     }
-                    continue;
                 }
-            };
-            if responses.len() <= shard {
-                responses.resize_with(shard + 1, Vec::new);
             }
-            responses[shard].push((key, response));
         }
-        for (shard, own) in responses.into_iter().enumerate().filter(|(_, own)| !own.is_empty()) {
-            world.respond(shard, ShardResponse::Leases(own));
+        for (shard, responses) in by_shard {
+            world.respond(shard, ShardResponse::Leases(responses));
         }
     }
 

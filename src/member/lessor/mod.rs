@@ -392,15 +392,7 @@ impl<A> Lessor<A> {
     /// Records that the batch from `Lessor::propose` was applied, and responds to the lease renewals that waited for it.
     pub(crate) fn applied(&mut self) {
         let Some(UnderWay { cleared, .. }) = self.under_way.take() else { return };
-        for id in cleared {
-            if let Some(lease) = self.leases.get_mut(&id)
-                && lease.stored == Stored::Clearing
-            {
-                lease.stored = Stored::Whole;
-                let ttl = whole_seconds(lease.ttl);
-                self.respond_to_waiting(id, Ok(Some(ttl)));
-            }
-        }
+        self.end_clearing(cleared, Ok(()));
     }
 
     /// Records that the batch from `Lessor::propose` was refused or lost. Renewals that waited for it fail; expiries are retried.
@@ -410,12 +402,18 @@ impl<A> Lessor<A> {
         self.expired.extend(expired);
         // Drop the queued writes of remaining TTLs: each lease is queued again when its timer next fires.
         self.checkpoint.clear();
+        self.end_clearing(cleared, Err(unavailable));
+    }
+
+    /// Records the `outcome` of the entry that clears the stored TTLs of the leases `cleared`, and responds to their renewals.
+    fn end_clearing(&mut self, cleared: Vec<LeaseId>, outcome: Result<(), Unavailable>) {
         for id in cleared {
             if let Some(lease) = self.leases.get_mut(&id)
                 && lease.stored == Stored::Clearing
             {
-                lease.stored = Stored::Part;
-                self.respond_to_waiting(id, Err(unavailable));
+                lease.stored = if outcome.is_ok() { Stored::Whole } else { Stored::Part };
+                let ttl = whole_seconds(lease.ttl);
+                self.respond_to_waiting(id, outcome.map(|()| Some(ttl)));
             }
         }
     }
