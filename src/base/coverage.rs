@@ -39,6 +39,7 @@ rare_paths! {
         LogRestart: "The log drops all entries, and continues after a snapshot.",
         SegmentNotReady: "An append must wait, because the next segment is not prepared.",
         LogFull: "An append is refused, because preparing the next segment has failed.",
+        RepeatedLogWrite: "A write that has found the disk full is repeated.",
         ReusedSegment: "The file of a trimmed segment becomes a new segment.",
         FailedSegment: "Making a segment fails, and its files are removed.",
     }

@@ -150,6 +150,7 @@ impl<W: World> Member<W> {
         disk: W::Disk,
         defragmentations: Arc<DefragmentationRequests>,
     ) -> Result<Self, MemberFailure> {
+        driver.log().let_writes_wait_for_space();
         driver.campaign_if_alone()?;
         world.require_version(driver.required_version());
         let now = world.now();

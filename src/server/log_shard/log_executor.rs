@@ -169,10 +169,7 @@ impl LogExecutor {
             None
         };
         let cpus = &self.shared.shards.cpus;
-        let mut data =
-            OpenedData::open(config, &self.raft, &self.claim, archive, alone, cpus).await?;
-        data.driver.log().let_writes_wait_for_space();
-        Ok(data)
+        OpenedData::open(config, &self.raft, &self.claim, archive, alone, cpus).await
     }
 
     /// Brings the directory's record up to date with its store. A directory without a record gets one.

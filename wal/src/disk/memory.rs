@@ -152,6 +152,8 @@ struct State {
     crash_at: Option<u64>,
     faults: BTreeMap<u64, InjectedFault>,
     capacity: u64,
+    /// Whether a write into existing blocks needs free space, too.
+    copies_on_write: bool,
     latency: Latency,
     random: Random,
     /// At each operation, a killed process's write in flight reaches the disk with a chance of one in this many.
@@ -194,6 +196,11 @@ impl MemoryDisk {
     /// Limits the total size of the files.
     pub fn set_capacity(&self, bytes: u64) {
         self.state.borrow_mut().capacity = bytes;
+    }
+
+    /// Makes every write need free space, as on btrfs or ZFS.
+    pub fn set_copy_on_write(&self, enabled: bool) {
+        self.state.borrow_mut().copies_on_write = enabled;
     }
 
     /// Delays each write by up to `polls` polls of its future, drawn from `seed`, so that writes may complete out of order.
@@ -620,6 +627,9 @@ impl MemoryFile {
         }
         let length = data.len();
         let grows = (offset + length as u64).saturating_sub(state.length(&self.inode));
+        if state.copies_on_write {
+            state.check_space(length as u64)?;
+        }
         if grows > 0 {
             state.check_space(grows)?;
         }

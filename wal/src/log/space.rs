@@ -8,6 +8,8 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
+use urd_base::coverage::RarePath;
+
 use crate::error::WriteError;
 
 /// The state of writes that wait for disk space, shared between the log and the futures of its writes.
@@ -57,6 +59,7 @@ impl SpaceWaiters {
             }
             self.error.replace(error.to_string());
             self.next_attempt().await;
+            RarePath::RepeatedLogWrite.mark();
             match write().await {
                 Ok(()) => break Ok(()),
                 Err(again) => error = again,

@@ -175,6 +175,7 @@ impl SimulatedCluster {
         let life = member.life;
         match fault {
             Fault::Full => {
+                disk.set_copy_on_write(more == 0);
                 disk.set_capacity(disk.names().iter().map(|it| disk.bytes(it).len() as u64).sum())
             }
             _ => disk.fail_at(
