@@ -42,6 +42,7 @@ mod member;
 mod network;
 mod planted;
 mod process;
+mod real_files;
 mod repair;
 mod report;
 mod scale;

@@ -53,6 +53,8 @@ pub struct MemberCounts {
     pub states_taken: u64,
     /// Changes of the members that were requested.
     pub changes_of_members: u64,
+    /// Members whose files were checked on a real disk.
+    pub moved: u64,
 }
 
 impl AddAssign<&SimulationReport> for SimulationReport {
@@ -80,6 +82,7 @@ impl AddAssign<&SimulationReport> for SimulationReport {
         self.members.starts += other.members.starts;
         self.members.states_taken += other.members.states_taken;
         self.members.changes_of_members += other.members.changes_of_members;
+        self.members.moved += other.members.moved;
         for (sum, count) in self.access.iter_mut().zip(other.access) {
             *sum += count;
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use urd_base::ids::MemberId;
 use urd_base::ids::{Index, Revision};
 use urd_proto::etcdserverpb::AlarmType;
 
@@ -13,6 +14,7 @@ use super::super::{
 use super::SimulatedCluster;
 use crate::checkers::history::EventTimeline;
 use crate::checkers::{linearizability, watching};
+use crate::simulator::real_files::{MovedMember, RealWriter};
 
 /// How long the cluster may take to recover.
 const RECOVERY: Time = 120 * SECOND;
@@ -34,7 +36,28 @@ impl SimulatedCluster {
         self.recover()?;
         self.put_again()?;
         self.recover()?;
-        self.judge()
+        let mut report = self.judge()?;
+        report.members.moved = self.move_to_real_disk()?;
+        Ok(report)
+    }
+
+    /// Checks the files of a member on a real disk, if the seed draws that. Returns the number of members checked.
+    fn move_to_real_disk(&self) -> Result<u64, ClusterViolation> {
+        let Some(writer) = RealWriter::draw(self.settings.seed) else { return Ok(0) };
+        for (id, member) in &self.members {
+            let Some(process) = &member.process else { continue };
+            let log = process.driver().writer().log();
+            let is_written = log.in_flight() == 0 && log.last_index() == process.view.applied().0;
+            let has_checkpoint = process.published().sizes.checkpoint > 0;
+            if is_written && has_checkpoint && !member.is_disk_bad {
+                let id = MemberId(*id);
+                let moved = MovedMember { id, disk: &member.disk, view: &process.view };
+                let named = |error| format!("member {id} on a real disk, as {writer:?}: {error}");
+                ClusterChecker::RealDisk.check(moved.check(writer).map_err(named))?;
+                return Ok(1);
+            }
+        }
+        Ok(0)
     }
 
     /// In the end a put must succeed.
@@ -217,6 +240,7 @@ impl SimulatedCluster {
                 starts: self.starts,
                 states_taken: self.states_taken,
                 changes_of_members: self.admin.requests,
+                moved: 0,
             },
             access: self.judge.counts(),
         })
