@@ -79,19 +79,16 @@ impl Blob {
 
     /// Reads the trailer of a file. No page is verified yet.
     pub(crate) fn of_file(name: String, number: u64, storage: BlobStorage) -> Checked<Self> {
-        let mut blob = Self { storage, body_bytes: 0, file: None };
-        let bytes = blob.all().len();
+        let bytes = storage.bytes().len();
         let fits = |(body, _): &(usize, u32)| *body < bytes && file_bytes(*body) == bytes;
-        let Some((body_bytes, fingerprint)) = trailer(blob.all()).filter(fits) else {
+        let Some((body_bytes, fingerprint)) = trailer(storage.bytes()).filter(fits) else {
             let offset = bytes.saturating_sub(TRAILER_BYTES);
             return Err(Damage::at(&name, offset, "the file does not end with a valid trailer"));
         };
         let verified = (0..body_bytes.div_ceil(64 * PAGE_BYTES)).map(|_| AtomicU64::new(0));
         let id = FileId { number, bytes: bytes as u64, fingerprint };
-        blob.file =
-            Some(Box::new(Origin { id, name, verified: verified.collect(), is_trusted: false }));
-        blob.body_bytes = body_bytes;
-        Ok(blob)
+        let origin = Origin { id, name, verified: verified.collect(), is_trusted: false };
+        Ok(Self { storage, body_bytes, file: Some(Box::new(origin)) })
     }
 
     /// Turns off the page checksums, so that a reader with its own checksums can read the intact parts of a damaged page.
@@ -256,7 +253,7 @@ fn pages(range: &Range<usize>) -> Range<usize> {
 }
 
 /// Parses the trailer in `last`, the end of a file: the data's length and the checksum of the page checksums. `None` if invalid.
-fn trailer(last: &[u8]) -> Option<(usize, u32)> {
+pub(crate) fn trailer(last: &[u8]) -> Option<(usize, u32)> {
     let mut input = ByteReader(last.last_chunk::<TRAILER_BYTES>()?);
     let body_bytes = usize::try_from(input.u64()?).ok()?;
     let fingerprint = input.u32()?;
@@ -264,11 +261,6 @@ fn trailer(last: &[u8]) -> Option<(usize, u32)> {
         return None;
     }
     Some((body_bytes, fingerprint))
-}
-
-/// The length of a file's data without checksums and trailer, read from `last`, the file's end. `None` without a valid trailer.
-pub(crate) fn body_bytes(last: &[u8]) -> Option<usize> {
-    trailer(last).map(|(bytes, _)| bytes)
 }
 
 fn file_bytes(body_bytes: usize) -> usize {

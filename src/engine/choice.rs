@@ -108,19 +108,19 @@ fn runs_to_merge(
     role: FileRole,
     is_compacted: bool,
 ) -> Option<Range<usize>> {
-    let (index, _) = data.index(role);
+    let (index, compacted_before) = data.index(role);
+    let files = &index.runs[..index.files()];
     let jobs = plan.running.iter().filter(|job| job.role == role);
     let last_busy = jobs.filter_map(|job| index.position(job.runs.last()?)).max();
     // A merge that frees space begins at the oldest run, so it waits for the other merges of its index.
     if last_busy.is_none() {
-        if let Some(runs) = runs_to_defragment(plan, data, role) {
+        if let Some(runs) = runs_to_defragment(plan, files, compacted_before) {
             return Some(runs);
         }
-        if is_compacted && let Some(runs) = runs_with_garbage(data, role) {
+        if is_compacted && let Some(runs) = runs_with_garbage(data, role, files) {
             return Some(runs);
         }
     }
-    let files = &index.runs[..index.files()];
     let free = &files[last_busy.map_or(0, |last| last + 1)..];
     match tier(free.iter().map(|run| run.blob.size())) {
         0 => None,
@@ -129,17 +129,22 @@ fn runs_to_merge(
 }
 
 /// The positions of an index's run files up to the last one that a defragmentation has to copy.
-fn runs_to_defragment(plan: &JobPlan, data: &EngineReader, role: FileRole) -> Option<Range<usize>> {
-    let (index, compacted_before) = data.index(role);
-    let files = &index.runs[..index.files()];
+fn runs_to_defragment(
+    plan: &JobPlan,
+    files: &[Arc<Run>],
+    compacted_before: u64,
+) -> Option<Range<usize>> {
     let last = files.iter().rposition(|run| plan.is_defragmenting_file(&run.blob))?;
     if can_shrink(&files[..=last], compacted_before) { Some(0..last + 1) } else { None }
 }
 
 /// The positions of an index's oldest run files that are worth merging. `None` if that frees less than about a third of them.
-fn runs_with_garbage(data: &EngineReader, role: FileRole) -> Option<Range<usize>> {
+fn runs_with_garbage(
+    data: &EngineReader,
+    role: FileRole,
+    files: &[Arc<Run>],
+) -> Option<Range<usize>> {
     let (index, compacted_before) = data.index(role);
-    let files = &index.runs[..index.files()];
     let old = &files[..files.partition_point(|run| run.footer.oldest < compacted_before)];
     let is_worth = if role == FileRole::Keys {
         3 * total_entries(&index.runs).saturating_sub(data.history.kept) >= total_entries(old)

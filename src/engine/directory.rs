@@ -10,7 +10,7 @@ use urd_base::coverage::RarePath;
 use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
-use crate::blob::{Blob, BlobStorage, PAGE_BYTES};
+use crate::blob::{Blob, BlobStorage, PAGE_BYTES, trailer};
 use crate::damage::{Checked, Damage, REMEDY};
 use crate::manifest::{self, FORMAT, Manifest};
 use crate::map::MappedFile;
@@ -72,7 +72,7 @@ pub fn is_data_file(name: &str) -> bool {
 
 /// Whether a file that ends with the bytes `last` has the trailer of the engine's files.
 pub fn has_trailer(last: &[u8]) -> bool {
-    crate::blob::body_bytes(last).is_some()
+    trailer(last).is_some()
 }
 
 /// The manifest's file, its decoded contents, and the result of opening each file that it lists.
@@ -253,7 +253,7 @@ pub async fn replace<D: Disk>(disk: &D, draft: &str) -> Result<(), EngineError> 
 
 /// Removes all index and history files. The caller must ensure that no manifest lists them.
 pub async fn remove_files<D: Disk>(disk: &D) -> Result<(), EngineError> {
-    remove_if(disk, |name| file_number(name).is_some()).await
+    remove_if(disk, is_data_file).await
 }
 
 pub(crate) async fn list<D: Disk>(

@@ -66,11 +66,11 @@ pub use directory::{
 };
 pub use engine::{Engine, InsertionPoint};
 pub use history::{HistoryChange, HistoryCursor, ReplacedVersions};
-pub use index::{CachedLookUps, CountProgress, Direction, KeyCursor, TableCursor};
+pub use index::{CachedLookUps, CountProgress, KeyCursor, TableCursor};
 pub use job::{EngineJob, JobKind, JobResult};
 pub use open::{open, read};
 pub use reader::{EngineReader, EngineSnapshot, EngineStatistics, VersionCursor};
-pub use run::{IndexEntry, Residence};
+pub use run::{Direction, IndexEntry, Residence};
 pub use salvage::{Replacements, StoreSalvage};
 pub use schedule::JobStatistics;
 pub use scrub::{StoredFile, verify_file};

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::blob::{PAGE_BYTES, Sealer};
+use crate::blob::{PAGE_BYTES, Sealer, trailer};
 use crate::damage::Damage;
 use crate::manifest::{ListedFile, Manifest};
 use crate::reader::EngineReader;
@@ -41,8 +41,8 @@ pub fn verify_file(
     mut read: impl FnMut(&mut Vec<u8>) -> io::Result<usize>,
 ) -> Result<u32, Box<Damage>> {
     let damage = |offset: usize, what: &str| Damage::at(file, offset, what);
-    let body_bytes = crate::blob::body_bytes(last);
-    let body_bytes = body_bytes.ok_or_else(|| damage(0, "it does not end with a valid trailer"))?;
+    let (body_bytes, _) =
+        trailer(last).ok_or_else(|| damage(0, "it does not end with a valid trailer"))?;
     let mut sealer = Sealer::default();
     let mut rest = Vec::new();
     let whole = body_bytes / PAGE_BYTES * PAGE_BYTES;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use urd_base::coverage::RarePath;
 
 use super::segment::{SLOT_BYTES, cost};
-use super::{DeadRecords, History, HistoryPart};
+use super::{DeadRecords, History, HistoryPart, RecordLocation};
 use crate::change::ChangeId;
 use crate::cpu::yield_cpu;
 use crate::damage::Checked;
@@ -124,10 +124,7 @@ impl CompactionResult {
             if position % STEP == STEP - 1 {
                 yield_cpu();
             }
-            let (number, index) = history.locate(id)?;
-            let records = history.sealed[number].segment.records();
-            let is_there = index < records.len() && records.id(index)? == id;
-            assert!(is_there, "invariant: {id:?} is kept until a compaction reaches its successor");
+            let RecordLocation { number, index, .. } = history.replaced_version(id)?;
             self.mark(history, number, index, key_bytes)?;
         }
         versions.clear();

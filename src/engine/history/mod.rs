@@ -70,6 +70,24 @@ impl HistoryPart {
     }
 }
 
+/// Where a record is in the history.
+struct RecordLocation<'a> {
+    /// The number of the record's segment.
+    number: usize,
+    /// That segment. `None` for the write buffer.
+    part: Option<&'a HistoryPart>,
+    records: Records<'a>,
+    /// The record's position in `records`.
+    index: usize,
+}
+
+impl RecordLocation<'_> {
+    #[inline]
+    fn is_dead(&self) -> bool {
+        self.part.is_some_and(|part| part.is_dead(self.index))
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct History {
     /// The older segments, which new writes no longer change. Snapshots share this list, which changes rarely.
@@ -246,27 +264,40 @@ impl History {
         Ok((number, index))
     }
 
+    /// The location of the record `id`, even of a dead one. `None` if no segment has it.
+    #[inline(always)]
+    fn location_of(&self, id: ChangeId) -> Checked<Option<RecordLocation<'_>>> {
+        let (number, index) = self.locate(id)?;
+        let Some((records, part, _)) = self.get(number) else { return Ok(None) };
+        if index >= records.len() || records.id(index)? != id {
+            return Ok(None);
+        }
+        Ok(Some(RecordLocation { number, part, records, index }))
+    }
+
+    /// The location of the version `id`, which a change that is not compacted names as its previous one.
+    #[inline]
+    fn replaced_version(&self, id: ChangeId) -> Checked<RecordLocation<'_>> {
+        match self.location_of(id)? {
+            Some(location) => Ok(location),
+            None => panic!("invariant: {id:?} is kept until a compaction reaches its successor"),
+        }
+    }
+
     /// The segment and the index of the record `id`, unless it is missing or compacted.
     #[inline]
     pub(crate) fn find(&self, id: ChangeId) -> Checked<Option<(Records<'_>, usize)>> {
-        let (number, index) = self.locate(id)?;
-        let Some((records, part, _)) = self.get(number) else { return Ok(None) };
-        let is_there = index < records.len() && records.id(index)? == id;
-        if !is_there || part.is_some_and(|part| part.is_dead(index)) {
-            return Ok(None);
-        }
-        Ok(Some((records, index)))
+        Ok(match self.location_of(id)? {
+            Some(found) if !found.is_dead() => Some((found.records, found.index)),
+            _ => None,
+        })
     }
 
     /// The bytes of a record, even a compacted one that is still in its segment. `None` if it is missing or damaged.
     pub(crate) fn record(&self, id: ChangeId) -> Option<&[u8]> {
-        let (number, index) = self.locate(id).ok()?;
-        let (records, ..) = self.get(number)?;
-        if index >= records.len() {
-            return None;
-        }
-        let (change, record) = records.read(index).ok()?;
-        if change.id == id { Some(record) } else { None }
+        let RecordLocation { records, index, .. } = self.location_of(id).ok().flatten()?;
+        let (_, record) = records.read(index).ok()?;
+        Some(record)
     }
 
     pub(crate) fn changes(&self, from: ChangeId) -> Checked<HistoryCursor<'_>> {

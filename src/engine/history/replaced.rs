@@ -1,6 +1,6 @@
 //! Finds the old versions that later changes have replaced, without the index: each change names the version before it.
 
-use super::{History, HistoryCursor};
+use super::{History, HistoryCursor, RecordLocation};
 use crate::change::ChangeId;
 use crate::damage::Checked;
 
@@ -61,12 +61,7 @@ impl ReplacedVersions {
     }
 
     fn add(&mut self, history: &History, id: ChangeId) -> Checked<()> {
-        let (number, index) = history.locate(id)?;
-        let found = history.get(number).map(|(records, ..)| records);
-        let records = match found {
-            Some(records) if index < records.len() && records.id(index)? == id => records,
-            _ => panic!("invariant: a version is kept until a compaction reaches its successor"),
-        };
+        let RecordLocation { number, records, index, .. } = history.replaced_version(id)?;
         self.segments.resize_with(self.segments.len().max(number + 1), Vec::new);
         let bits = &mut self.segments[number];
         bits.resize(records.len().div_ceil(64), 0);

@@ -1,20 +1,12 @@
 //! Reads the keys of a range in their order, from all runs at once.
 
-use std::cmp::Ordering;
-
 use super::Index;
 use crate::change::ChangeId;
 use crate::damage::Checked;
-use crate::run::{IndexEntry, Run, RunCursor};
+use crate::run::{Direction, IndexEntry, Run, RunCursor, RunQueue, enqueue};
 
 /// After this many deleted keys in a row, `next_live` skips further ones by binary search, which is then faster than iterating.
 const DEAD_BEFORE_COUNT: usize = 512;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
-    Ascending,
-    Descending,
-}
 
 /// Iterates over the keys of all index runs in order, each with its newest entry as of the change `until`. Keys that were deleted
 /// or not yet created then are yielded too, so that the work of each `try_next` is bounded.
@@ -24,8 +16,8 @@ pub struct KeyCursor<'a> {
     direction: Direction,
     /// A cursor for each run, the oldest run first. Each is at the newest entry of a key.
     cursors: Vec<RunCursor<'a>>,
-    /// Key and index of each cursor that is not at its end, in reverse order: the next cursor to read is the last.
-    order: Vec<(&'a [u8], usize)>,
+    /// The cursors that are not at their end, by their positions in `cursors`.
+    order: RunQueue<'a>,
     /// The index run in which this iterator found the key that it yielded last.
     last_run: Option<&'a Run>,
 }
@@ -69,20 +61,7 @@ impl<'a> KeyCursor<'a> {
     #[inline(always)]
     fn enqueue(&mut self, number: usize) {
         let Some(IndexEntry { key, .. }) = self.cursors[number].entry else { return };
-        let mut position = self.order.len();
-        self.order.push((key, number));
-        while position > 0 {
-            let (other_key, other) = self.order[position - 1];
-            let order = match self.direction {
-                Direction::Ascending => key.cmp(other_key),
-                Direction::Descending => other_key.cmp(key),
-            };
-            if order.then(other.cmp(&number)) == Ordering::Less {
-                break;
-            }
-            self.order.swap(position - 1, position);
-            position -= 1;
-        }
+        enqueue(&mut self.order, key, number, self.direction);
     }
 
     /// The key that the next call of `try_next` yields. `None` after the last key.

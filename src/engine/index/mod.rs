@@ -12,12 +12,12 @@ use std::sync::Arc;
 pub use self::count::CountProgress;
 use self::found::CachedEntry;
 pub use self::found::CachedLookUps;
-pub use self::keys::{Direction, KeyCursor, TableCursor};
+pub use self::keys::{KeyCursor, TableCursor};
 pub(crate) use self::writer::{MemoryMerges, tier};
 use crate::change::ChangeId;
 use crate::damage::{Checked, of_heap};
 use crate::run::filter::KeyHash;
-use crate::run::{IndexEntry, Residence, Run, RunNode};
+use crate::run::{IndexEntry, Run, RunNode, find_newest};
 
 /// The compacted revision for merging tables without history, such as leases: each key keeps only its newest entry.
 pub(crate) const ALL_COMPACTED: u64 = u64::MAX;
@@ -36,15 +36,6 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Looks up the newest index entries of a few dozen keys, to speed up later writes of them. Does not search the write buffer.
-    pub(crate) fn look_up<'a>(
-        &self,
-        keys: impl Iterator<Item = &'a [u8]>,
-        from: Residence,
-    ) -> Checked<CachedLookUps> {
-        CachedLookUps::new(&self.runs, &self.lineage, keys, from)
-    }
-
     /// Caches `found`, key look-ups that were done in advance. Discards them if they are from another index, or older than the
     /// revision `compacted_before`: a key may have been deleted since, and a merge may have dropped its tombstone.
     pub(crate) fn cache_look_ups(&mut self, found: CachedLookUps, compacted_before: u64) {
@@ -115,15 +106,7 @@ impl Index {
             _ => CachedEntry::default(),
         };
         let runs = self.runs.iter().rev().take_while(|run| run.footer.newest >= cached.since);
-        for run in runs {
-            if run.footer.oldest <= until.revision
-                && run.may_have(hash)?
-                && let Some(entry) = run.find(key, until)?
-            {
-                return Ok(Some(entry));
-            }
-        }
-        Ok(cached.entry)
+        Ok(find_newest(runs, key, hash, until)?.or(cached.entry))
     }
 
     /// Prefetches the Bloom filter blocks of `key` in all runs into the CPU's cache.

@@ -1,5 +1,8 @@
 //! Reads the entries of a run in their order.
 
+use std::sync::Arc;
+
+use super::filter::KeyHash;
 use super::{IndexEntry, Run, RunNode};
 use crate::change::ChangeId;
 use crate::damage::Checked;
@@ -112,12 +115,22 @@ impl<'a> RunCursor<'a> {
     }
 }
 
-impl Run {
-    /// This run's newest entry of `key` at or before the change `until`. `None` if the run has no such entry.
-    #[inline]
-    pub(crate) fn find(&self, key: &[u8], until: ChangeId) -> Checked<Option<IndexEntry<'_>>> {
-        let mut cursor = RunCursor::new(self);
-        cursor.seek(key, until)?;
-        Ok(cursor.entry.filter(|entry| entry.key == key))
+/// The newest entry of `key` at or before the change `until`. `runs` begins with the newest run, and `hash` is that of `key`.
+#[inline(always)]
+pub(crate) fn find_newest<'a>(
+    runs: impl Iterator<Item = &'a Arc<Run>>,
+    key: &[u8],
+    hash: KeyHash,
+    until: ChangeId,
+) -> Checked<Option<IndexEntry<'a>>> {
+    for run in runs {
+        if run.footer.oldest <= until.revision && run.may_have(hash)? {
+            let mut cursor = RunCursor::new(run);
+            cursor.seek(key, until)?;
+            if cursor.entry.is_some_and(|entry| entry.key == key) {
+                return Ok(cursor.entry);
+            }
+        }
     }
+    Ok(None)
 }

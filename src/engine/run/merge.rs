@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::build::RunBuilder;
+use super::queue::{Direction, RunQueue, enqueue};
 use super::{IndexEntry, Run, RunNode, filter, total_bytes, total_entries};
 use crate::blob::Blob;
 use crate::change::ChangeId;
@@ -120,24 +121,15 @@ impl Merge {
     }
 }
 
-/// The priority queue of a merge: `(current key, number)` of each unfinished input run. The last element is merged next: it has
-/// the smallest key, and among equal keys the newest run.
-struct Order<'a>(Vec<(&'a [u8], usize)>);
+/// The unfinished inputs of a merge, by their positions among its scans.
+struct Order<'a>(RunQueue<'a>);
 
 impl<'a> Order<'a> {
-    /// Puts input run `number` into the merge's priority queue, by its current key. Insertion sort is fast here: a large run
-    /// often supplies the next key many times in a row, and then each insertion takes one comparison.
+    /// Puts input run `number` into the merge's priority queue, by its current key.
     #[inline(always)]
     fn insert(&mut self, scans: &[Scan<'a>], number: usize) {
         let Some((IndexEntry { key, .. }, _)) = scans[number].cell else { return };
-        let mut position = self.0.len();
-        self.0.push((key, number));
-        while let Some(before) = position.checked_sub(1)
-            && key.cmp(self.0[before].0).then(self.0[before].1.cmp(&number)).is_gt()
-        {
-            self.0.swap(before, position);
-            position = before;
-        }
+        enqueue(&mut self.0, key, number, Direction::Ascending);
     }
 
     /// Takes the next entry in merge order from its input run: (entry, its encoded bytes). `None` once all inputs are read.

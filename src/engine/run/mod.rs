@@ -6,17 +6,20 @@ pub(crate) mod filter;
 mod merge;
 mod node;
 mod prefetch;
+mod queue;
 mod sum;
 
 use std::sync::Arc;
 
-pub(crate) use self::cursor::RunCursor;
+pub(crate) use self::cursor::{RunCursor, find_newest};
 use self::filter::KeyHash;
 pub(crate) use self::merge::Merge;
 pub use self::node::IndexEntry;
 pub(crate) use self::node::RunNode;
 pub use self::prefetch::Residence;
 pub(crate) use self::prefetch::{descend, newest_entries};
+pub use self::queue::Direction;
+pub(crate) use self::queue::{RunQueue, enqueue};
 pub(crate) use self::sum::{KeyBounds, WeightSum};
 use crate::blob::Blob;
 use crate::change::ChangeId;
@@ -51,11 +54,19 @@ pub(crate) struct Footer {
 
 impl Footer {
     fn encode(&self, out: &mut Vec<u8>) {
-        let Self { entries, oldest, newest, compacted_before, root, height, end, .. } = *self;
-        let numbers =
-            [entries, self.weight.cast_unsigned(), oldest, newest, compacted_before, root, height];
+        let numbers = [
+            self.entries,
+            self.weight.cast_unsigned(),
+            self.oldest,
+            self.newest,
+            self.compacted_before,
+            self.root,
+            self.height,
+            self.end,
+            self.filter_bytes,
+            self.weighted,
+        ];
         put_numbers(out, &numbers);
-        put_numbers(out, &[end, self.filter_bytes, self.weighted]);
     }
 
     fn decode(mut input: ByteReader<'_>) -> Option<Self> {

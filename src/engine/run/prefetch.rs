@@ -11,7 +11,7 @@ use urd_wal::disk::ring;
 use super::build::leaf_end;
 use super::filter::KeyHash;
 use super::node::BRANCH_BYTES;
-use super::{Child, IndexEntry, Run, RunNode};
+use super::{Child, IndexEntry, Run, RunNode, find_newest};
 use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
 use crate::damage::Checked;
@@ -127,14 +127,7 @@ impl<'r> Descent<'r, '_> {
             // The key may begin the next leaf of this run.
             None => self.runs,
         };
-        for run in runs.iter().rev() {
-            if run.may_have(self.hash)?
-                && let Some(entry) = run.find(self.key, ChangeId::MAX)?
-            {
-                return Ok(Some(entry));
-            }
-        }
-        Ok(None)
+        find_newest(runs.iter().rev(), self.key, self.hash, ChangeId::MAX)
     }
 }
 
