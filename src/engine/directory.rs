@@ -14,6 +14,7 @@ use crate::blob::{Blob, BlobStorage, PAGE_BYTES, trailer};
 use crate::damage::{Checked, Damage, REMEDY};
 use crate::manifest::{self, FORMAT, Manifest};
 use crate::map::MappedFile;
+use crate::numbers::NUMBER_LIMIT;
 use crate::output::{FileRole, OutputFile};
 use crate::sizes::EngineSizes;
 
@@ -57,7 +58,7 @@ impl EngineError {
 /// Parses the name of a data file into its kind (history, keys or tables) and its number. `None` for any other file.
 pub(crate) fn parse(name: &str) -> Option<(FileRole, u64)> {
     let number =
-        u64::from_str_radix(name.get(..16)?, 16).ok().filter(|number| *number < 1 << 63)?;
+        u64::from_str_radix(name.get(..16)?, 16).ok().filter(|number| *number < NUMBER_LIMIT)?;
     FileRole::ALL.into_iter().find(|role| role.file_name(number) == name).map(|role| (role, number))
 }
 

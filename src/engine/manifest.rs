@@ -6,7 +6,7 @@ use crate::blob::{Blob, FileId, Sealer};
 use crate::damage::{Checked, Damage};
 use crate::history::{DeadRecords, History, HistoryPart, Segment};
 use crate::index::Index;
-use crate::numbers::{ByteReader, put_numbers};
+use crate::numbers::{ByteReader, NUMBER_LIMIT, put_numbers};
 use crate::output::FileRole;
 use crate::reader::EngineReader;
 use crate::run::Run;
@@ -91,15 +91,21 @@ impl Manifest {
         }
     }
 
+    /// Parses the manifest's file without its page checksums and trailer. `None` unless `body` is exactly one manifest of this
+    /// release's format, with counters in range and files in the order of their roles.
     fn decode_body(body: &[u8]) -> Option<Self> {
-        if format(body) != Some(FORMAT) {
+        let mut input = ByteReader(body.strip_prefix(&MAGIC)?);
+        if input.u32()? != FORMAT {
             return None;
         }
-        let mut input = ByteReader(body.get(12..)?);
-        let [number, compacted_before, kept_bytes, table_bytes, count] = input.numbers()?;
-        let files = (0..count).map(|_| listed(&mut input)).collect::<Option<Vec<_>>>()?;
-        let largest = number.max(compacted_before).max(kept_bytes).max(table_bytes);
-        if !input.0.is_empty() || largest >= 1 << 63 || !files.is_sorted_by_key(|file| file.role) {
+        let [number, compacted_before, kept_bytes, table_bytes, file_count] = input.numbers()?;
+        let files = (0..file_count).map(|_| decode_file(&mut input)).collect::<Option<Vec<_>>>()?;
+        let largest_counter = number.max(compacted_before).max(kept_bytes).max(table_bytes);
+        let has_trailing_bytes = !input.0.is_empty();
+        if has_trailing_bytes
+            || largest_counter >= NUMBER_LIMIT
+            || !files.is_sorted_by_key(|file| file.role)
+        {
             return None;
         }
         Some(Self { files, number, compacted_before, kept_bytes, table_bytes })
@@ -166,9 +172,10 @@ fn part(listed: &ListedFile, blob: Blob, before: Option<&HistoryPart>) -> Checke
     Ok(part)
 }
 
-fn listed(input: &mut ByteReader<'_>) -> Option<ListedFile> {
+/// Parses one entry of the manifest's list of files. `None` if it is cut short, or a number is out of range.
+fn decode_file(input: &mut ByteReader<'_>) -> Option<ListedFile> {
     let [role, number, bytes, fingerprint, dead_bytes, words] = input.numbers()?;
-    if number >= 1 << 63 {
+    if number >= NUMBER_LIMIT {
         return None;
     }
     let role = *FileRole::ALL.get(usize::try_from(role).ok()?)?;

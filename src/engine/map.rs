@@ -9,6 +9,8 @@ use std::sync::{LazyLock, OnceLock, mpsc};
 
 use memmap2::{Advice, Mmap};
 
+pub(crate) const CACHE_LINE_BYTES: usize = 64;
+
 /// A read request: a file that was opened with `O_DIRECT`, and a page-aligned byte range.
 pub(crate) type DirectRead<'a> = (&'a File, Range<usize>);
 
@@ -93,8 +95,8 @@ impl Drop for MappedFile {
 /// Prefetches the first `lines` cache lines of `bytes` into the CPU's cache. A page that is not in memory is skipped.
 #[inline(always)]
 #[allow(unsafe_code)]
-pub(crate) fn load_ahead(bytes: &[u8], lines: usize) {
-    for byte in bytes.iter().step_by(64).take(lines) {
+pub(crate) fn prefetch_lines(bytes: &[u8], lines: usize) {
+    for byte in bytes.iter().step_by(CACHE_LINE_BYTES).take(lines) {
         let address = std::ptr::from_ref(byte);
         // SAFETY: every x86-64 CPU has the prefetch instruction. It is a hint that changes nothing, and does not fault.
         #[cfg(target_arch = "x86_64")]

@@ -1,5 +1,8 @@
 //! Numbers in files: little-endian, or varints as in protobuf.
 
+/// Revisions, counters and file numbers that are read from the disk must be below this, so that adding to them cannot overflow.
+pub(crate) const NUMBER_LIMIT: u64 = 1 << 63;
+
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);

@@ -26,7 +26,7 @@ pub struct EngineStatistics {
     pub bytes_in_use: u64,
     /// The number of changes and table records that `bytes_in_use` counts.
     pub records: u64,
-    /// Bytes of changes in memory that wait for the next checkpoint. `leaving_bytes` counts those that a checkpoint is writing.
+    /// Bytes of changes in memory that wait for the next checkpoint. `flushing_bytes` counts those that a checkpoint is writing.
     pub unwritten_bytes: u64,
     pub flushing_bytes: u64,
     /// Bytes of the files that the next checkpoint deletes.
@@ -102,7 +102,7 @@ impl EngineReader {
     /// The newest change of `key` up to `until`. `None` if there is none, or if it was a deletion that has been compacted away.
     #[inline]
     pub fn find(&self, key: &[u8], until: ChangeId) -> Checked<Option<IndexEntry<'_>>> {
-        self.keys.load_filters(key);
+        self.keys.prefetch_filter_blocks(key);
         Ok(self.keys.find(key, until)?.0)
     }
 
@@ -204,13 +204,13 @@ impl EngineReader {
     /// the records from the disk instead.
     pub fn prefetch_changes(&self, ids: impl Iterator<Item = ChangeId> + Clone) -> Checked<()> {
         for id in ids.clone() {
-            self.history.load_slot(id);
+            self.history.prefetch_slot(id);
         }
         let is_scattered = self.expects_scattered_reads();
         for id in ids {
             let Some((records, index)) = self.history.find(id)? else { continue };
             let range = records.range(index)?;
-            if is_scattered { records.request(range) } else { records.load_record(range) }
+            if is_scattered { records.request(range) } else { records.prefetch_record(range) }
         }
         Ok(())
     }

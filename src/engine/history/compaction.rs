@@ -119,7 +119,7 @@ impl CompactionResult {
         versions.sort_unstable_by_key(|(id, _)| id.revision);
         for (position, &(id, key_bytes)) in versions.iter().enumerate() {
             if let Some((ahead, _)) = versions.get(position + SLOTS_AHEAD) {
-                history.load_slot(*ahead);
+                history.prefetch_slot(*ahead);
             }
             if position % STEP == STEP - 1 {
                 yield_cpu();

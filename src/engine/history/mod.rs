@@ -249,9 +249,9 @@ impl History {
 
     /// Speeds up a later search for change `id`: prefetches its likely place in a segment's table of ids into the CPU's cache.
     #[inline]
-    pub(crate) fn load_slot(&self, id: ChangeId) {
+    pub(crate) fn prefetch_slot(&self, id: ChangeId) {
         if let Some((records, _, last)) = self.get(self.segment_of(id)) {
-            records.load_slot(id, last);
+            records.prefetch_slot(id, last);
         }
     }
 

@@ -44,7 +44,7 @@ impl ReplacedVersions {
             let change = changes.try_next()?.expect("invariant: it was peeked");
             *budget = budget.saturating_sub(CHANGE_BYTES + change.value.len());
             if let Some(id) = change.previous.filter(|id| id.revision <= self.versions_until) {
-                history.load_slot(id);
+                history.prefetch_slot(id);
                 versions.push(id);
             }
             if versions.len() == BATCH {

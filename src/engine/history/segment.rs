@@ -5,8 +5,8 @@ use std::ops::Range;
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::{Checked, Damage};
-use crate::map::load_ahead;
-use crate::numbers::{ByteReader, put_numbers, put_varint};
+use crate::map::prefetch_lines;
+use crate::numbers::{ByteReader, NUMBER_LIMIT, put_numbers, put_varint};
 
 /// Size of a slot in a segment's table of records: the revision relative to the segment's first, the change's `sub`, and the
 /// record's end offset.
@@ -153,16 +153,16 @@ impl<'a> Records<'a> {
 
     /// Prefetches the beginning of a record into the CPU's cache.
     #[inline]
-    pub(crate) fn load_record(&self, range: Range<usize>) {
-        load_ahead(self.data.get(range).unwrap_or_default(), 8);
+    pub(crate) fn prefetch_record(&self, range: Range<usize>) {
+        prefetch_lines(self.data.get(range).unwrap_or_default(), 8);
     }
 
     /// Prefetches into the CPU's cache the part of the segment's table of record offsets where change `id` probably is.
     #[inline]
-    pub(crate) fn load_slot(&self, id: ChangeId, last: ChangeId) {
+    pub(crate) fn prefetch_slot(&self, id: ChangeId, last: ChangeId) {
         let guess = id.revision.saturating_sub(self.base) as f64 * self.density(last);
         let slots = self.slots.get((guess as usize).saturating_sub(1)..).unwrap_or_default();
-        load_ahead(slots.as_flattened(), 2);
+        prefetch_lines(slots.as_flattened(), 2);
     }
 
     /// The segment's average number of records per revision. `last` is the id of its last change.
@@ -224,7 +224,7 @@ impl Segment {
     pub(crate) fn open(blob: Blob) -> Checked<Self> {
         let numbers = blob.footer(FOOTER_BYTES)?.numbers().filter(|&[count, base]| {
             (1..=((blob.len() - FOOTER_BYTES) / SLOT_BYTES) as u64).contains(&count)
-                && base < 1 << 63
+                && base < NUMBER_LIMIT
         });
         let invalid = |blob: &Blob| blob.damage(blob.len(), "the segment's footer is invalid");
         let [count, base] = numbers.ok_or_else(|| invalid(&blob))?;

@@ -111,11 +111,11 @@ impl Index {
 
     /// Prefetches the Bloom filter blocks of `key` in all runs into the CPU's cache.
     #[inline]
-    pub(crate) fn load_filters(&self, key: &[u8]) {
+    pub(crate) fn prefetch_filter_blocks(&self, key: &[u8]) {
         if self.found.is_none() {
             let hash = KeyHash::of(key);
             for run in self.runs.iter().rev() {
-                run.load_filter(hash);
+                run.prefetch_filter_block(hash);
             }
         }
     }

@@ -7,7 +7,7 @@ use super::node::{BRANCH_BYTES, NodeBuilder, common_bytes};
 use super::{Child, Footer, IndexEntry};
 use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
-use crate::map::load_ahead;
+use crate::map::prefetch_lines;
 use crate::numbers::{ByteReader, put_numbers};
 
 /// A leaf is ended early and padded if at most this many bytes of its page are left.
@@ -77,7 +77,7 @@ impl RunBuilder {
         }
         if !self.filter.is_empty() {
             let hash = KeyHash::of(entry.key);
-            load_ahead(&self.filter[hash.block(self.filter.len())..], 1);
+            prefetch_lines(&self.filter[hash.block(self.filter.len())..], 1);
             self.hashes.push(hash);
         }
         let space = leaf_end(footer.end as usize) - footer.end as usize;

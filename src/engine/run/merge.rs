@@ -11,6 +11,7 @@ use super::{IndexEntry, Run, RunNode, filter, total_bytes, total_entries};
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::Checked;
+use crate::numbers::NUMBER_LIMIT;
 
 pub(crate) struct Merge {
     /// The runs to merge, the oldest first.
@@ -199,7 +200,7 @@ impl Run {
         let mut last: Option<IndexEntry<'_>> = None;
         while let Some((entry, _)) = scan.cell {
             let is_next = last.is_none_or(|last| last.order(entry.key, entry.id).is_lt());
-            if !is_next || entry.id >= ChangeId::first_of(1 << 63) {
+            if !is_next || entry.id >= ChangeId::first_of(NUMBER_LIMIT) {
                 return Err(self.blob.damage(scan.offset, "an entry is out of order"));
             }
             builder.push(&entry, None, &mut out);

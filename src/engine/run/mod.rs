@@ -24,7 +24,7 @@ pub(crate) use self::sum::{KeyBounds, WeightSum};
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::Checked;
-use crate::map::load_ahead;
+use crate::map::prefetch_lines;
 use crate::numbers::{ByteReader, put_numbers};
 
 const FOOTER_BYTES: usize = 10 * 8;
@@ -172,14 +172,14 @@ impl Run {
         for _ in 0..self.footer.height {
             let (branch, _) = self.node(offset)?;
             offset = Child::of(&branch, branch.covering(key, id)?)?.offset as usize;
-            self.load_slots(offset);
+            self.prefetch_slots(offset);
         }
         Ok(offset)
     }
 
     #[inline]
-    fn load_slots(&self, node: usize) {
-        load_ahead(self.blob.all().get(node..).unwrap_or_default(), SLOT_LINES);
+    fn prefetch_slots(&self, node: usize) {
+        prefetch_lines(self.blob.all().get(node..).unwrap_or_default(), SLOT_LINES);
     }
 
     /// The byte offset in this run of the Bloom filter block for the key with `hash`.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::{Checked, Damage};
-use crate::map::load_ahead;
+use crate::map::prefetch_lines;
 use crate::numbers::{ByteReader, put_varint};
 
 /// A branch node is complete once it has reached this size and has at least two children.
@@ -173,9 +173,9 @@ impl<'a> RunNode<'a> {
 
     /// Prefetches the cells at which a search for `key` probably ends. Reads only the slot array, to avoid cache misses.
     #[inline]
-    pub(super) fn load_near(&self, key: &[u8]) {
+    pub(super) fn prefetch_near(&self, key: &[u8]) {
         let offset = self.offset(self.with_head_of(key).start.saturating_sub(1));
-        load_ahead(self.cells.get(offset..).unwrap_or_default(), 4);
+        prefetch_lines(self.cells.get(offset..).unwrap_or_default(), 4);
     }
 
     /// Narrows a search to the positions of the keys that match `key` in the two bytes after the node's common prefix. Assumes

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use urd_wal::disk::ring;
 
 use super::build::leaf_end;
-use super::filter::KeyHash;
+use super::filter::{BLOCK_BYTES, KeyHash};
 use super::node::BRANCH_BYTES;
 use super::{Child, IndexEntry, Run, RunNode, find_newest};
 use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
 use crate::damage::Checked;
-use crate::map::{DirectRead, load_ahead};
+use crate::map::{CACHE_LINE_BYTES, DirectRead, prefetch_lines};
 
 /// Bloom filters of runs below this size are not prefetched: they are in the CPU's cache anyway.
 const RUN_BYTES_MIN: usize = 256 << 10;
@@ -55,10 +55,10 @@ pub(crate) struct Descent<'r, 'k> {
 
 impl<'r> Descent<'r, '_> {
     #[inline]
-    fn load_cells(&self) -> Checked<()> {
+    fn prefetch_cells(&self) -> Checked<()> {
         if let Some(run) = self.runs.last() {
             let (node, _) = run.node(self.offset)?;
-            node.load_near(self.key);
+            node.prefetch_near(self.key);
         }
         Ok(())
     }
@@ -77,7 +77,7 @@ impl<'r> Descent<'r, '_> {
             Residence::Disk | Residence::DiskUncached if !run.blob.was_read(offset) => {
                 run.blob.request(offset..offset + BRANCH_BYTES);
             }
-            _ => run.load_slots(offset),
+            _ => run.prefetch_slots(offset),
         }
         Ok(())
     }
@@ -145,7 +145,7 @@ pub(crate) fn descend<'r, 'k>(
     for (number, run) in runs.iter().enumerate().rev() {
         if run.blob.len() >= RUN_BYTES_MIN {
             for descent in &open {
-                run.load_filter(descent.hash);
+                run.prefetch_filter_block(descent.hash);
             }
         }
         for descent in &mut open {
@@ -159,7 +159,7 @@ pub(crate) fn descend<'r, 'k>(
     }
     while descents.iter().any(|it| it.height > 0) {
         for descent in descents.iter().filter(|it| it.height > 0) {
-            descent.load_cells()?;
+            descent.prefetch_cells()?;
         }
         for descent in descents.iter_mut().filter(|it| it.height > 0) {
             descent.step(from)?;
@@ -167,7 +167,7 @@ pub(crate) fn descend<'r, 'k>(
     }
     if from == Residence::Memory {
         for descent in &descents {
-            descent.load_cells()?;
+            descent.prefetch_cells()?;
         }
     }
     Ok(descents)
@@ -201,8 +201,10 @@ impl Run {
         self.blob.request(self.end()..self.blob.all().len());
     }
 
+    /// Prefetches into the CPU's cache the block of the run's Bloom filter that [`Run::may_have`] reads for `hash`.
     #[inline]
-    pub(crate) fn load_filter(&self, hash: KeyHash) {
-        load_ahead(self.blob.all().get(self.filter_block(hash)..).unwrap_or_default(), 1);
+    pub(crate) fn prefetch_filter_block(&self, hash: KeyHash) {
+        let from_block = self.blob.all().get(self.filter_block(hash)..).unwrap_or_default();
+        prefetch_lines(from_block, BLOCK_BYTES.div_ceil(CACHE_LINE_BYTES));
     }
 }
