@@ -173,15 +173,20 @@ pub(crate) enum HeaderFault {
     Damaged { offset: usize, found: String, expected: String },
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(bytes.get(at..at.checked_add(4)?)?.try_into().ok()?))
-}
-
-fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(bytes.get(at..at.checked_add(8)?)?.try_into().ok()?))
-}
-
 const IN_RECORD: &str = "invariant: a field lies within its record (asserted at compile time)";
+
+/// Reads a field from a record of constant size.
+fn field<const RECORD: usize, const FIELD: usize>(record: &[u8; RECORD], at: usize) -> [u8; FIELD] {
+    *record.get(at..).and_then(<[u8]>::first_chunk).expect(IN_RECORD)
+}
+
+fn u32_at<const RECORD: usize>(record: &[u8; RECORD], at: usize) -> u32 {
+    u32::from_le_bytes(field(record, at))
+}
+
+fn u64_at<const RECORD: usize>(record: &[u8; RECORD], at: usize) -> u64 {
+    u64::from_le_bytes(field(record, at))
+}
 
 /// Writes a field into a record of constant size.
 fn put(record: &mut [u8], at: usize, field: &[u8]) {
@@ -210,8 +215,7 @@ impl SegmentHeader {
         put(&mut record, segment_header::ID, &self.id.0.to_le_bytes());
         put(&mut record, segment_header::BYTES, &self.bytes.to_le_bytes());
         put(&mut record, segment_header::SALT, &self.salt.to_le_bytes());
-        let (covered, _) = record.split_at(segment_header::CRC);
-        let crc = crc32fast::hash(covered);
+        let crc = header_checksum(&record);
         put(&mut record, segment_header::CRC, &crc.to_le_bytes());
         record
     }
@@ -226,32 +230,29 @@ impl SegmentHeader {
             let expected = format!("a header of {SEGMENT_HEADER_BYTES}");
             return fault(0, format!("{} bytes", bytes.len()), expected);
         };
-        let word = |at| u32_at(record, at).expect(IN_RECORD);
-        let (magic, _) = record.split_at(MAGIC.len());
+        let magic = field(record, segment_header::MAGIC);
         if magic != MAGIC {
             let expected = format!("\"{}\", which every segment begins with", MAGIC.escape_ascii());
             return fault(segment_header::MAGIC, format!("\"{}\"", magic.escape_ascii()), expected);
         }
-        let version = word(segment_header::VERSION);
+        let version = u32_at(record, segment_header::VERSION);
+        let found = u32_at(record, segment_header::CRC);
         // If the header's checksum matches with `VERSION` substituted, a higher version number is damage, not a newer format.
         let mut repaired = *record;
         put(&mut repaired, segment_header::VERSION, &VERSION.to_le_bytes());
-        let (covered, _) = repaired.split_at(segment_header::CRC);
-        if version > VERSION && crc32fast::hash(covered) != word(segment_header::CRC) {
+        if version > VERSION && header_checksum(&repaired) != found {
             return Err(HeaderFault::Newer { found: version });
         }
-        let found = word(segment_header::CRC);
-        let (covered, _) = record.split_at(segment_header::CRC);
-        let computed = crc32fast::hash(covered);
+        let computed = header_checksum(record);
         if found != computed {
             let expected = format!("{computed:08x}, as computed over the header");
             return fault(segment_header::CRC, format!("checksum {found:08x}"), expected);
         }
         let header = SegmentHeader {
-            id: SegmentId(u64_at(record, segment_header::ID).expect(IN_RECORD)),
-            block: word(segment_header::BLOCK),
-            bytes: word(segment_header::BYTES),
-            salt: word(segment_header::SALT),
+            id: SegmentId(u64_at(record, segment_header::ID)),
+            block: u32_at(record, segment_header::BLOCK),
+            bytes: u32_at(record, segment_header::BYTES),
+            salt: u32_at(record, segment_header::SALT),
         };
         if !block_is_usable(header.block) {
             let expected = format!("a power of two from {BLOCK_BYTES_MIN} to {BLOCK_BYTES_MAX}");
@@ -265,6 +266,12 @@ impl SegmentHeader {
         }
         Ok(header)
     }
+}
+
+/// The checksum of a segment header: that of all fields before the checksum itself.
+fn header_checksum(record: &[u8; SEGMENT_HEADER_BYTES]) -> u32 {
+    let (covered, _) = record.split_at(segment_header::CRC);
+    crc32fast::hash(covered)
 }
 
 /// Whether `block` can be the unit of a segment's writes.
@@ -315,28 +322,26 @@ impl<'a> Frame<'a> {
     pub(crate) fn decode(bytes: &'a [u8], salt: u32) -> Result<Frame<'a>, FrameFault> {
         let have = bytes.len();
         let short = |need| FrameFault::Short { need, have };
-        let head = bytes.get(..FRAME_HEADER_BYTES).ok_or(short(FRAME_HEADER_BYTES))?;
-        let word = |at| u32_at(head, at).ok_or(short(FRAME_HEADER_BYTES));
-        let long = |at| u64_at(head, at).ok_or(short(FRAME_HEADER_BYTES));
-        let length = word(frame_header::LENGTH)? as usize;
+        let head = bytes.first_chunk::<FRAME_HEADER_BYTES>().ok_or(short(FRAME_HEADER_BYTES))?;
+        let length = u32_at(head, frame_header::LENGTH) as usize;
         let covered = bytes
             .get(frame_header::PREVIOUS..FRAME_HEADER_BYTES + length)
             .ok_or(short(FRAME_HEADER_BYTES + length))?;
-        let found = word(frame_header::CRC)?;
+        let found = u32_at(head, frame_header::CRC);
         let computed = checksum(salt, covered);
         if found != computed {
             return Err(FrameFault::Checksum { found, computed });
         }
-        let kind = *head.get(frame_header::KIND).ok_or(short(FRAME_HEADER_BYTES))?;
-        if head.get(frame_header::ZERO..frame_header::SEGMENT) != Some(&[0; 3]) {
+        let [kind] = field(head, frame_header::KIND);
+        if field(head, frame_header::ZERO) != [0; 3] {
             return Err(FrameFault::Structure("a frame whose spare bytes are not zero"));
         }
         Ok(Frame {
             crc: found,
-            previous: word(frame_header::PREVIOUS)?,
+            previous: u32_at(head, frame_header::PREVIOUS),
             kind: FrameKind::from_byte(kind).ok_or(FrameFault::Kind(kind))?,
-            segment: SegmentId(long(frame_header::SEGMENT)?),
-            index: long(frame_header::INDEX)?,
+            segment: SegmentId(u64_at(head, frame_header::SEGMENT)),
+            index: u64_at(head, frame_header::INDEX),
             payload: bytes.get(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + length).unwrap_or_default(),
         })
     }
@@ -356,7 +361,7 @@ fn checksum(salt: u32, covered: &[u8]) -> u32 {
 
 /// Whether the frame header at the start of `bytes` has the id of `segment`. The checksum is not verified.
 pub(crate) fn names_segment(bytes: &[u8], segment: SegmentId) -> bool {
-    u64_at(bytes, frame_header::SEGMENT) == Some(segment.0)
+    bytes.get(frame_header::SEGMENT..frame_header::INDEX) == Some(&segment.0.to_le_bytes())
 }
 
 /// Whether `bytes` look like the first frame of a write in `segment`, by segment id and frame kind. Skips the costly checksum.
@@ -386,13 +391,12 @@ impl WriteHead {
         if frame.kind != FrameKind::Write {
             return Err(FrameFault::Structure("a frame in the middle of a write"));
         }
-        if frame.payload.len() != WRITE_HEAD_BYTES {
+        let Ok(record) = <&[u8; WRITE_HEAD_BYTES]>::try_from(frame.payload) else {
             return Err(FrameFault::Structure("a write head of the wrong size"));
-        }
-        let need = FrameFault::Short { need: WRITE_HEAD_BYTES, have: frame.payload.len() };
-        let segment = u64_at(frame.payload, write_head::DURABLE_SEGMENT).ok_or(need.clone())?;
-        let offset = u32_at(frame.payload, write_head::DURABLE_OFFSET).ok_or(need.clone())?;
-        let bytes = u32_at(frame.payload, write_head::BYTES).ok_or(need)?;
+        };
+        let segment = u64_at(record, write_head::DURABLE_SEGMENT);
+        let offset = u32_at(record, write_head::DURABLE_OFFSET);
+        let bytes = u32_at(record, write_head::BYTES);
         if (bytes as usize) < frame.bytes() {
             return Err(FrameFault::Structure("a write shorter than its head"));
         }
@@ -417,12 +421,12 @@ impl StartFrame {
     }
 
     pub(crate) fn decode(frame: &Frame<'_>) -> Result<StartFrame, FrameFault> {
-        if frame.payload.len() != START_BYTES || u32_at(frame.payload, start::ZERO) != Some(0) {
-            return Err(FrameFault::Structure("a start frame of the wrong size"));
-        }
-        let need = FrameFault::Short { need: START_BYTES, have: frame.payload.len() };
-        let segment = u64_at(frame.payload, start::AFTER_SEGMENT).ok_or(need.clone())?;
-        let offset = u32_at(frame.payload, start::AFTER_OFFSET).ok_or(need)?;
+        let record = match <&[u8; START_BYTES]>::try_from(frame.payload) {
+            Ok(record) if u32_at(record, start::ZERO) == 0 => record,
+            _ => return Err(FrameFault::Structure("a start frame of the wrong size")),
+        };
+        let segment = u64_at(record, start::AFTER_SEGMENT);
+        let offset = u32_at(record, start::AFTER_OFFSET);
         Ok(StartFrame { after: LogPosition { segment: SegmentId(segment), offset } })
     }
 }

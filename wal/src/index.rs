@@ -4,8 +4,9 @@
 //! treat an entry whose index is not the next one in the same way.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
-use crate::format::{LogPosition, SegmentId};
+use crate::format::{LogPosition, SegmentId, frame_bytes};
 
 /// Where a log entry is on disk: its segment file, the offset of its frame, and the length of its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +19,12 @@ pub(crate) struct EntryLocation {
 impl EntryLocation {
     pub(crate) fn position(&self) -> LogPosition {
         LogPosition { segment: self.segment, offset: self.offset }
+    }
+
+    /// The bytes of the entry's frame in its segment.
+    pub(crate) fn frame(&self) -> Range<u64> {
+        let start = u64::from(self.offset);
+        start..start + frame_bytes(self.bytes as usize) as u64
     }
 }
 

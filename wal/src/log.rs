@@ -41,8 +41,7 @@ use crate::writer::{CompletedWrite, NewEntry, Seat, WriteBatch, WriteNumber, Wri
 /// An append of one entry with at most this many bytes of payload may use the log space that is reserved for hard states. So a
 /// new leader can append its first entry on a full disk. For larger appends, the caller must check [`Log::has_space`] first.
 const KEPT_ENTRY_BYTES: usize = 64;
-/// Number of empty log segments that are prepared in advance, besides the one being written.
-const READY_MAX: usize = 1;
+
 /// Bytes of zeros that go to the next segment for each byte that is appended. Zeros at the disk's full speed would delay the
 /// appends, on all members at once. At this pace, the next segment is ready when half of the current one is used.
 const FILL_PACE: u32 = 2;
@@ -96,8 +95,8 @@ impl<F> Segment<F> {
 
 /// Segment files that are not part of the log yet, or not any more.
 struct Files<F> {
-    /// Empty segments that are ready for writes.
-    ready: VecDeque<Ready<F>>,
+    /// The next segment, once it is ready for writes. Only one is prepared in advance.
+    ready: Option<Ready<F>>,
     /// The next segment, while it waits for more zeros.
     filling: Option<Filling<F>>,
     /// Whether an append has not fitted since the current segment began.
@@ -116,7 +115,7 @@ struct Files<F> {
 impl<F> Default for Files<F> {
     fn default() -> Files<F> {
         Files {
-            ready: VecDeque::new(),
+            ready: None,
             filling: None,
             is_awaited: Cell::new(false),
             spares: Vec::new(),
@@ -143,7 +142,7 @@ pub struct AcceptedWrite<F> {
 ///   last frame.
 /// - No new write goes to any other segment; earlier writes to it may still be in flight.
 /// - `index` covers exactly the entries of the writes accepted so far.
-/// - No segment in `files.ready` has an id below that of a segment in `segments`.
+/// - `files.ready` has a higher id than any segment in `segments`.
 pub struct Log<D: Disk> {
     disk: D,
     options: LogOptions,
@@ -228,8 +227,7 @@ impl<D: Disk> Log<D> {
     /// Makes the first write after the log is opened, in a new segment, and waits until it is durable. The write records where
     /// the recovered log ended, carries the hard state, and serves as the sync marker for all earlier writes.
     async fn begin(&mut self) -> Result<(), OpenError> {
-        let first = self.make_first().await?;
-        self.files.ready.push_back(first);
+        self.files.ready = Some(self.make_first().await?);
         self.roll();
         let file = self.disk.path(&segment::segment_name(self.tail().header.id));
         let write = self.encode(None, &[]);
@@ -451,7 +449,7 @@ impl<D: Disk> Log<D> {
         let fill_target = self.fill_target();
         let wanted = match &self.files.filling {
             Some(filling) => filling.filled < fill_target,
-            None => self.files.ready.len() < READY_MAX,
+            None => self.files.ready.is_none(),
         };
         let work = wanted || !self.files.retired.is_empty() || !self.files.close.is_empty();
         if self.files.preparing || self.failed.get() || !work {
@@ -495,7 +493,7 @@ impl<D: Disk> Log<D> {
         debug_assert!(self.files.preparing, "invariant: this log has begun the work");
         self.files.preparing = false;
         match next {
-            Some(NextSegment::Ready(ready)) => self.files.ready.push_back(ready),
+            Some(NextSegment::Ready(ready)) => self.files.ready = Some(ready),
             Some(NextSegment::Filling(filling)) => self.files.filling = Some(filling),
             Some(NextSegment::Planned(_)) | None => {}
         }
@@ -529,9 +527,9 @@ impl<D: Disk> Log<D> {
                 Err(error) => return Err(error.into()),
             }
         }
-        let ready = self.files.ready.drain(..).map(|ready| ready.file);
+        let ready = self.files.ready.take().map(|ready| ready.file);
         let files = self.segments.iter_mut().filter_map(|segment| segment.file.take());
-        for file in ready.chain(files).chain(self.files.close.drain(..)) {
+        for file in ready.into_iter().chain(files).chain(self.files.close.drain(..)) {
             segment::close(&self.disk, file).await?;
         }
         if let Some(filling) = self.files.filling.take() {
@@ -590,7 +588,7 @@ impl<D: Disk> Log<D> {
         let tail = self.tail();
         let padded = format::padded(bytes, tail.header.block);
         let free = tail.free_bytes();
-        if !self.files.ready.is_empty() {
+        if self.files.ready.is_some() {
             return Ok(if padded <= free { Target::Tail } else { Target::Next });
         }
         let kept = match purpose {
@@ -609,7 +607,7 @@ impl<D: Disk> Log<D> {
     /// Switches to the next segment, which must be ready.
     fn roll(&mut self) {
         let Ready { header, file } =
-            self.files.ready.pop_front().expect("invariant: called only if there is one");
+            self.files.ready.take().expect("invariant: called only if there is one");
         self.files.is_awaited.set(false);
         let first_write = WriteNumber(self.window.last().0 + 1);
         assert!(

@@ -296,11 +296,8 @@ pub(crate) fn case(scan: &DirectoryScan) -> (Case, Option<SyncMarker>) {
 /// Reads all files in the log's directory. Fails at once on damage that no crash explains: an unreadable file, or a segment
 /// without a valid header, which is made durable before the segment's first frame.
 pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<DirectoryScan, OpenError> {
-    let mut listed = disk.list().await.map_err(failed(disk, "list", ""))?;
-    listed.sort_by(|a, b| a.name.cmp(&b.name));
     let mut scan = DirectoryScan::default();
-    // The files are sorted by name, so the segments are read in the order of their ids.
-    for file in listed {
+    for file in segment::list_in_order(disk).await? {
         match LogFileName::parse(&file.name) {
             LogFileName::Segment(id) => {
                 scan.id_max = scan.id_max.max(id);

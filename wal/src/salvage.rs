@@ -11,8 +11,8 @@ use crate::disk::{Disk, ReadDisk};
 use crate::error::{Damage, FileError, failed};
 use crate::format::{self, Frame, FrameKind, LogPosition, SegmentHeader, WriteHead};
 use crate::scan::{head_at, inner_frames};
-use crate::segment::LogFileName;
 pub use crate::segment::segment_name as file_name;
+use crate::segment::{LogFileName, list_in_order};
 
 /// The entries from an unbroken sequence of valid writes in a damaged log. The log once had these entries, in this order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,10 +66,8 @@ pub struct Salvage {
 
 /// Reads all valid writes of a damaged log, and changes no file. The log is known to have been durable up to `known_end`.
 pub async fn salvage<D: ReadDisk>(disk: &D, known_end: LogPosition) -> Result<Salvage, FileError> {
-    let mut listed = disk.list().await.map_err(failed(disk, "list", ""))?;
-    listed.sort_by(|a, b| a.name.cmp(&b.name));
     let mut walk = Walk { durable: known_end, ..Walk::default() };
-    for file in listed {
+    for file in list_in_order(disk).await? {
         let LogFileName::Segment(id) = LogFileName::parse(&file.name) else { continue };
         let map = disk.map(&file.name, 0..file.bytes).ok();
         let bytes = map.as_ref().map_or(&[][..], AsRef::as_ref);

@@ -31,7 +31,7 @@ use std::rc::Rc;
 
 use urd_base::coverage::RarePath;
 
-use crate::disk::{Disk, File};
+use crate::disk::{DirectoryEntry, Disk, File, ReadDisk};
 use crate::error::{FileError, failed};
 use crate::format::{self, SegmentHeader, SegmentId};
 
@@ -94,6 +94,13 @@ pub fn segment_name(id: SegmentId) -> String {
 
 pub(crate) fn spare_name(id: SegmentId) -> String {
     format!("{id}{SPARE_SUFFIX}")
+}
+
+/// The files of the log's directory, sorted by name. So the segments are in the order of their ids.
+pub(crate) async fn list_in_order(disk: &impl ReadDisk) -> Step<Vec<DirectoryEntry>> {
+    let mut listed = disk.list().await.map_err(failed(disk, "list", ""))?;
+    listed.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(listed)
 }
 
 /// An empty log segment that is ready for appends: its header is durable.

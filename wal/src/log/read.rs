@@ -3,7 +3,7 @@
 use super::Log;
 use crate::disk::{Disk, ReadDisk};
 use crate::error::{Damage, ReadError, failed};
-use crate::format::{Frame, FrameKind, LogPosition, SegmentHeader, frame_bytes};
+use crate::format::{Frame, FrameKind, LogPosition, SegmentHeader};
 use crate::index::{EntryLocation, EntryLocations};
 use crate::segment;
 
@@ -46,10 +46,8 @@ impl<D: Disk> Log<D> {
         let disk = self.disk.clone();
         async move {
             let (location, salt) = found?;
-            let start = u64::from(location.offset);
-            let end = start + frame_bytes(location.bytes as usize) as u64;
             let bytes =
-                disk.read(&segment::segment_name(location.segment), start..end).await.ok()?;
+                disk.read(&segment::segment_name(location.segment), location.frame()).await.ok()?;
             verify(&disk, index, &location, salt, &bytes).ok().map(<[u8]>::to_vec)
         }
     }
@@ -131,13 +129,13 @@ impl<D: ReadDisk> LogEntries<'_, D> {
         let (Some(first), Some(last)) = (run.first(), run.last()) else {
             return Ok(());
         };
-        let start = u64::from(first.offset);
-        let end = u64::from(last.offset) + frame_bytes(last.bytes as usize) as u64;
+        let start = first.frame().start;
+        let end = last.frame().end;
         let salt = self.salt(first);
         let name = segment::segment_name(first.segment);
         let map = self.disk.map(&name, start..end).map_err(failed(self.disk, "read", &name))?;
         for (index, location) in (lo..).zip(run) {
-            let at = u64::from(location.offset) - start;
+            let at = location.frame().start - start;
             let rest = map.as_ref().get(at as usize..).unwrap_or_default();
             let payload = verify(self.disk, index, location, salt, rest)?;
             entries.push((index, payload.to_vec()));
