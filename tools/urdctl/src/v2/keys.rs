@@ -173,13 +173,7 @@ fn read(
 
 pub(crate) fn set(global: &Global, args: &SetArgs) -> Result<(), Failure> {
     let (key, value) = key_and_value(&args.words)?;
-    let mut query = Vec::new();
-    if args.swap_with_index != 0 {
-        query.push(("prevIndex", args.swap_with_index.to_string()));
-    }
-    if !args.swap_with_value.is_empty() {
-        query.push(("prevValue", args.swap_with_value.clone()));
-    }
+    let query = preconditions(args.swap_with_index, &args.swap_with_value);
     write(global, "PUT", key, &query, &body(Some(value), args.ttl))?.print(&global.output)
 }
 
@@ -219,12 +213,7 @@ pub(crate) fn remove(global: &Global, args: &RmArgs) -> Result<(), Failure> {
     if args.dir {
         query.push(("dir", "true".to_owned()));
     }
-    if args.with_index != 0 {
-        query.push(("prevIndex", args.with_index.to_string()));
-    }
-    if !args.with_value.is_empty() {
-        query.push(("prevValue", args.with_value.clone()));
-    }
+    query.extend(preconditions(args.with_index, &args.with_value));
     if args.recursive {
         query.push(("recursive", "true".to_owned()));
     }
@@ -241,6 +230,18 @@ fn print_removed(global: &Global, response: &KeysResponse) -> Result<(), Failure
         return Ok(());
     }
     response.print(&global.output)
+}
+
+/// The query that requires a key's last change to have `index` and `value`. 0 and the empty value require nothing.
+fn preconditions(index: i64, value: &str) -> Vec<(&'static str, String)> {
+    let mut query = Vec::new();
+    if index != 0 {
+        query.push(("prevIndex", index.to_string()));
+    }
+    if !value.is_empty() {
+        query.push(("prevValue", value.to_owned()));
+    }
+    query
 }
 
 fn body(value: Option<String>, ttl: i64) -> Vec<(&'static str, String)> {

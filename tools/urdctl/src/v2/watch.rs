@@ -57,10 +57,16 @@ struct Watcher {
 }
 
 impl Watcher {
-    fn new(client: Client, key: &str, recursive: bool, after_index: i64) -> Watcher {
-        let index = u64::try_from(after_index).ok().filter(|index| *index > 0);
-        let index = index.map_or(0, |index| index + 1);
-        Watcher { client, path: path_of(key), recursive, index }
+    /// Prepares a watch of `key`. From then on, Ctrl-C ends the process with exit code 0.
+    fn start(
+        global: &Global,
+        key: &str,
+        recursive: bool,
+        after_index: i64,
+    ) -> Result<Watcher, Failure> {
+        end_on_interrupt()?;
+        let index = if after_index > 0 { after_index.cast_unsigned() + 1 } else { 0 };
+        Ok(Watcher { client: Client::synced(global)?, path: path_of(key), recursive, index })
     }
 
     fn next(&mut self) -> Result<KeysResponse, Failure> {
@@ -85,8 +91,7 @@ impl Watcher {
 
 pub(crate) fn watch(global: &Global, args: &WatchArgs) -> Result<(), Failure> {
     let key = key_of(&args.words)?;
-    end_on_interrupt()?;
-    let mut watcher = Watcher::new(Client::synced(global)?, key, args.recursive, args.after_index);
+    let mut watcher = Watcher::start(global, key, args.recursive, args.after_index)?;
     loop {
         let response = watcher.next()?;
         if response.node.dir {
@@ -109,9 +114,8 @@ pub(crate) fn exec_watch(global: &Global, args: ExecWatchArgs) -> Result<(), Fai
     let (Some(key), false) = (key, program.is_empty()) else {
         return Err(wrong("key and command to exec required"));
     };
-    end_on_interrupt()?;
     let key = key.to_string_lossy().into_owned();
-    let mut watcher = Watcher::new(Client::synced(global)?, &key, args.recursive, args.after_index);
+    let mut watcher = Watcher::start(global, &key, args.recursive, args.after_index)?;
     loop {
         let response = watcher.next()?;
         if response.node.dir {

@@ -13,7 +13,7 @@ use super::methods::{
 };
 use super::print::Named;
 use crate::failure::Failure;
-use crate::options::NoArguments;
+use crate::options::{NoArguments, one};
 use crate::output::print;
 
 #[derive(Debug, Subcommand)]
@@ -65,6 +65,12 @@ pub(crate) async fn run(global: &Global, command: AuthCommand) -> Result<(), Fai
             printer.show(&status, text, None)
         }
     }
+}
+
+/// The only argument of the command `KIND VERB`, where `kind` is `user` or `role`.
+pub(crate) fn name_of(words: &[String], kind: &str, verb: &str) -> Result<String, Failure> {
+    let refusal = format!("{kind} {verb} command requires {kind} name as its argument");
+    one(words, || Failure::bad_arguments(refusal)).map(str::to_owned)
 }
 
 /// Calls a method that changes users or roles, and prints `done`.

@@ -58,11 +58,9 @@ async fn perf(global: &Global, args: PerfArgs) -> Result<(), Failure> {
         duration: Some(args.duration),
         count: u64::MAX,
     };
-    let outcome = Interrupts::new()?.unless(load.run(global)).await;
+    let outcome = load.run(global, Interrupts::new()?).await;
     clean_up(&client, &args.prefix, &args.after).await?;
-    let Some(outcome) = outcome else {
-        return Err(Failure::interrupted("interrupted; the keys of the check are deleted"));
-    };
+
     judge(&outcome?, rate)
 }
 

@@ -48,12 +48,10 @@ pub(crate) async fn run(global: &Global, args: DatascaleArgs) -> Result<(), Fail
         duration: None,
         count,
     };
-    let outcome = Interrupts::new()?.unless(load.run(global)).await;
+    let outcome = load.run(global, Interrupts::new()?).await;
     let after = resident_bytes(&endpoint, &tls, "after");
     clean_up(&client, &args.prefix, &args.after).await?;
-    let Some(outcome) = outcome else {
-        return Err(Failure::interrupted("interrupted; the keys of the check are deleted"));
-    };
+
     let outcome = outcome?;
     let after = after?;
     if !outcome.print_errors()? {

@@ -12,7 +12,6 @@ use urd_proto::mvccpb::event::EventType;
 use super::client::Client;
 use super::global::Global;
 use super::interrupts::Interrupts;
-use super::kv::Span;
 use super::methods::RANGE;
 use super::print::Printer;
 use super::queue::{hold_first_place, keys_of};
@@ -57,8 +56,7 @@ pub(crate) async fn run(global: &Global, args: ElectArgs) -> Result<(), Failure>
         Some(proposal) => {
             hold_first_place(client, TTL, &name, proposal, async |own, session, interrupts| {
                 printer.get(&own)?;
-                let lost = interrupts.unless(session.lost()).await;
-                lost.map_or(Ok(()), |()| Err(Failure::error("elect: session expired")))
+                session.hold(interrupts, "elect: session expired").await
             })
             .await
         }
@@ -79,7 +77,10 @@ async fn observe(client: &Rc<Client>, printer: Printer, name: &[u8]) -> Result<(
         let revision = response.header.unwrap_or_default().revision;
         let leader = match response.kvs.pop() {
             Some(leader) => leader,
-            None => first_put(client, &queue, revision + 1).await?,
+            None => {
+                let candidates = ResumingWatch::new(Rc::clone(client), queue.watch(revision + 1));
+                candidates.first(EventType::Put).await?
+            }
         };
         let shown = |leader: &KeyValue| pb::RangeResponse {
             header: response.header,
@@ -101,18 +102,6 @@ async fn observe(client: &Rc<Client>, printer: Printer, name: &[u8]) -> Result<(
                 }
                 printer.get(&shown(&event.kv.clone().unwrap_or_default()))?;
             }
-        }
-    }
-}
-
-/// Waits for the first candidate of an election from revision `from` on, and returns its key and proposal.
-async fn first_put(client: &Rc<Client>, queue: &Span, from: i64) -> Result<KeyValue, Failure> {
-    let mut watching = ResumingWatch::new(Rc::clone(client), queue.watch(from));
-    loop {
-        let response = watching.next_events().await?;
-        let put = response.events.into_iter().find(|event| event.r#type() == EventType::Put);
-        if let Some(kv) = put.and_then(|event| event.kv) {
-            return Ok(kv);
         }
     }
 }

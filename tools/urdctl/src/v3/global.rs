@@ -117,11 +117,7 @@ impl Global {
             server_domain: self.discovery().and_then(|discovery| discovery.server_domain()),
             ..tls::Settings::default()
         };
-        let loaded = match self.insecure_transport {
-            true => ClientTls::load(&settings, protocol),
-            false => ClientTls::load_secure(&settings, protocol),
-        };
-        loaded.map_err(Failure::bad_arguments)
+        load_tls(&settings, self.insecure_transport, protocol)
     }
 
     pub(crate) fn credentials(&self) -> Result<ClientCredentials, Failure> {
@@ -147,6 +143,19 @@ impl Global {
         };
         Ok(Printer { format, hex: self.hex, value_only: false })
     }
+}
+
+/// Reads the files of `settings`. With `insecure_transport`, endpoints without a scheme need no TLS.
+pub(crate) fn load_tls(
+    settings: &tls::Settings,
+    insecure_transport: bool,
+    protocol: &'static [u8],
+) -> Result<ClientTls, Failure> {
+    let loaded = match insecure_transport {
+        true => ClientTls::load(settings, protocol),
+        false => ClientTls::load_secure(settings, protocol),
+    };
+    loaded.map_err(Failure::bad_arguments)
 }
 
 /// The path that a flag names, `None` if the flag is not given. Fails if the flag's value is empty.

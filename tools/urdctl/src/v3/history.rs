@@ -12,7 +12,7 @@ use urd_proto::mvccpb::event::EventType;
 use super::client::Client;
 use super::global::Global;
 use super::kv::Span;
-use super::print::{Format, Printer};
+use super::print::{Format, Printer, hex_escaped};
 use super::watching::{ResumingWatch, is_progress, why_canceled};
 use crate::failure::Failure;
 use crate::go;
@@ -128,5 +128,5 @@ pub(super) fn quote(printer: Printer, bytes: &[u8]) -> String {
     if !printer.hex {
         return go::quote(bytes);
     }
-    format!("\"{}\"", bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect::<String>())
+    format!("\"{}\"", hex_escaped(bytes))
 }

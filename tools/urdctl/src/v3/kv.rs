@@ -122,23 +122,21 @@ pub(crate) struct DelArgs {
 
 pub(crate) async fn get(global: &Global, args: GetArgs) -> Result<(), Failure> {
     let mut printer = global.printer()?;
-    let count_only = args.count_only;
-    let value_only = args.print_value_only;
-    let stream = args.stream;
+
     let request = args.request()?;
     let client = Client::new(global)?;
-    let response = if stream {
+    let response = if args.stream {
         read_stream(&client, request, global.short_timeout()).await?
     } else {
         client.call(&RANGE, &request).await?
     };
-    if count_only && printer.format != Format::Fields {
+    if args.count_only && printer.format != Format::Fields {
         return Err(Failure::bad_arguments("--count-only is only for `--write-out=fields`"));
     }
-    if value_only && printer.format != Format::Simple {
+    if args.print_value_only && printer.format != Format::Simple {
         return Err(Failure::bad_arguments("print-value-only is only for `--write-out=simple`"));
     }
-    printer.value_only = value_only;
+    printer.value_only = args.print_value_only;
     printer.get(&response)
 }
 
@@ -262,7 +260,7 @@ pub(crate) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
 }
 
 impl GetArgs {
-    pub(crate) fn request(self) -> Result<pb::RangeRequest, Failure> {
+    pub(crate) fn request(&self) -> Result<pb::RangeRequest, Failure> {
         if self.words.is_empty() {
             return Err(Failure::bad_arguments(
                 "get command needs one argument as key and an optional argument as range_end",
@@ -286,7 +284,7 @@ impl GetArgs {
                 )));
             }
         }
-        let span = span(self.words, self.prefix, self.from_key)?;
+        let span = span(self.words.clone(), self.prefix, self.from_key)?;
         Ok(pb::RangeRequest {
             key: span.key,
             range_end: span.end,

@@ -17,6 +17,7 @@ use urd_tools::progress::ProgressLine;
 
 use super::client::Client;
 use super::global::Global;
+use super::interrupts::Interrupts;
 use super::methods::{COMPACT, DEFRAGMENT, DELETE_RANGE, PUT, RANGE};
 use crate::failure::Failure;
 use crate::go;
@@ -46,7 +47,19 @@ pub(crate) struct PutResults {
 }
 
 impl PutLoad {
-    pub(crate) async fn run(&self, global: &Global) -> Result<PutResults, Failure> {
+    /// Sends the puts. Fails if a signal interrupts them. In any case, the caller must then call [`clean_up`].
+    pub(crate) async fn run(
+        &self,
+        global: &Global,
+        mut interrupts: Interrupts,
+    ) -> Result<PutResults, Failure> {
+        let outcome = interrupts.unless(self.run_clients(global)).await;
+        outcome.unwrap_or_else(|| {
+            Err(Failure::interrupted("interrupted; the keys of the check are deleted"))
+        })
+    }
+
+    async fn run_clients(&self, global: &Global) -> Result<PutResults, Failure> {
         let begin = Instant::now();
         let outcome = Rc::new(RefCell::new(PutResults::default()));
         let begun = Arc::new(AtomicU64::new(0));

@@ -45,8 +45,7 @@ pub(crate) async fn run(global: &Global, args: LockArgs) -> Result<(), Failure> 
             return run_program(&program, &own).await;
         }
         printer.get(&own)?;
-        let lost = interrupts.unless(session.lost()).await;
-        lost.map_or(Ok(()), |()| Err(Failure::error("session expired")))
+        session.hold(interrupts, "session expired").await
     })
     .await
 }

@@ -14,7 +14,7 @@ use urd_tools::login::Secret;
 use urd_tools::tls::{ClientTls, HTTP_2};
 
 use super::client::Client;
-use super::global::{Global, credentials, file};
+use super::global::{Global, credentials, file, load_tls};
 use super::kv::Span;
 use super::methods::{PUT, RANGE, TXN};
 use super::watching::ResumingWatch;
@@ -132,11 +132,7 @@ fn destination_tls(args: &MakeMirrorArgs) -> Result<ClientTls, Failure> {
         client_key_file: file("dest-key", args.dest_key.as_deref())?,
         ..tls::Settings::default()
     };
-    let loaded = match args.dest_insecure_transport {
-        true => ClientTls::load(&settings, HTTP_2),
-        false => ClientTls::load_secure(&settings, HTTP_2),
-    };
-    loaded.map_err(Failure::bad_arguments)
+    load_tls(&settings, args.dest_insecure_transport, HTTP_2)
 }
 
 impl Mirror {

@@ -1,13 +1,16 @@
 //! `member list`, `add`, `remove`, `update` and `promote`.
 
 use clap::Subcommand;
+use prost::Message;
 use urd_proto::etcdserverpb as pb;
 
 use super::client::Client;
 use super::global::Global;
 use super::kv::is_serializable;
-use super::methods::{MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE, MEMBER_UPDATE};
-use super::print::Format;
+use super::methods::{
+    MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE, MEMBER_UPDATE, Method,
+};
+use super::print::{Format, Named};
 use super::scale;
 use crate::failure::Failure;
 use crate::go;
@@ -149,35 +152,42 @@ async fn add(
     ))
 }
 
-/// The line that reports a membership change with `--write-out=simple`: `Member ID VERB cluster ID`.
-fn line(id: u64, verb: &str, header: &Option<pb::ResponseHeader>) -> String {
-    format!("Member {id:16x} {verb} cluster {:16x}\n", header.unwrap_or_default().cluster_id)
-}
-
 async fn remove(global: &Global, words: &[String]) -> Result<(), Failure> {
     let id = member_of(words)?;
-    let printer = global.printer()?;
-    let response =
-        Client::new(global)?.call(&MEMBER_REMOVE, &pb::MemberRemoveRequest { id }).await?;
-    let text = line(id, "removed from", &response.header);
-    printer.membership(text, &response, None, &response.members)
+    let request = pb::MemberRemoveRequest { id };
+    change(global, &MEMBER_REMOVE, &request, id, "removed from", |response| &response.members).await
 }
 
 async fn update(global: &Global, words: &[String], peer_urls: &str) -> Result<(), Failure> {
     let id = member_of(words)?;
-    let peer_ur_ls = urls_of(peer_urls)?;
-    let printer = global.printer()?;
-    let request = pb::MemberUpdateRequest { id, peer_ur_ls };
-    let response = Client::new(global)?.call(&MEMBER_UPDATE, &request).await?;
-    let text = line(id, "updated in", &response.header);
-    printer.membership(text, &response, None, &response.members)
+    let request = pb::MemberUpdateRequest { id, peer_ur_ls: urls_of(peer_urls)? };
+    change(global, &MEMBER_UPDATE, &request, id, "updated in", |response| &response.members).await
 }
 
 async fn promote(global: &Global, words: &[String]) -> Result<(), Failure> {
     let id = member_of(words)?;
+    let request = pb::MemberPromoteRequest { id };
+    change(global, &MEMBER_PROMOTE, &request, id, "promoted in", |response| &response.members).await
+}
+
+/// Calls a method that changes the member `id`. Simple output is `Member ID VERB cluster ID`. `members` reads the new list.
+async fn change<Q, A>(
+    global: &Global,
+    method: &Method<Q, A>,
+    request: &Q,
+    id: u64,
+    verb: &str,
+    members: fn(&A) -> &[pb::Member],
+) -> Result<(), Failure>
+where
+    Q: Message + Clone + Default + 'static,
+    A: Named + Default + 'static,
+{
     let printer = global.printer()?;
-    let response =
-        Client::new(global)?.call(&MEMBER_PROMOTE, &pb::MemberPromoteRequest { id }).await?;
-    let text = line(id, "promoted in", &response.header);
-    printer.membership(text, &response, None, &response.members)
+    let response = Client::new(global)?.call(method, request).await?;
+    let text = format!(
+        "Member {id:16x} {verb} cluster {:16x}\n",
+        response.header().unwrap_or_default().cluster_id
+    );
+    printer.membership(text, &response, None, members(&response))
 }

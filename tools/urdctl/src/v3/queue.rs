@@ -95,7 +95,12 @@ impl Waiter {
             let response = self.client.call(&RANGE, &in_front).await?;
             let Some(other) = response.kvs.first() else { break };
             let revision = response.header.unwrap_or_default().revision;
-            wait_for_deletion(&self.client, &other.key, revision + 1).await?;
+            let request = pb::WatchCreateRequest {
+                key: other.key.clone(),
+                start_revision: revision + 1,
+                ..Default::default()
+            };
+            ResumingWatch::new(Rc::clone(&self.client), request).first(EventType::Delete).await?;
         }
         let own = pb::RangeRequest { key: self.key.clone(), ..Default::default() };
         let own = self.client.call(&RANGE, &own).await?;
@@ -132,16 +137,4 @@ fn created_at(key: &Bytes, revision: i64) -> pb::Compare {
 
 fn operation(request: Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
-}
-
-async fn wait_for_deletion(client: &Rc<Client>, key: &Bytes, from: i64) -> Result<(), Failure> {
-    let request =
-        pb::WatchCreateRequest { key: key.clone(), start_revision: from, ..Default::default() };
-    let mut watching = ResumingWatch::new(Rc::clone(client), request);
-    loop {
-        let response = watching.next_events().await?;
-        if response.events.iter().any(|event| event.r#type() == EventType::Delete) {
-            return Ok(());
-        }
-    }
 }

@@ -8,7 +8,7 @@ use urd_proto::authpb::{Permission, permission};
 use urd_proto::etcdserverpb as pb;
 use urd_tools::keys::prefix_end;
 
-use super::auth::change;
+use super::auth::{change, name_of};
 use super::client::Client;
 use super::global::Global;
 use super::methods::{
@@ -16,7 +16,7 @@ use super::methods::{
 };
 use super::words::bytes_of;
 use crate::failure::Failure;
-use crate::options::{NoArguments, RoleName, one};
+use crate::options::{NoArguments, RoleName};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RoleCommand {
@@ -64,17 +64,17 @@ pub(crate) struct RangeFlags {
 pub(crate) async fn run(global: &Global, command: RoleCommand) -> Result<(), Failure> {
     match command {
         RoleCommand::Add(role) => {
-            let name = name_of(&role, "add")?;
+            let name = name_of(&role.words, "role", "add")?;
             let done = format!("Role {name} created\n");
             change(global, &ROLE_ADD, &pb::AuthRoleAddRequest { name }, done).await
         }
         RoleCommand::Delete(role) => {
-            let role = name_of(&role, "delete")?;
+            let role = name_of(&role.words, "role", "delete")?;
             let done = format!("Role {role} deleted\n");
             change(global, &ROLE_DELETE, &pb::AuthRoleDeleteRequest { role }, done).await
         }
         RoleCommand::Get(role) => {
-            let role = name_of(&role, "get")?;
+            let role = name_of(&role.words, "role", "get")?;
             let printer = global.printer()?;
             let request = pb::AuthRoleGetRequest { role: role.clone() };
             printer.role(&role, &Client::new(global)?.call(&ROLE_GET, &request).await?)
@@ -88,11 +88,6 @@ pub(crate) async fn run(global: &Global, command: RoleCommand) -> Result<(), Fai
         RoleCommand::GrantPermission { words, range } => grant(global, words, &range).await,
         RoleCommand::RevokePermission { words, range } => revoke(global, words, &range).await,
     }
-}
-
-fn name_of(role: &RoleName, verb: &str) -> Result<String, Failure> {
-    let refusal = format!("role {verb} command requires role name as its argument");
-    one(&role.words, || Failure::bad_arguments(refusal)).map(str::to_owned)
 }
 
 async fn grant(global: &Global, words: Vec<OsString>, range: &RangeFlags) -> Result<(), Failure> {

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use urd_proto::etcdserverpb as pb;
 
 use super::client::{BrokenStream, Client};
+use super::interrupts::Interrupts;
 use super::methods::{LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE};
 use crate::failure::Failure;
 
@@ -29,9 +30,16 @@ impl Session {
         Ok(Session { client, lease, renewing })
     }
 
-    /// Waits until the session's lease has expired, or may have. Panics if it is awaited again after that.
-    pub(crate) async fn lost(&mut self) {
-        (&mut self.renewing).await.ok();
+    /// Waits for a signal. Fails with the text `expired` if the lease expires first, or may have. Panics if called after that.
+    pub(crate) async fn hold(
+        &mut self,
+        interrupts: &mut Interrupts,
+        expired: &str,
+    ) -> Result<(), Failure> {
+        match interrupts.unless(&mut self.renewing).await {
+            Some(_renewals_ended) => Err(Failure::error(expired)),
+            None => Ok(()),
+        }
     }
 
     /// Whether the session's lease has expired, or may have.

@@ -4,7 +4,7 @@ use clap::{ArgAction, Subcommand};
 use urd_proto::authpb::UserAddOptions;
 use urd_proto::etcdserverpb as pb;
 
-use super::auth::change;
+use super::auth::{change, name_of};
 use super::client::Client;
 use super::global::Global;
 use super::methods::{
@@ -12,7 +12,7 @@ use super::methods::{
     USER_REVOKE_ROLE,
 };
 use crate::failure::Failure;
-use crate::options::{NoArguments, one};
+use crate::options::NoArguments;
 use crate::output::print;
 use crate::{go, prompt};
 
@@ -82,11 +82,13 @@ pub(crate) async fn run(global: &Global, command: UserCommand) -> Result<(), Fai
             change(global, &USER_ADD, &request, format!("User {} created\n", request.name)).await
         }
         UserCommand::Delete { words } => {
-            let name = name_of(&words, "delete")?;
+            let name = name_of(&words, "user", "delete")?;
             let done = format!("User {name} deleted\n");
             change(global, &USER_DELETE, &pb::AuthUserDeleteRequest { name }, done).await
         }
-        UserCommand::Get { words, detail } => get(global, name_of(&words, "get")?, detail).await,
+        UserCommand::Get { words, detail } => {
+            get(global, name_of(&words, "user", "get")?, detail).await
+        }
         UserCommand::List(none) => {
             none.check(|| Failure::bad_arguments("user list command requires no arguments"))?;
             let printer = global.printer()?;
@@ -96,7 +98,7 @@ pub(crate) async fn run(global: &Global, command: UserCommand) -> Result<(), Fai
             printer.show(&response, names, None)
         }
         UserCommand::Passwd { words, interactive } => {
-            let name = name_of(&words, "passwd")?;
+            let name = name_of(&words, "user", "passwd")?;
             // Fail for an unknown output format before asking for the password.
             global.printer()?;
             let password =
@@ -111,18 +113,13 @@ pub(crate) async fn run(global: &Global, command: UserCommand) -> Result<(), Fai
     }
 }
 
-fn name_of(words: &[String], verb: &str) -> Result<String, Failure> {
-    let refusal = format!("user {verb} command requires user name as its argument");
-    one(words, || Failure::bad_arguments(refusal)).map(str::to_owned)
-}
-
 fn add_request(
     words: &[String],
     interactive: bool,
     password: Option<String>,
     no_password: bool,
 ) -> Result<pb::AuthUserAddRequest, Failure> {
-    let word = name_of(words, "add")?;
+    let word = name_of(words, "user", "add")?;
     let password = password.filter(|password| !password.is_empty());
     let (name, password) = match (no_password, password, word.split_once(':')) {
         (true, _, _) => (word, String::new()),

@@ -9,6 +9,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
+use urd_proto::mvccpb::KeyValue;
+use urd_proto::mvccpb::event::EventType;
 
 use super::client::{BrokenStream, Client};
 use super::methods::WATCH;
@@ -89,6 +91,16 @@ impl ResumingWatch {
     pub(crate) async fn next_events(&mut self) -> Result<pb::WatchResponse, Failure> {
         let response = self.next().await?;
         if response.canceled { Err(Failure::error(why_canceled(&response))) } else { Ok(response) }
+    }
+
+    /// Waits for the first event of type `kind`, and returns its key-value pair.
+    pub(crate) async fn first(mut self, kind: EventType) -> Result<KeyValue, Failure> {
+        loop {
+            let response = self.next_events().await?;
+            if let Some(event) = response.events.into_iter().find(|event| event.r#type() == kind) {
+                return Ok(event.kv.unwrap_or_default());
+            }
+        }
     }
 
     async fn open(&mut self) -> Result<(), Failure> {

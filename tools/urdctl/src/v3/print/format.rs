@@ -20,6 +20,11 @@ pub(crate) struct Printer {
     pub value_only: bool,
 }
 
+/// A key or a value as `--hex` prints it: `\x00\x01`.
+pub(crate) fn hex_escaped(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect()
+}
+
 /// A response with its full protobuf name, by which the JSON printer finds its descriptor.
 pub(crate) trait Named: Message {
     const NAME: &'static str;

@@ -10,7 +10,7 @@ mod json;
 mod simple;
 mod table;
 
-pub(crate) use format::{Format, Named, Printer};
+pub(crate) use format::{Format, Named, Printer, hex_escaped};
 
 use prost::Message;
 use urd_proto::etcdserverpb as pb;

@@ -6,7 +6,7 @@ use urd_proto::mvccpb::KeyValue;
 use urd_tools::keys::prefix_end;
 
 use super::endpoints::Health;
-use super::format::Printer;
+use super::format::{Printer, hex_escaped};
 
 pub(super) fn get(printer: Printer, answer: &pb::RangeResponse) -> Vec<u8> {
     let mut out = Vec::new();
@@ -55,9 +55,7 @@ pub(super) fn watch(printer: Printer, answer: &pb::WatchResponse) -> Vec<u8> {
 fn pairs(printer: Printer, pairs: &[KeyValue], out: &mut Vec<u8>) {
     let mut line = |bytes: &[u8]| {
         if printer.hex {
-            for byte in bytes {
-                out.extend(format!("\\x{byte:02x}").into_bytes());
-            }
+            out.extend(hex_escaped(bytes).into_bytes());
         } else {
             out.extend_from_slice(bytes);
         }
