@@ -8,6 +8,7 @@ use std::io::Write;
 use urd_engine::Engine;
 use urd_member::raft::replay::{decode_batch, for_each_entry};
 use urd_store::{Stamp, Store};
+use urd_wal::LogSummary;
 
 use crate::failure::Failure;
 use crate::member::{Directories, OfflineLog, OfflineMember, check_store, replay, verified};
@@ -54,9 +55,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
             writeln!(out, "both: revision {}, {} live keys", view.revision(), view.live_keys())?;
         }
     }
-    if !faults.0.is_empty() {
-        return Err(Failure::Damaged(faults.0));
-    }
+    Failure::unless_sound(&faults.0)?;
     Ok(writeln!(out, "clean")?)
 }
 
@@ -83,14 +82,8 @@ impl Faults {
 }
 
 fn describe_log(log: &OfflineLog, out: &mut impl Write) -> Result<(), Failure> {
-    let it = log.checked();
-    let first = it.first;
-    let last = it.last;
-    Ok(writeln!(
-        out,
-        "log: entries {first} to {last}, {} writes, {} segments",
-        it.writes, it.segments
-    )?)
+    let LogSummary { first, last, writes, segments } = log.checked();
+    Ok(writeln!(out, "log: entries {first} to {last}, {writes} writes, {segments} segments")?)
 }
 
 /// Checks every page of a checkpoint, the structure of its files, and its tables.

@@ -33,6 +33,14 @@ impl Failure {
         Failure::Damaged(vec![what.to_string()])
     }
 
+    /// Fails with a line for each of `faults`, if there are any.
+    pub(crate) fn unless_sound(faults: &[impl ToString]) -> Result<(), Failure> {
+        if faults.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::Damaged(faults.iter().map(ToString::to_string).collect()))
+    }
+
     pub(crate) fn unusable(why: impl ToString) -> Failure {
         Failure::Unusable(why.to_string())
     }

@@ -144,23 +144,14 @@ impl OfflineMember {
 
 /// Verifies all files before the store is opened: reading a damaged page would end the process.
 pub(crate) fn verified(engine: Engine) -> Result<Store, Failure> {
-    let mut damages = engine.damaged_pages(DAMAGES_MAX);
-    if damages.is_empty() {
-        damages.extend(engine.check().err().map(|damage| *damage));
-    }
-    if damages.is_empty() {
-        return Ok(Store::open(engine)?);
-    }
-    Err(Failure::Damaged(damages.iter().map(ToString::to_string).collect()))
+    Failure::unless_sound(&engine.damaged_pages(DAMAGES_MAX))?;
+    engine.check().map_err(Failure::damaged)?;
+    Ok(Store::open(engine)?)
 }
 
 /// Checks the contents of the store's tables. The checksums of its files must have been verified.
 pub(crate) fn check_store(store: &Store) -> Result<(), Failure> {
-    let faults = store.check();
-    if faults.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::Damaged(faults.iter().map(ToString::to_string).collect()))
+    Failure::unless_sound(&store.check())
 }
 
 /// Applies the log's committed entries to `store`. The checksums of the store's files must have been verified.

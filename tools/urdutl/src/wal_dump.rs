@@ -56,5 +56,5 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         }
         Ok::<_, Failure>(())
     })?;
-    if faults.is_empty() { Ok(()) } else { Err(Failure::Damaged(faults)) }
+    Failure::unless_sound(&faults)
 }
