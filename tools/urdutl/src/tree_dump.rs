@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::io::{self, Write};
 use std::ops::ControlFlow;
 
-use urd_store::{StoredVersion, for_each_version};
+use urd_store::{StoredVersion, View, for_each_version};
 
 use crate::failure::Failure;
 use crate::member::{Directories, OfflineMember};
@@ -32,31 +32,38 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let member = OfflineMember::open(&args.directories)?;
     let store = if args.replay { member.replayed()? } else { member.store()? };
     let view = store.view();
-    if !args.keys_only {
-        writeln!(
-            out,
-            "applied index {} term {}, revision {}, compacted {}, swept {}, {} live keys",
-            view.applied(),
-            view.term(),
-            view.revision(),
-            view.compacted(),
-            view.finished_compaction(),
-            view.live_keys()
-        )?;
+    let prefix = args.prefix.as_encoded_bytes();
+    if args.keys_only {
+        return write_keys(&view, prefix, out);
     }
-    let mut last = None;
-    let ended = for_each_version(&view, args.prefix.as_encoded_bytes(), |version| {
-        let written = if !args.keys_only {
-            write_version(&version, out)
-        } else if last.as_ref() != Some(&version.key) {
-            writeln!(out, "{}", show::key(&version.key))
-        } else {
-            Ok(())
-        };
-        last = Some(version.key);
-        written.map_or_else(ControlFlow::Break, ControlFlow::Continue)
+    writeln!(
+        out,
+        "applied index {} term {}, revision {}, compacted {}, swept {}, {} live keys",
+        view.applied(),
+        view.term(),
+        view.revision(),
+        view.compacted(),
+        view.finished_compaction(),
+        view.live_keys()
+    )?;
+    let ended = for_each_version(&view, prefix, |version| {
+        write_version(&version, out).map_or_else(ControlFlow::Break, ControlFlow::Continue)
     })?;
     ended.break_value().map_or(Ok(()), |error| Err(error.into()))
+}
+
+/// Prints each key with `prefix` once, also deleted ones. Reads only the index, which has no values.
+fn write_keys(view: &View, prefix: &[u8], out: &mut impl Write) -> Result<(), Failure> {
+    let mut versions = view.snapshot().versions(prefix)?;
+    let mut last_key = None;
+    while let Some(version) = versions.try_next()?
+        && version.key.starts_with(prefix)
+    {
+        if last_key.replace(version.key) != Some(version.key) {
+            writeln!(out, "{}", show::key(version.key))?;
+        }
+    }
+    Ok(())
 }
 
 fn write_version(version: &StoredVersion<'_>, out: &mut impl Write) -> io::Result<()> {
