@@ -8,6 +8,7 @@ use super::global::Global;
 use super::methods::COMPACT;
 use crate::failure::Failure;
 use crate::go;
+use crate::options::one;
 use crate::output::print;
 
 /// Remove the history before a revision
@@ -22,9 +23,8 @@ pub(crate) struct CompactionArgs {
 }
 
 pub(crate) async fn run(global: &Global, args: CompactionArgs) -> Result<(), Failure> {
-    let [revision] = &args.words[..] else {
-        return Err(Failure::bad_arguments("compaction command needs 1 argument"));
-    };
+    let revision =
+        one(&args.words, || Failure::bad_arguments("compaction command needs 1 argument"))?;
     let revision = go::parse_i64(revision, 10).map_err(Failure::error)?;
     // Called only to fail for an unknown output format.
     global.printer()?;

@@ -221,7 +221,8 @@ impl Span {
     }
 }
 
-fn span(words: Vec<OsString>, prefix: bool, from_key: bool) -> Result<Span, Failure> {
+/// The span of the arguments `KEY [RANGE_END]` with the flags `--prefix` and `--from-key`.
+pub(super) fn span(words: Vec<OsString>, prefix: bool, from_key: bool) -> Result<Span, Failure> {
     let mut words = words.into_iter().map(bytes_of);
     let key = words.next().unwrap_or_default();
     let end = words.next();

@@ -12,7 +12,7 @@ use super::print::Format;
 use super::session::renew;
 use crate::failure::Failure;
 use crate::go;
-use crate::options::NoArguments;
+use crate::options::{NoArguments, one};
 use crate::output::print;
 
 #[derive(Debug, Subcommand)]
@@ -71,16 +71,14 @@ pub(crate) async fn run(global: &Global, command: LeaseCommand) -> Result<(), Fa
 }
 
 fn lease_of(words: &[String], number: &str) -> Result<i64, Failure> {
-    let [lease] = words else { return Err(Failure::bad_arguments(number)) };
+    let lease = one(words, || Failure::bad_arguments(number))?;
     go::parse_i64(lease, 16).map_err(|error| {
         Failure::bad_arguments(format!("bad lease ID arg ({error}), expecting ID in Hex"))
     })
 }
 
 async fn grant(global: &Global, words: &[String]) -> Result<(), Failure> {
-    let [ttl] = words else {
-        return Err(Failure::bad_arguments("lease grant command needs TTL argument"));
-    };
+    let ttl = one(words, || Failure::bad_arguments("lease grant command needs TTL argument"))?;
     let ttl = go::parse_i64(ttl, 10)
         .map_err(|error| Failure::bad_arguments(format!("bad TTL ({error})")))?;
     let printer = global.printer()?;

@@ -20,6 +20,7 @@ use super::methods::{PUT, RANGE, TXN};
 use super::watching::ResumingWatch;
 use crate::failure::Failure;
 use crate::go;
+use crate::options::one;
 use crate::output::print;
 
 /// Keys per range request during the initial copy.
@@ -82,9 +83,8 @@ struct Mirror {
 }
 
 pub(crate) async fn run(global: &Global, args: MakeMirrorArgs) -> Result<(), Failure> {
-    let [destination] = &args.words[..] else {
-        return Err(Failure::bad_arguments("make-mirror takes one destination argument"));
-    };
+    let destination =
+        one(&args.words, || Failure::bad_arguments("make-mirror takes one destination argument"))?;
     if args.no_dest_prefix && !args.dest_prefix.is_empty() {
         return Err(Failure::bad_arguments(
             "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one",
@@ -102,7 +102,7 @@ pub(crate) async fn run(global: &Global, args: MakeMirrorArgs) -> Result<(), Fai
     };
     let mirror = Mirror {
         source: Rc::new(Client::new(global)?),
-        destination: Client::to(global, vec![destination.clone()], tls, identity)?,
+        destination: Client::to(global, vec![destination.to_owned()], tls, identity)?,
         prefix: args.prefix.into(),
         destination_prefix: destination_prefix.into(),
         operations_max: args.max_txn_ops.max(1),

@@ -14,6 +14,7 @@ use super::print::{Format, Named};
 use super::scale;
 use crate::failure::Failure;
 use crate::go;
+use crate::options::one;
 use crate::output::print;
 
 #[derive(Debug, Subcommand)]
@@ -92,7 +93,7 @@ pub(crate) async fn run(global: &Global, command: MemberCommand) -> Result<(), F
 }
 
 fn member_of(words: &[String]) -> Result<u64, Failure> {
-    let [member] = words else { return Err(Failure::bad_arguments("member ID is not provided")) };
+    let member = one(words, || Failure::bad_arguments("member ID is not provided"))?;
     go::parse_u64(member, 16).map_err(|error| {
         Failure::bad_arguments(format!("bad member ID arg ({error}), expecting ID in Hex"))
     })

@@ -8,6 +8,7 @@ use super::global::Global;
 use super::methods::{MOVE_LEADER, STATUS};
 use crate::failure::Failure;
 use crate::go;
+use crate::options::one;
 
 /// Transfer the leadership to another member. --endpoints must include the leader
 #[derive(Debug, Args)]
@@ -19,9 +20,8 @@ pub(crate) struct MoveLeaderArgs {
 }
 
 pub(crate) async fn run(global: &Global, args: MoveLeaderArgs) -> Result<(), Failure> {
-    let [target] = &args.words[..] else {
-        return Err(Failure::bad_arguments("move-leader command needs 1 argument"));
-    };
+    let target =
+        one(&args.words, || Failure::bad_arguments("move-leader command needs 1 argument"))?;
     let target_id = go::parse_u64(target, 16).map_err(Failure::bad_arguments)?;
     let printer = global.printer()?;
     let client = Client::new(global)?;

@@ -7,14 +7,13 @@ use std::rc::Rc;
 use clap::{Args, Parser};
 use tokio::sync::mpsc;
 use urd_proto::etcdserverpb as pb;
-use urd_tools::keys::prefix_end;
 
 use super::client::Client;
 use super::global::Global;
+use super::kv::span;
 use super::print::Printer;
 use super::txn_text;
 use super::watching::{ProgressRequester, ResumingWatch, is_progress, why_canceled};
-use super::words::bytes_of;
 use crate::failure::Failure;
 use crate::output::print;
 use crate::{go, options, process};
@@ -124,28 +123,18 @@ fn request(words: Vec<OsString>, flags: &Flags) -> Result<pb::WatchCreateRequest
     if words.is_empty() || words.len() > 2 {
         return Err(Failure::bad_arguments(NUMBER));
     }
-    let mut words = words.into_iter().map(bytes_of);
-    let mut key = words.next().unwrap_or_default();
-    let end = words.next();
-    if end.is_some() && flags.prefix {
+    if words.len() == 2 && flags.prefix {
         return Err(Failure::bad_arguments("`range_end` and `--prefix` are mutually exclusive"));
     }
-    let range_end = match end {
-        Some(end) => end,
-        None if flags.prefix => prefix_end(&key),
-        None => bytes::Bytes::new(),
-    };
-    if key.is_empty() {
+    let mut span = span(words, flags.prefix, false)?;
+    if span.key.is_empty() {
         // etcd has no empty key, so watch from the first possible key instead.
-        key = bytes::Bytes::from_static(b"\0");
+        span.key = bytes::Bytes::from_static(b"\0");
     }
     Ok(pb::WatchCreateRequest {
-        key,
-        range_end,
-        start_revision: flags.rev,
         prev_kv: flags.prev_kv,
         progress_notify: flags.progress_notify,
-        ..Default::default()
+        ..span.watch(flags.rev)
     })
 }
 
