@@ -10,10 +10,11 @@ use urd_base::coverage::RarePath;
 use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
-use crate::blob::{Blob, BlobStorage, PAGE_BYTES};
+use crate::blob::{Blob, BlobStorage, PAGE_BYTES, trailer};
 use crate::damage::{Checked, Damage, REMEDY};
 use crate::manifest::{self, FORMAT, Manifest};
 use crate::map::MappedFile;
+use crate::numbers::NUMBER_LIMIT;
 use crate::output::{FileRole, OutputFile};
 use crate::sizes::EngineSizes;
 
@@ -57,7 +58,7 @@ impl EngineError {
 /// Parses the name of a data file into its kind (history, keys or tables) and its number. `None` for any other file.
 pub(crate) fn parse(name: &str) -> Option<(FileRole, u64)> {
     let number =
-        u64::from_str_radix(name.get(..16)?, 16).ok().filter(|number| *number < 1 << 63)?;
+        u64::from_str_radix(name.get(..16)?, 16).ok().filter(|number| *number < NUMBER_LIMIT)?;
     FileRole::ALL.into_iter().find(|role| role.file_name(number) == name).map(|role| (role, number))
 }
 
@@ -72,7 +73,7 @@ pub fn is_data_file(name: &str) -> bool {
 
 /// Whether a file that ends with the bytes `last` has the trailer of the engine's files.
 pub fn has_trailer(last: &[u8]) -> bool {
-    crate::blob::body_bytes(last).is_some()
+    trailer(last).is_some()
 }
 
 /// The manifest's file, its decoded contents, and the result of opening each file that it lists.
@@ -253,7 +254,7 @@ pub async fn replace<D: Disk>(disk: &D, draft: &str) -> Result<(), EngineError> 
 
 /// Removes all index and history files. The caller must ensure that no manifest lists them.
 pub async fn remove_files<D: Disk>(disk: &D) -> Result<(), EngineError> {
-    remove_if(disk, |name| file_number(name).is_some()).await
+    remove_if(disk, is_data_file).await
 }
 
 pub(crate) async fn list<D: Disk>(

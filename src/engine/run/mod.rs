@@ -6,22 +6,25 @@ pub(crate) mod filter;
 mod merge;
 mod node;
 mod prefetch;
+mod queue;
 mod sum;
 
 use std::sync::Arc;
 
-pub(crate) use self::cursor::RunCursor;
+pub(crate) use self::cursor::{RunCursor, find_newest};
 use self::filter::KeyHash;
 pub(crate) use self::merge::Merge;
 pub use self::node::IndexEntry;
 pub(crate) use self::node::RunNode;
 pub use self::prefetch::Residence;
 pub(crate) use self::prefetch::{descend, newest_entries};
+pub use self::queue::Direction;
+pub(crate) use self::queue::{RunQueue, enqueue};
 pub(crate) use self::sum::{KeyBounds, WeightSum};
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::Checked;
-use crate::map::load_ahead;
+use crate::map::prefetch_lines;
 use crate::numbers::{ByteReader, put_numbers};
 
 const FOOTER_BYTES: usize = 10 * 8;
@@ -51,11 +54,19 @@ pub(crate) struct Footer {
 
 impl Footer {
     fn encode(&self, out: &mut Vec<u8>) {
-        let Self { entries, oldest, newest, compacted_before, root, height, end, .. } = *self;
-        let numbers =
-            [entries, self.weight.cast_unsigned(), oldest, newest, compacted_before, root, height];
+        let numbers = [
+            self.entries,
+            self.weight.cast_unsigned(),
+            self.oldest,
+            self.newest,
+            self.compacted_before,
+            self.root,
+            self.height,
+            self.end,
+            self.filter_bytes,
+            self.weighted,
+        ];
         put_numbers(out, &numbers);
-        put_numbers(out, &[end, self.filter_bytes, self.weighted]);
     }
 
     fn decode(mut input: ByteReader<'_>) -> Option<Self> {
@@ -161,14 +172,14 @@ impl Run {
         for _ in 0..self.footer.height {
             let (branch, _) = self.node(offset)?;
             offset = Child::of(&branch, branch.covering(key, id)?)?.offset as usize;
-            self.load_slots(offset);
+            self.prefetch_slots(offset);
         }
         Ok(offset)
     }
 
     #[inline]
-    fn load_slots(&self, node: usize) {
-        load_ahead(self.blob.all().get(node..).unwrap_or_default(), SLOT_LINES);
+    fn prefetch_slots(&self, node: usize) {
+        prefetch_lines(self.blob.all().get(node..).unwrap_or_default(), SLOT_LINES);
     }
 
     /// The byte offset in this run of the Bloom filter block for the key with `hash`.
