@@ -15,8 +15,6 @@ pub(crate) struct Arrival {
     pub(crate) number: u64,
     /// When the request was due to be sent, in nanoseconds since the benchmark run began.
     pub(crate) due_ns: u64,
-    /// How often the request was sent again, because no server had processed it or because its token had expired.
-    pub(crate) retries: u8,
 }
 
 /// The next step of a benchmark client: send a request, wait until one is due, or stop because the run is over.
@@ -98,7 +96,7 @@ impl Arrivals {
             }
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             return match number < self.total {
-                true => Claim::Taken(Arrival { number, due_ns: now_ns, retries: 0 }),
+                true => Claim::Taken(Arrival { number, due_ns: now_ns }),
                 false => Claim::Exhausted,
             };
         }
@@ -118,7 +116,7 @@ impl Arrivals {
                 Ordering::Relaxed,
             );
             match taken {
-                Ok(_) => return Claim::Taken(Arrival { number, due_ns, retries: 0 }),
+                Ok(_) => return Claim::Taken(Arrival { number, due_ns }),
                 Err(other) => number = other,
             }
         }
@@ -140,7 +138,7 @@ mod tests {
     use super::*;
 
     fn taken(number: u64, due_ns: u64) -> Claim {
-        Claim::Taken(Arrival { number, due_ns, retries: 0 })
+        Claim::Taken(Arrival { number, due_ns })
     }
 
     #[test]

@@ -120,19 +120,14 @@ impl MemberChooser {
     }
 
     /// Tries once to connect: to the leader with `--target-leader`, else to the endpoint after `dial`'s in `plan.places`.
-    pub(crate) async fn connect<T>(&self, dial: &Dial) -> Result<(Dial, Connected<T>), String> {
+    /// Sets `dial` to the endpoint that was tried.
+    pub(crate) async fn connect<T>(&self, dial: &mut Dial) -> Result<Connected<T>, String> {
         let place = match self.plan.target_leader {
             true => self.leader().await?,
             false => self.place_after(dial),
         };
-        let (_, dial) = &self.plan.places[place];
-        let connected = dial.connect_briefly().await.map_err(|error| error.to_string())?;
-        Ok((dial.clone(), connected))
-    }
-
-    /// The endpoint that follows `dial`'s in the list of all endpoints, round-robin.
-    pub(crate) fn after(&self, dial: &Dial) -> Dial {
-        self.plan.places[self.place_after(dial)].1.clone()
+        *dial = self.plan.places[place].1.clone();
+        dial.connect_briefly().await.map_err(|error| error.to_string())
     }
 
     fn place_after(&self, dial: &Dial) -> usize {

@@ -1,4 +1,4 @@
-//! The load of one thread. Each connection is a task that has all its clients.
+//! The load of one thread. Each connection is a task with an [`Exchange`] that has all its clients.
 //!
 //! A client is one of these: an open call, a request that waits for capacity on its connection, or (with `--rate`) an entry
 //! in the thread's list of idle clients. So one wake-up, one receive and one send serve all clients whose responses
@@ -8,8 +8,6 @@
 //! After the loss of a connection its open calls fail and are counted. Its clients continue with further requests,
 //! which wait for the next connection for at most the dial timeout. After that the connection and its clients end. With
 //! `--survive-failover` the calls are sent again over a connection to another member ([`failover`]).
-//!
-//! Calls that are refused because their token has expired are sent again with a new token.
 
 use crate::arrivals::{Arrival, Arrivals, Claim};
 use crate::failover::{self, FailoverPlan, MemberChooser, TryElsewhere};
@@ -22,13 +20,14 @@ use std::collections::VecDeque;
 use std::future::{pending, poll_fn};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
-use urd_tools::grpc::channel::{RECEIVES_PER_TURN, remember};
-use urd_tools::grpc::connection::{Connection, FinishedCall, Keep};
+use urd_tools::grpc::connection::{CallResponse, Connection, Keep};
 use urd_tools::grpc::dial::{Connected, Dial};
-use urd_tools::grpc::status::{CallError, RETRIES_MAX};
-use urd_tools::grpc::transport::{Transport, TransportError};
+use urd_tools::grpc::exchange::{
+    Attempt, Caller, Departure, Disconnection, DisconnectionCause, Exchange,
+};
+use urd_tools::grpc::status::CallError;
 use urd_tools::grpc::unary::UnaryError;
 use urd_tools::runtime::{self, Timer};
 
@@ -48,55 +47,25 @@ pub(crate) struct ThreadLoad {
     over: Cell<bool>,
 }
 
-/// One of the `--conns` connections with its clients. A line outlives reconnections; its current connection is a
-/// `LoadConnection`.
+/// One of the `--conns` connections with its clients. A line outlives reconnections.
 struct Line {
     plan: LinePlan,
-    /// Requests that are due and assigned to this connection's clients, but not sent yet.
-    queue: RefCell<VecDeque<Arrival>>,
-    waker: RefCell<Option<Waker>>,
-    /// Reconnecting has failed, so the connection's clients get no further requests.
+    /// Has the requests that are due and assigned to this connection's clients.
+    exchange: Exchange<Arrival>,
+    /// Reconnecting or logging in has failed, so the connection's clients get no further requests.
     dead: Cell<bool>,
-    /// The server of the current connection, or of the last attempt to connect.
-    dial: RefCell<Dial>,
-    /// Whether a failed call is to be retried at another member, so that no more calls start on this connection.
-    leaving: Cell<bool>,
-    /// Whether the connection's auth token has expired, so that no call may start before a new login.
-    expired: Cell<bool>,
-    /// Since when the connection has had open calls without receiving anything. Only tracked with `--survive-failover`.
-    silent_since: Cell<Option<Instant>>,
 }
 
 /// An open socket with its HTTP/2 state. A reconnection replaces it.
-pub(crate) struct LoadConnection {
-    transport: Transport,
-    connection: Connection<Arrival>,
-    /// Calls that ended on this connection.
-    finished: u64,
-}
+pub(crate) type LoadConnection = Connected<Attempt<Arrival>>;
 
-/// Why the exchange of requests on a connection stopped.
-enum Ended {
-    /// The run has no further requests, and none is open or queued on this connection.
-    Over,
-    /// The server accepts no further calls on this connection.
-    Drained,
-    /// The token has expired, and no call is open.
-    Expired,
-    Lost(TransportError),
-    /// Calls are open, and nothing was received for `SILENCE_MAX`.
-    Silent,
-}
-
-impl LoadConnection {
-    fn new(connected: Connected<Arrival>) -> LoadConnection {
-        let Connected { transport, connection } = connected;
-        LoadConnection { transport, connection, finished: 0 }
-    }
-
-    pub(crate) async fn connect(dial: Dial) -> Result<LoadConnection, TransportError> {
-        Ok(LoadConnection::new(dial.connect().await?))
-    }
+/// The task of one line.
+struct LineTask {
+    load: Rc<ThreadLoad>,
+    /// The line's index among those of the thread.
+    nth: usize,
+    /// Why the token could not be renewed, unless another member is tried.
+    login_error: Cell<Option<UnaryError>>,
 }
 
 impl ThreadLoad {
@@ -107,16 +76,7 @@ impl ThreadLoad {
         failover: Option<FailoverPlan>,
         record: LoadMeasurements,
     ) -> Rc<ThreadLoad> {
-        let line = |plan: LinePlan| Line {
-            dial: RefCell::new(plan.dial.clone()),
-            plan,
-            queue: RefCell::default(),
-            waker: RefCell::default(),
-            dead: Cell::new(false),
-            leaving: Cell::new(false),
-            expired: Cell::new(false),
-            silent_since: Cell::new(None),
-        };
+        let line = |plan| Line { plan, exchange: Exchange::default(), dead: Cell::new(false) };
         Rc::new(ThreadLoad {
             arrivals,
             workload: RefCell::new(workload),
@@ -153,19 +113,28 @@ impl ThreadLoad {
             self.next(nth, now_ns);
         }
         let pacer = runtime::spawn_local(self.clone().pace());
-        let drive = |(nth, link)| runtime::spawn_local(self.clone().drive(nth, link));
+        let drive = |(nth, link)| {
+            let task = LineTask { load: self.clone(), nth, login_error: Cell::new(None) };
+            runtime::spawn_local(task.drive(link))
+        };
         let tasks: Vec<_> = links.into_iter().enumerate().map(drive).collect();
         for task in tasks {
             task.await;
         }
         pacer.cancel().await;
-        self.record.replace(LoadMeasurements::new())
+        let mut record = self.record.replace(LoadMeasurements::new());
+        for line in &self.lines {
+            let (sent, received) = line.exchange.traffic();
+            record.bytes_sent += sent;
+            record.bytes_received += received;
+        }
+        record
     }
 
     /// Queues the benchmark's next request for a client of connection `nth`. With `--rate`, the client idles if none is due yet.
     fn next(&self, nth: usize, now_ns: u64) {
         match self.arrivals.claim(now_ns) {
-            Claim::Taken(request) => self.lines[nth].queue.borrow_mut().push_back(request),
+            Claim::Taken(request) => self.lines[nth].exchange.push_back(request),
             Claim::NotBefore(_) => {
                 self.idle.borrow_mut().push_back(nth);
                 if let Some(pacer) = self.pacer.borrow_mut().take() {
@@ -180,7 +149,7 @@ impl ThreadLoad {
         if !self.over.replace(true) {
             // Wake the tasks of all connections: one with only idle clients would never notice the end of the run.
             for line in &self.lines {
-                line.wake();
+                line.exchange.wake();
             }
         }
     }
@@ -219,283 +188,185 @@ impl ThreadLoad {
             };
             let line = &self.lines[nth];
             if !line.dead.get() {
-                line.queue.borrow_mut().push_back(request);
-                return line.wake();
+                line.exchange.push_back(request);
+                return line.exchange.wake();
             }
         }
     }
+}
 
-    /// The task of connection `nth`: exchanges requests until the run ends, and reconnects after each loss.
-    async fn drive(self: Rc<Self>, nth: usize, mut link: LoadConnection) {
-        let line = &self.lines[nth];
+impl LineTask {
+    fn line(&self) -> &Line {
+        &self.load.lines[self.nth]
+    }
+
+    /// Whether the run has no further requests, and none is queued on this line.
+    fn has_nothing_to_send(&self) -> bool {
+        self.is_done() && !self.line().exchange.has_waiting_calls()
+    }
+
+    /// Exchanges requests until the run ends, and reconnects after each loss.
+    async fn drive(self, mut link: LoadConnection) {
+        let exchange = &self.line().exchange;
+        let mut dial = self.line().plan.dial.clone();
         loop {
-            let mut ended = self.converse(nth, &mut link).await;
-            if let Ended::Expired = ended {
-                match self.log_in_again(nth, &mut link).await {
-                    Ok(()) => continue,
-                    Err(error) if self.survives(&error) => ended = Ended::Drained,
-                    Err(error) => return self.give_up(nth, &error.to_string()),
+            let end = exchange.converse(&self, &dial, link).or(self.leave_if_silent()).await;
+            match end.cause {
+                DisconnectionCause::Drained if self.has_nothing_to_send() => return,
+                DisconnectionCause::Drained => {}
+                DisconnectionCause::Lost(error) => {
+                    self.fail(end.abandoned, &error.to_string(), self.load.survives(&error));
                 }
-            }
-            let LoadConnection { transport, connection, finished } = link;
-            self.record.borrow_mut().bytes_sent += transport.bytes_sent;
-            self.record.borrow_mut().bytes_received += transport.bytes_received;
-            drop(transport);
-            line.silent_since.set(None);
-            match ended {
-                Ended::Over => return,
-                Ended::Drained | Ended::Expired => {}
-                Ended::Lost(error) => {
-                    let survives = self.survives(&error);
-                    self.fail(nth, connection.abandon(), &error.to_string(), survives);
-                }
-                Ended::Silent => {
+                DisconnectionCause::Left => {
                     let error = format!("connection lost: silent for {:?}", failover::SILENCE_MAX);
-                    self.fail(nth, connection.abandon(), &error, true);
+                    self.fail(end.abandoned, &error, true);
                 }
             }
-            let used = finished > 0 && !line.leaving.replace(false);
-            let again = match &self.failover {
-                None => {
-                    let again = line.plan.dial.again(used).await;
-                    again.map(LoadConnection::new).map_err(|error| error.to_string())
-                }
-                Some(failover) => match self.elsewhere(failover, nth, used).await {
+            if let Some(error) = self.login_error.take() {
+                return self.give_up(&error.to_string());
+            }
+            let was_refused = exchange.take_departure() == Some(Departure::AfterOpenCalls);
+            let used = end.used && !was_refused;
+            let again = match &self.load.failover {
+                None => dial.again(used).await.map_err(|error| error.to_string()),
+                Some(failover) => match self.elsewhere(failover, &mut dial, used).await {
                     None => return,
                     Some(again) => again,
                 },
             };
             match again {
                 Ok(again) => link = again,
-                Err(error) => return self.give_up(nth, &error),
+                Err(error) => return self.give_up(&error),
             }
         }
     }
 
-    async fn log_in_again(&self, nth: usize, link: &mut LoadConnection) -> Result<(), UnaryError> {
-        let line = &self.lines[nth];
-        line.expired.set(false);
-        let dial = line.dial.borrow().clone();
-        if let Some(login) = &dial.login {
-            let token = login.renew(&dial, link.connection.token_number()).await?;
-            link.connection.set_token(token);
+    /// With `--survive-failover`, gives up the connection once it has had open calls and received nothing for `SILENCE_MAX`.
+    /// Never returns.
+    async fn leave_if_silent(&self) -> Disconnection<Arrival> {
+        if self.load.failover.is_none() {
+            return pending().await;
         }
-        Ok(())
-    }
-
-    async fn converse(&self, nth: usize, link: &mut LoadConnection) -> Ended {
-        let conversing = poll_fn(|cx| self.poll_converse(cx, nth, link));
-        match &self.failover {
-            None => conversing.await,
-            Some(_) => conversing.or(self.silence(nth)).await,
-        }
-    }
-
-    /// Waits until connection `nth` has had open calls and received nothing for `SILENCE_MAX`.
-    async fn silence(&self, nth: usize) -> Ended {
+        let exchange = &self.line().exchange;
+        let mut received_before = 0;
+        let mut silent_since = None;
         loop {
             Timer::new(failover::SILENCE_MAX / 8).await;
-            let since = self.lines[nth].silent_since.get();
-            if since.is_some_and(|since| since.elapsed() >= failover::SILENCE_MAX) {
-                return Ended::Silent;
+            let (_, received) = exchange.traffic();
+            if received != received_before || !exchange.has_open_calls() {
+                silent_since = None;
+            }
+            received_before = received;
+            if exchange.has_open_calls() {
+                let since = silent_since.get_or_insert_with(Instant::now);
+                if since.elapsed() >= failover::SILENCE_MAX {
+                    exchange.leave(Departure::AtOnce);
+                }
             }
         }
     }
 
-    /// Reconnects connection `nth` for `--survive-failover`. `None` if the run ends first; an error if no server responds.
+    /// Reconnects for `--survive-failover`, and sets `dial` to the new server. `None` if the run ends first; an error if no
+    /// server responds.
     async fn elsewhere(
         &self,
         failover: &MemberChooser,
-        nth: usize,
+        dial: &mut Dial,
         used: bool,
     ) -> Option<Result<LoadConnection, String>> {
-        let line = &self.lines[nth];
+        let arrivals = &self.load.arrivals;
         let mut pause = if used { Duration::ZERO } else { failover::PAUSE };
         loop {
-            if self.arrivals.is_past(self.arrivals.now_ns()) {
+            if arrivals.is_past(arrivals.now_ns()) {
                 // The run's duration is over, so drop the requests that wait for a retry. Their errors are already counted.
-                line.queue.borrow_mut().clear();
-                self.set_over();
+                self.line().exchange.take_waiting();
+                self.load.set_over();
             }
-            if self.over.get() && line.queue.borrow().is_empty() {
+            if self.has_nothing_to_send() {
                 return None;
             }
             Timer::new(pause).await;
-            let dial = line.dial.borrow().clone();
-            match failover.connect(&dial).await {
-                Ok((dial, connected)) => {
-                    line.dial.replace(dial);
-                    return Some(Ok(LoadConnection::new(connected)));
+            match failover.connect(dial).await {
+                Err(error) if !failover.plan.served.is_hopeless(arrivals.now_ns()) => {
+                    self.load.record.borrow_mut().survived(arrivals.now_ns(), error);
                 }
-                Err(error) if failover.plan.served.is_hopeless(self.arrivals.now_ns()) => {
-                    return Some(Err(error));
-                }
-                Err(error) => {
-                    self.record.borrow_mut().survived(self.arrivals.now_ns(), error);
-                    if !failover.plan.target_leader {
-                        line.dial.replace(failover.after(&dial));
-                    }
-                }
+                connected => return Some(connected),
             }
             pause = failover::PAUSE;
         }
     }
 
     /// Counts the open calls of a lost connection as failed, or, if `survives`, queues them for a retry at another member.
-    fn fail(
-        &self,
-        nth: usize,
-        requests: impl Iterator<Item = Arrival>,
-        error: &str,
-        survives: bool,
-    ) {
+    fn fail(&self, requests: Vec<Arrival>, error: &str, survives: bool) {
         for request in requests {
-            let now_ns = self.arrivals.now_ns();
-            match survives {
-                true => self.ask_again(nth, request, now_ns, error.to_owned()),
-                false => {
-                    self.record.borrow_mut().failed(now_ns, error.to_owned());
-                    self.next(nth, now_ns);
-                }
-            }
+            self.record_error(request, self.load.arrivals.now_ns(), error.to_owned(), survives);
         }
     }
 
-    /// Counts an error that `--survive-failover` tolerates, and queues `request` for another member unless `--duration` is over.
-    fn ask_again(&self, nth: usize, request: Arrival, now_ns: u64, error: String) {
-        self.record.borrow_mut().survived(now_ns, error);
-        match self.arrivals.is_past(now_ns) {
-            true => self.set_over(),
-            false => self.lines[nth].queue.borrow_mut().push_front(request),
+    /// Counts the error of `request`. If `survives`, queues the request for another member unless `--duration` is over.
+    /// Otherwise its client takes the next request.
+    fn record_error(&self, request: Arrival, now_ns: u64, error: String, survives: bool) {
+        let load = &self.load;
+        if !survives {
+            load.record.borrow_mut().failed(now_ns, error);
+            return load.next(self.nth, now_ns);
+        }
+        load.record.borrow_mut().survived(now_ns, error);
+        match load.arrivals.is_past(now_ns) {
+            true => load.set_over(),
+            false => self.line().exchange.push_front(request),
         }
     }
 
-    /// Gives up connection `nth` after reconnecting or logging in has failed. Its queued requests count as errors.
-    fn give_up(&self, nth: usize, error: &str) {
-        let line = &self.lines[nth];
-        line.dead.set(true);
-        let mut record = self.record.borrow_mut();
-        let now_ns = self.arrivals.now_ns();
-        let waiting = std::mem::take(&mut *line.queue.borrow_mut());
+    /// Gives up the line after reconnecting or logging in has failed. Its queued requests count as errors.
+    fn give_up(&self, error: &str) {
+        self.line().dead.set(true);
+        let now_ns = self.load.arrivals.now_ns();
+        let waiting = self.line().exchange.take_waiting();
         // Count an error for each waiting request, and at least one for the lost connection.
         for _ in 0..waiting.len().max(1) {
-            record.failed(now_ns, error.to_owned());
-        }
-    }
-
-    /// Sends requests and takes responses until both would block.
-    fn poll_converse(
-        &self,
-        cx: &mut Context<'_>,
-        nth: usize,
-        link: &mut LoadConnection,
-    ) -> Poll<Ended> {
-        let line = &self.lines[nth];
-        let mut finished = Vec::new();
-        for _ in 0..RECEIVES_PER_TURN {
-            self.start_calls(line, &mut link.connection);
-            if let Poll::Ready(Err(error)) = link.transport.poll_send(cx, &mut link.connection) {
-                return Poll::Ready(Ended::Lost(error));
-            }
-            if link.connection.calls_open() == 0 {
-                if self.over.get() && line.queue.borrow().is_empty() {
-                    return Poll::Ready(Ended::Over);
-                }
-                if link.connection.draining() || line.leaving.get() {
-                    return Poll::Ready(Ended::Drained);
-                }
-                if line.expired.get() {
-                    return Poll::Ready(Ended::Expired);
-                }
-            }
-            let received = link.transport.poll_receive(cx, &mut link.connection);
-            // Record the calls that have finished, even if reading from the socket has just failed.
-            link.connection.take_finished(&mut finished);
-            if !finished.is_empty() {
-                link.finished += finished.len() as u64;
-                self.record_finished(nth, finished.drain(..));
-            }
-            match received {
-                Poll::Pending => {
-                    if self.failover.is_some() {
-                        line.record_silence(link.connection.calls_open() > 0);
-                    }
-                    remember(&mut line.waker.borrow_mut(), cx);
-                    return Poll::Pending;
-                }
-                Poll::Ready(Ok(())) => line.silent_since.set(None),
-                Poll::Ready(Err(error)) => return Poll::Ready(Ended::Lost(error)),
-            }
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    }
-
-    fn start_calls(&self, line: &Line, connection: &mut Connection<Arrival>) {
-        let mut queue = line.queue.borrow_mut();
-        if queue.is_empty() || line.leaving.get() || line.expired.get() {
-            return;
-        }
-        let mut workload = self.workload.borrow_mut();
-        while connection.capacity() > 0 {
-            let Some(request) = queue.pop_front() else { return };
-            connection.start(workload.message(request.number), Keep::Nothing, request);
-        }
-    }
-
-    /// Whether a call failed because its auth token has expired. If so, marks connection `nth` for a new login.
-    fn has_expired(&self, nth: usize, error: &CallError) -> bool {
-        let line = &self.lines[nth];
-        let expired = error.needs_login() && line.plan.dial.login.is_some();
-        if expired {
-            line.expired.set(true);
-        }
-        expired
-    }
-
-    fn record_finished(&self, nth: usize, finished: impl Iterator<Item = FinishedCall<Arrival>>) {
-        let now_ns = self.arrivals.now_ns();
-        for FinishedCall { context: request, outcome } in finished {
-            match outcome {
-                Ok(response) => {
-                    if let Some(failover) = &self.failover {
-                        failover.plan.served.record(now_ns);
-                    }
-                    let message_bytes = response.message_bytes;
-                    self.record.borrow_mut().answered(now_ns, request.due_ns, message_bytes);
-                }
-                Err(error)
-                    if request.retries < RETRIES_MAX
-                        && (error == CallError::Unprocessed || self.has_expired(nth, &error)) =>
-                {
-                    let again = Arrival { retries: request.retries + 1, ..request };
-                    self.lines[nth].queue.borrow_mut().push_front(again);
-                    continue;
-                }
-                Err(error) if self.survives(&error) => {
-                    self.lines[nth].leaving.set(true);
-                    self.ask_again(nth, request, now_ns, error.to_string());
-                    continue;
-                }
-                Err(error) => self.record.borrow_mut().failed(now_ns, error.to_string()),
-            }
-            self.next(nth, now_ns);
+            self.load.record.borrow_mut().failed(now_ns, error.to_owned());
         }
     }
 }
 
-impl Line {
-    fn wake(&self) {
-        if let Some(waker) = &*self.waker.borrow() {
-            waker.wake_by_ref();
+impl Caller for LineTask {
+    type Call = Arrival;
+
+    fn start(&self, connection: &mut Connection<Attempt<Arrival>>, attempt: Attempt<Arrival>) {
+        let mut workload = self.load.workload.borrow_mut();
+        connection.start(workload.message(attempt.call.number), Keep::Nothing, attempt);
+    }
+
+    fn finish(&self, request: Arrival, at: Instant, outcome: Result<CallResponse, CallError>) {
+        let load = &self.load;
+        let now_ns = load.arrivals.ns_of(at);
+        match outcome {
+            Ok(response) => {
+                if let Some(failover) = &load.failover {
+                    failover.plan.served.record(now_ns);
+                }
+                load.record.borrow_mut().answered(now_ns, request.due_ns, response.message_bytes);
+                load.next(self.nth, now_ns);
+            }
+            Err(error) => {
+                let survives = load.survives(&error);
+                if survives {
+                    self.line().exchange.leave(Departure::AfterOpenCalls);
+                }
+                self.record_error(request, now_ns, error.to_string(), survives);
+            }
         }
     }
 
-    fn record_silence(&self, calls_open: bool) {
-        if !calls_open {
-            self.silent_since.set(None);
-        } else if self.silent_since.get().is_none() {
-            self.silent_since.set(Some(Instant::now()));
+    fn login_failed(&self, error: UnaryError) {
+        if !self.load.survives(&error) {
+            self.login_error.set(Some(error));
         }
+        self.line().exchange.leave(Departure::AfterOpenCalls);
+    }
+
+    fn is_done(&self) -> bool {
+        self.load.over.get()
     }
 }

@@ -8,7 +8,7 @@ use crate::cli::{self, Cli, WorkloadArgs};
 use crate::control;
 use crate::failover::{FailoverPlan, Served};
 use crate::generate::share;
-use crate::load::{LoadConnection, ThreadLoad};
+use crate::load::ThreadLoad;
 use crate::record::LoadMeasurements;
 use crate::report::timeline::Latencies;
 use crate::scenarios::Scenario;
@@ -218,8 +218,8 @@ async fn run_alike(
     arrivals: Arc<Arrivals>,
     gate: &Gate,
 ) -> Result<Option<LoadMeasurements>, String> {
-    let links =
-        connect_all(&plan.lines, LoadConnection::connect).await.inspect_err(|_| gate.fail())?;
+    let connect = |dial: Dial| async move { dial.connect().await };
+    let links = connect_all(&plan.lines, connect).await.inspect_err(|_| gate.fail())?;
     if !gate.pass(&arrivals) {
         return Ok(None);
     }

@@ -302,7 +302,7 @@ mod tests {
         assert_eq!((cli.rate(), cli.total()), (50, Some(200)));
         let WorkloadArgs::Fairness(args) = &cli.workload else { panic!("not fairness") };
         let fairness = Fairness::new(args, 1);
-        let request = |due_ns| Arrival { number: 0, due_ns, retries: 0 };
+        let request = |due_ns| Arrival { number: 0, due_ns };
         assert!(fairness.is_alone(&request(1_999_999_999)));
         assert!(!fairness.is_alone(&request(2_000_000_000)));
     }

@@ -11,6 +11,7 @@
 //! | [`transport`] | the socket of a connection, with TLS or without |
 //! | [`login`] | a user's token |
 //! | [`dial`] | connecting, also after a loss |
+//! | [`exchange`] | the loop of a connection, with retries and new logins |
 //! | [`channel`] | a connection that tasks share, with calls and streams as futures |
 //! | [`unary`] | a single call on its own connection |
 //!
@@ -20,6 +21,7 @@ pub mod channel;
 pub mod connection;
 pub mod dial;
 pub mod endpoint;
+pub mod exchange;
 pub mod login;
 pub mod request_head;
 mod response;
