@@ -17,12 +17,13 @@
 //! Not supported: ending a stream before the server does (drop the connection instead), server push, priorities and
 //! compressed messages. `window.rs` has the receive windows.
 
+use super::frames::{put_frame, put_settings, put_update};
 use super::login::Token;
 use super::request_head::{HeadEncoder, RequestHead};
 use super::response::IncomingResponse;
 pub use super::response::{CallResponse, Keep, MESSAGE_HEAD_BYTES};
 use super::status::CallError;
-use super::window::{Windows, put_settings, put_update};
+use super::window::Windows;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 use urd_proto::http2::frame::{
@@ -198,14 +199,15 @@ impl<T> Connection<T> {
         self.draining
     }
 
-    /// Moves the ended gRPC calls into `finished`, a buffer that the caller can reuse.
-    pub fn take_finished(&mut self, finished: &mut Vec<FinishedCall<T>>) {
-        finished.append(&mut self.finished);
+    /// Removes the gRPC calls that have ended.
+    pub fn take_finished(&mut self) -> Vec<FinishedCall<T>> {
+        // Unlike `mem::take`, this keeps the buffer, which would otherwise grow anew for each receive.
+        self.finished.split_off(0)
     }
 
-    /// Moves the received messages of streaming calls into `messages`. Messages of one stream are in order.
-    pub fn take_messages(&mut self, messages: &mut Vec<ArrivedMessage>) {
-        messages.append(&mut self.arrived);
+    /// Removes the received messages of streaming calls. Messages of one stream are in order.
+    pub fn take_messages(&mut self) -> Vec<ArrivedMessage> {
+        self.arrived.split_off(0)
     }
 
     /// Ends the connection. Returns the contexts of its open calls.
@@ -228,7 +230,7 @@ impl<T> Connection<T> {
             && message.len() <= self.peer.frame_bytes_max;
         if fits && self.uploads.is_empty() {
             self.send_window -= length;
-            put_data(&mut self.output, stream, message, flag::END_STREAM);
+            put_frame(&mut self.output, kind::DATA, flag::END_STREAM, stream, message);
         } else {
             let bytes = message.into();
             self.uploads.push_back(Upload { stream, bytes, sent: 0, credit: 0, ends: true });
@@ -261,15 +263,13 @@ impl<T> Connection<T> {
         // HTTP/2 stream ids cannot be reused. Once they run out, the connection finishes its open calls and is replaced.
         self.draining |= self.stream_next > STREAM_ID_MAX;
 
-        let block = self.head.block(path);
-        let head = FrameHeader {
-            length: block.len(),
-            kind: kind::HEADERS,
-            flags: flag::END_HEADERS,
+        put_frame(
+            &mut self.output,
+            kind::HEADERS,
+            flag::END_HEADERS,
             stream,
-        };
-        head.put(&mut self.output);
-        self.output.extend_from_slice(block);
+            self.head.block(path),
+        );
         self.streams.insert(stream, IncomingResponse::new(context, keep));
         stream
     }
@@ -482,9 +482,7 @@ impl<T> Connection<T> {
                 "the server sends PING or SETTINGS without reading the responses",
             ));
         }
-        FrameHeader { length: payload.len(), kind, flags: flag::ACK, stream: 0 }
-            .put(&mut self.output);
-        self.output.extend_from_slice(payload);
+        put_frame(&mut self.output, kind, flag::ACK, 0, payload);
         Ok(())
     }
 
@@ -527,8 +525,13 @@ impl<T> Connection<T> {
 
     /// Sends RST_STREAM: the response is not needed any more.
     fn put_reset(&mut self, stream: u32) {
-        FrameHeader { length: 4, kind: kind::RST_STREAM, flags: 0, stream }.put(&mut self.output);
-        self.output.extend_from_slice(&ErrorCode::CANCEL.0.to_be_bytes());
+        put_frame(
+            &mut self.output,
+            kind::RST_STREAM,
+            0,
+            stream,
+            &ErrorCode::CANCEL.0.to_be_bytes(),
+        );
     }
 
     fn finish(&mut self, stream: u32, outcome: Result<CallResponse, CallError>) {
@@ -552,7 +555,7 @@ impl Upload {
             }
             let end = self.sent + length;
             let flags = if self.ends && length == rest { flag::END_STREAM } else { 0 };
-            put_data(output, self.stream, &self.bytes[self.sent..end], flags);
+            put_frame(output, kind::DATA, flags, self.stream, &self.bytes[self.sent..end]);
             *send_window -= length as i64;
             self.credit -= length as i64;
             self.sent = end;
@@ -568,11 +571,6 @@ impl Upload {
 
 /// A receive buffer must hold one whole frame.
 pub const RECEIVE_BYTES_MIN: usize = HEAD_BYTES + PAYLOAD_BYTES_MAX;
-
-fn put_data(output: &mut Vec<u8>, stream: u32, payload: &[u8], flags: u8) {
-    FrameHeader { length: payload.len(), kind: kind::DATA, flags, stream }.put(output);
-    output.extend_from_slice(payload);
-}
 
 fn take_u32(payload: &[u8], wrong: &'static str) -> Result<u32, ConnectionError> {
     let bytes = payload.try_into().map_err(|_| ConnectionError::Protocol(wrong))?;

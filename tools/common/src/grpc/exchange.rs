@@ -244,10 +244,8 @@ impl<T> Exchange<T> {
 
     /// Passes the received messages and outcomes to `caller`, and queues the calls that are to be repeated.
     fn deliver(&self, caller: &impl Caller<Call = T>, link: &mut Link<'_, T>) {
-        let mut messages = Vec::new();
-        let mut finished = Vec::new();
-        link.connection.take_messages(&mut messages);
-        link.connection.take_finished(&mut finished);
+        let messages = link.connection.take_messages();
+        let finished = link.connection.take_finished();
         if messages.is_empty() && finished.is_empty() {
             return;
         }

@@ -6,7 +6,7 @@
 //! | module | content |
 //! |---|---|
 //! | [`request_head`] | request headers. [`urd_proto::http2`] has frame heads and header compression |
-//! | [`connection`], `response`, `window` | the state of a connection, without I/O |
+//! | [`connection`], `frames`, `response`, `window` | the state of a connection, without I/O |
 //! | [`status`] | errors of calls |
 //! | [`transport`] | the socket of a connection, with TLS or without |
 //! | [`login`] | a user's token |
@@ -22,6 +22,7 @@ pub mod connection;
 pub mod dial;
 pub mod endpoint;
 pub mod exchange;
+mod frames;
 pub mod login;
 pub mod request_head;
 mod response;

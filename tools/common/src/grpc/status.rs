@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use percent_encoding::percent_decode;
 use urd_base::go::CODE_NAMES;
 use urd_client::call::needs_login;
 use urd_proto::http2::frame::ErrorCode;
@@ -98,28 +99,9 @@ pub(super) fn check_block(fields: &HeaderFields, ends: bool, begun: bool) -> Res
     }
     let code = std::str::from_utf8(status).ok().and_then(|digits| digits.parse().ok());
     let code = Code(code.ok_or(CallError::Malformed("its status is not a number"))?);
-    let message = percent_decoded(value("grpc-message").unwrap_or_default());
+    let encoded = value("grpc-message").unwrap_or_default();
+    let message = percent_decode(encoded).decode_utf8_lossy().into_owned();
     Err(CallError::Status { code, message })
-}
-
-/// Decodes percent-encoding. Invalid escapes stay as they are.
-fn percent_decoded(encoded: &[u8]) -> String {
-    let digit = |nth: usize| encoded.get(nth).and_then(|&byte| (byte as char).to_digit(16));
-    let mut decoded = Vec::with_capacity(encoded.len());
-    let mut nth = 0;
-    while let Some(&byte) = encoded.get(nth) {
-        match (byte, digit(nth + 1), digit(nth + 2)) {
-            (b'%', Some(high), Some(low)) => {
-                decoded.push((high << 4 | low) as u8);
-                nth += 3;
-            }
-            _ => {
-                decoded.push(byte);
-                nth += 1;
-            }
-        }
-    }
-    String::from_utf8_lossy(&decoded).into_owned()
 }
 
 #[cfg(test)]

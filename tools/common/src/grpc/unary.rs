@@ -80,12 +80,10 @@ async fn converse<Q: Message, R: Message + Default>(
     }
     connection.start(&framed(request), Keep::Message, ());
 
-    let mut finished = Vec::new();
-    future::poll_fn(|cx| {
+    let finished = future::poll_fn(|cx| {
         loop {
-            connection.take_finished(&mut finished);
-            if !finished.is_empty() {
-                return Poll::Ready(Ok::<(), UnaryError>(()));
+            if let Some(finished) = connection.take_finished().pop() {
+                return Poll::Ready(Ok::<_, UnaryError>(finished));
             }
             if let Poll::Ready(Err(error)) = transport.poll_send(cx, &mut connection) {
                 return Poll::Ready(Err(error.into()));
@@ -94,7 +92,7 @@ async fn converse<Q: Message, R: Message + Default>(
         }
     })
     .await?;
-    let response = finished.remove(0).outcome?;
+    let response = finished.outcome?;
     Ok(R::decode(&*response.message)?)
 }
 

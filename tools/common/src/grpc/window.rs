@@ -8,7 +8,9 @@
 
 use std::time::Instant;
 
-use urd_proto::http2::frame::{FrameHeader, WINDOW_DEFAULT, WINDOW_MAX, kind, setting};
+use urd_proto::http2::frame::{WINDOW_DEFAULT, WINDOW_MAX, kind, setting};
+
+use super::frames::{put_frame, put_settings, put_update};
 
 /// The largest size to which the client's HTTP/2 receive windows grow, in bytes.
 const WINDOW_GROWN_MAX: u32 = 16 << 20;
@@ -57,8 +59,7 @@ impl Windows {
             self.pinged = Some(Instant::now());
             self.sample = 0;
             self.samples += 1;
-            FrameHeader { length: PING.len(), kind: kind::PING, flags: 0, stream: 0 }.put(output);
-            output.extend_from_slice(&PING);
+            put_frame(output, kind::PING, 0, 0, &PING);
         }
         // Saturate: only a new PING resets this byte count, and none is sent once the receive windows have their largest size.
         self.sample = self.sample.saturating_add(bytes);
@@ -119,20 +120,6 @@ impl StreamWindow {
             update += more;
         }
         update
-    }
-}
-
-pub(super) fn put_update(output: &mut Vec<u8>, stream: u32, increment: u32) {
-    FrameHeader { length: 4, kind: kind::WINDOW_UPDATE, flags: 0, stream }.put(output);
-    output.extend_from_slice(&increment.to_be_bytes());
-}
-
-pub(super) fn put_settings(output: &mut Vec<u8>, settings: &[(u16, u32)]) {
-    FrameHeader { length: settings.len() * 6, kind: kind::SETTINGS, flags: 0, stream: 0 }
-        .put(output);
-    for (id, value) in settings {
-        output.extend_from_slice(&id.to_be_bytes());
-        output.extend_from_slice(&value.to_be_bytes());
     }
 }
 

@@ -66,8 +66,7 @@ fn receive(connection: &mut Connection<u32>, bytes: &[u8]) {
 }
 
 fn finished(connection: &mut Connection<u32>) -> Vec<(u32, Result<CallResponse, CallError>)> {
-    let mut finished = Vec::new();
-    connection.take_finished(&mut finished);
+    let finished = connection.take_finished();
     finished.into_iter().map(|call| (call.context, call.outcome)).collect()
 }
 

@@ -3,8 +3,7 @@
 use super::*;
 
 fn arrived(connection: &mut Connection<u32>) -> Vec<(u32, Vec<u8>)> {
-    let mut messages = Vec::new();
-    connection.take_messages(&mut messages);
+    let messages = connection.take_messages();
     messages.into_iter().map(|arrived| (arrived.stream, arrived.message)).collect()
 }
 
@@ -119,7 +118,7 @@ fn receive_window_of_a_long_stream_is_opened_again() {
     for nth in 0..100 {
         assert!(space >= payload.len(), "{space} left before message {nth}");
         receive(&mut connection, &data);
-        connection.take_messages(&mut Vec::new());
+        connection.take_messages();
         space = space - payload.len() + topped_up(&mut connection, stream);
     }
 }
@@ -138,8 +137,7 @@ fn a_large_message_opens_the_window_for_all_of_it() {
         space += topped_up(&mut connection, stream);
         assert!(nth > 0 || space > 1_000_000, "{space}");
     }
-    let mut messages = Vec::new();
-    connection.take_messages(&mut messages);
+    let messages = connection.take_messages();
     assert_eq!(messages[0].message.len(), 1_000_000);
     assert!((49_000..=65_535).contains(&space), "{space}");
 }
