@@ -36,7 +36,6 @@ mod workload;
 use cli::{Cli, WorkloadArgs};
 use report::Page;
 use run::BenchmarkTask;
-use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
 use urd_tools::grpc::endpoint::Endpoint;
@@ -144,5 +143,5 @@ fn print(text: &str) -> Result<(), String> {
 
 fn complain(text: &str) {
     // A failed write to stderr is ignored: the exit code still reports any error.
-    writeln!(io::stderr(), "benchmark: {text}").ok();
+    urd_tools::output::complain(format_args!("benchmark: {text}"));
 }

@@ -6,7 +6,7 @@
 use crate::arrivals::Arrivals;
 use crate::cli::{self, Cli, WorkloadArgs};
 use crate::control;
-use crate::failover::{FailoverPlan, Served};
+use crate::failover::FailoverPlan;
 use crate::generate::share;
 use crate::load::ThreadLoad;
 use crate::record::LoadMeasurements;
@@ -174,17 +174,22 @@ fn failover(
     paths: &[&'static str],
 ) -> Result<FailoverPlan, String> {
     // Skip endpoints whose host name does not resolve: a stopped member may have no DNS record. Fail only if none resolves.
-    let place = |endpoint: &Endpoint| Ok((endpoint.clone(), dial(cli, endpoint, paths)?));
-    let (known, unknown): (Vec<_>, Vec<_>) =
-        endpoints.iter().map(place).partition(|place: &Result<_, String>| place.is_ok());
-    if known.is_empty() {
-        unknown.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let mut places = Vec::new();
+    let mut first_error = None;
+    for endpoint in endpoints {
+        match dial(cli, endpoint, paths) {
+            Ok(dial) => places.push((endpoint.clone(), dial)),
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
     }
-    Ok(FailoverPlan {
-        places: known.into_iter().flatten().collect(),
-        target_leader: cli.common.target_leader,
-        served: Arc::new(Served::default()),
-    })
+    match first_error {
+        Some(error) if places.is_empty() => Err(error),
+        _ => Ok(FailoverPlan {
+            places,
+            target_leader: cli.common.target_leader,
+            served: Arc::default(),
+        }),
+    }
 }
 
 fn compaction(workload: &WorkloadArgs, endpoints: &[Endpoint]) -> Option<Compaction> {

@@ -160,12 +160,17 @@ impl Latency {
 impl BenchmarkReport {
     /// Rebuilds the histogram of latencies from the pairs in `histogram`.
     pub fn latency_histogram(&self) -> Histogram<u64> {
-        let mut histogram = latency_histogram();
-        for &(value, count) in &self.histogram {
-            histogram.saturating_record_n(value, count);
-        }
-        histogram
+        histogram_of_pairs(&self.histogram)
     }
+}
+
+/// Rebuilds a histogram of latencies from the result of [`histogram_pairs`].
+pub fn histogram_of_pairs(pairs: &[(u64, u64)]) -> Histogram<u64> {
+    let mut histogram = latency_histogram();
+    for &(value, count) in pairs {
+        histogram.saturating_record_n(value, count);
+    }
+    histogram
 }
 
 /// The (value, count) pairs of a histogram. Each value is the upper end of its bucket.

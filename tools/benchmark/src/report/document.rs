@@ -6,7 +6,7 @@ use super::timeline::Timeline;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use urd_tools::report::{BenchmarkReport, latency_histogram};
+use urd_tools::report::{BenchmarkReport, histogram_of_pairs};
 
 /// The opening tag of the benchmark results that an HTML report embeds as JSON. `END` is the closing tag.
 pub(super) const BEGIN: &str = "<script type=\"application/json\" id=\"runs\">";
@@ -49,10 +49,7 @@ impl Run {
         let curve = curve(&report.latency_histogram());
         let mut kind_curves = Vec::new();
         for kind in &mut report.kinds {
-            let mut histogram = latency_histogram();
-            for (latency, count) in std::mem::take(&mut kind.histogram) {
-                histogram.saturating_record_n(latency, count);
-            }
+            let histogram = histogram_of_pairs(&std::mem::take(&mut kind.histogram));
             kind_curves.push(self::curve(&histogram));
         }
         report.histogram.clear();
@@ -128,7 +125,7 @@ fn most_frequent(errors: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use urd_tools::report::{Latency, histogram_pairs};
+    use urd_tools::report::{Latency, histogram_pairs, latency_histogram};
 
     #[test]
     fn runs_are_read_from_pages() {

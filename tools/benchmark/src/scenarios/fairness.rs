@@ -80,14 +80,14 @@ impl FairnessArgs {
 pub(crate) struct Fairness {
     args: FairnessArgs,
     value: Bytes,
+    /// Whether the clients that list all keys may begin.
+    lists_begin: AtomicBool,
+    /// Whether these clients are to stop.
+    lists_stop: AtomicBool,
 }
 
-/// The thread of the clients that list all keys in a loop, with the flags that start and stop them.
-struct Listers {
-    begins: Arc<AtomicBool>,
-    stops: Arc<AtomicBool>,
-    thread: JoinHandle<Result<Lists, String>>,
-}
+/// The thread of the clients that list all keys in a loop.
+type Listers = JoinHandle<Result<Lists, String>>;
 
 /// The start and end time of each finished list, and the errors of failed lists.
 #[derive(Default)]
@@ -99,7 +99,12 @@ struct Lists {
 
 impl Fairness {
     pub(crate) fn new(args: &FairnessArgs, seed: u64) -> Fairness {
-        Fairness { args: args.clone(), value: value(seed, args.val_size) }
+        Fairness {
+            args: args.clone(),
+            value: value(seed, args.val_size),
+            lists_begin: AtomicBool::new(false),
+            lists_stop: AtomicBool::new(false),
+        }
     }
 
     fn list(&self) -> RangeRequest {
@@ -138,38 +143,25 @@ impl Fairness {
         try_join((0..FILL_CLIENTS).map(fill)).await.map(drop)
     }
 
-    /// Starts a thread with the clients that list all keys in a loop. They connect, and wait until [`Listers::begins`] is set.
-    fn start_listers(self: &Arc<Self>, dial: &Dial) -> Listers {
-        let begins = Arc::new(AtomicBool::new(false));
-        let stops = Arc::new(AtomicBool::new(false));
-        let this = self.clone();
-        let dial = dial.clone();
-        let begin = begins.clone();
-        let stop = stops.clone();
-        let thread = std::thread::spawn(move || {
-            executor()?.run(async move {
-                let lists = Rc::new(RefCell::new(Lists::default()));
-                let mut listing = Vec::new();
-                for _ in 0..this.args.listers {
-                    let connected = Channel::connect(dial.clone()).await;
-                    let channel = connected.map_err(|error| error.to_string())?;
-                    let this = this.clone();
-                    let lists = lists.clone();
-                    let begin = begin.clone();
-                    let stop = stop.clone();
-                    listing.push(runtime::spawn_local(async move {
-                        is_set(&begin).await;
-                        is_set(&stop).or(this.list_again_and_again(&channel, &lists)).await;
-                        lists.borrow_mut().bytes += channel.traffic().1;
-                    }));
-                }
-                for listing in listing {
-                    listing.await;
-                }
-                Ok(lists.take())
-            })
-        });
-        Listers { begins, stops, thread }
+    /// Connects the clients that list all keys in a loop, and runs them from `lists_begin` until `lists_stop`.
+    async fn run_listers(self: Arc<Self>, dial: Dial) -> Result<Lists, String> {
+        let lists = Rc::new(RefCell::new(Lists::default()));
+        let mut listing = Vec::new();
+        for _ in 0..self.args.listers {
+            let connected = Channel::connect(dial.clone()).await;
+            let channel = connected.map_err(|error| error.to_string())?;
+            let this = self.clone();
+            let lists = lists.clone();
+            listing.push(runtime::spawn_local(async move {
+                is_set(&this.lists_begin).await;
+                is_set(&this.lists_stop).or(this.list_again_and_again(&channel, &lists)).await;
+                lists.borrow_mut().bytes += channel.traffic().1;
+            }));
+        }
+        for listing in listing {
+            listing.await;
+        }
+        Ok(lists.take())
     }
 
     async fn list_again_and_again(&self, channel: &Channel, lists: &RefCell<Lists>) {
@@ -206,7 +198,7 @@ impl Fairness {
     }
 
     /// Records the server's peak resident memory, separately for the time without and with listing clients. Runs until cancelled.
-    async fn watch_memory(self: Arc<Self>, site: Rc<ScenarioThread>, listers: Arc<AtomicBool>) {
+    async fn watch_memory(self: Arc<Self>, site: Rc<ScenarioThread>) {
         let Some(pid) = self.args.server_pid else { return };
         let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
         let mut peaks = [0_u64; 2];
@@ -216,7 +208,7 @@ impl Fairness {
                 let error = format!("--server-pid={pid}: there is no such process");
                 return site.failed(BESIDE, error);
             };
-            let half = usize::from(listers.load(Ordering::SeqCst));
+            let half = usize::from(self.lists_begin.load(Ordering::SeqCst));
             let name = ["server-bytes-alone", "server-bytes-beside"][half];
             // `ScenarioThread::count` adds to a counter in the report. Add only the growth of the peak memory, so that the sum is
             // the peak.
@@ -225,17 +217,15 @@ impl Fairness {
             Timer::new(MEMORY_INTERVAL).await;
         }
     }
-}
 
-impl Listers {
     /// Stops the listing clients, and records their latencies and errors.
-    async fn finish(self, site: &ScenarioThread) -> Result<(), String> {
-        self.stops.store(true, Ordering::SeqCst);
-        self.begins.store(true, Ordering::SeqCst);
-        while !self.thread.is_finished() {
+    async fn finish_listers(&self, listers: Listers, site: &ScenarioThread) -> Result<(), String> {
+        self.lists_stop.store(true, Ordering::SeqCst);
+        self.lists_begin.store(true, Ordering::SeqCst);
+        while !listers.is_finished() {
             Timer::new(STOP_INTERVAL / 4).await;
         }
-        let joined = self.thread.join().map_err(|_| "the thread of the lists panicked")?;
+        let joined = listers.join().map_err(|_| "the thread of the lists panicked")?;
         let Lists { ended, errors, bytes } = joined?;
         for (begin, end) in ended {
             site.ended(LIST, begin, end);
@@ -263,16 +253,17 @@ impl Scenario for Fairness {
             }
             self.fill(&site).await?;
             let client = site.clients().first().ok_or("no client")?;
-            let listers = self.start_listers(site.dial(client));
+            let listing = self.clone();
+            let dial = site.dial(client).clone();
+            let listers = std::thread::spawn(move || executor()?.run(listing.run_listers(dial)));
             if let Err(error) = site.begin() {
-                return listers.finish(&site).await.and(Err(error));
+                return self.finish_listers(listers, &site).await.and(Err(error));
             }
-            let memory = self.clone().watch_memory(site.clone(), listers.begins.clone());
-            let memory = runtime::spawn_local(memory);
+            let memory = runtime::spawn_local(self.clone().watch_memory(site.clone()));
             let mut puts = Vec::new();
             while let Some(request) = site.next().await {
                 if !self.is_alone(&request) {
-                    listers.begins.store(true, Ordering::SeqCst);
+                    self.lists_begin.store(true, Ordering::SeqCst);
                 }
                 let this = self.clone();
                 let there = site.clone();
@@ -280,7 +271,7 @@ impl Scenario for Fairness {
             }
             // Stop the listing clients before awaiting the puts: a put that they starve would otherwise prolong the run. That
             // put's latency still includes its whole wait.
-            listers.finish(&site).await?;
+            self.finish_listers(listers, &site).await?;
             for put in puts {
                 put.await;
             }

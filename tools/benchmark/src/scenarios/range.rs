@@ -5,7 +5,6 @@ use super::site::{LoadClient, Method, ScenarioThread};
 use crate::args::RangeArgs;
 use crate::workload::range_request;
 use bytes::Bytes;
-use prost::Message;
 use std::time::Instant;
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use urd_proto::mvccpb::KeyValue;
@@ -119,9 +118,7 @@ pub(super) async fn stream(
                 return Err(INTERRUPTED.into());
             }
         };
-        site.record.borrow_mut().message_bytes += message.bytes.len() as u64;
-        let chunk = RangeStreamResponse::decode(Bytes::from(message.bytes));
-        let chunk = chunk.map_err(|error| format!("malformed response: {error}"))?;
+        let chunk: RangeStreamResponse = site.decode(message.bytes, "response")?;
         let part = chunk.range_response.unwrap_or_default();
         read.keys += part.kvs.len() as u64;
         read.parts += 1;

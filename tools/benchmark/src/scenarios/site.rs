@@ -353,9 +353,17 @@ impl ScenarioThread {
                 }
             }
         };
-        self.record.borrow_mut().message_bytes += response.message_bytes;
-        let message = R::decode(Bytes::from(response.message));
-        Ok((message.map_err(|error| format!("malformed response: {error}"))?, at))
+        Ok((self.decode(response.message, "response")?, at))
+    }
+
+    /// Decodes a received message and counts its bytes. `what` names the message in an error.
+    pub(crate) fn decode<R: Message + Default>(
+        &self,
+        bytes: Vec<u8>,
+        what: &str,
+    ) -> Result<R, String> {
+        self.record.borrow_mut().message_bytes += bytes.len() as u64;
+        R::decode(Bytes::from(bytes)).map_err(|error| format!("malformed {what}: {error}"))
     }
 }
 

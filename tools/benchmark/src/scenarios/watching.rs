@@ -9,7 +9,6 @@
 use super::site::{Method, ScenarioThread, within};
 use bytes::Bytes;
 use clap::Args;
-use prost::Message as _;
 use std::cell::{Cell, RefCell};
 use std::iter::Sum;
 use std::rc::Rc;
@@ -270,9 +269,7 @@ impl Feed {
         message: StreamMessage,
     ) -> Result<Option<i64>, String> {
         let StreamMessage { at, bytes } = message;
-        site.record.borrow_mut().message_bytes += bytes.len() as u64;
-        let response = WatchResponse::decode(Bytes::from(bytes));
-        let response = response.map_err(|error| format!("malformed watch response: {error}"))?;
+        let response: WatchResponse = site.decode(bytes, "watch response")?;
         if response.canceled {
             return Err(format!("watch: canceled by the server: {}", response.cancel_reason));
         }

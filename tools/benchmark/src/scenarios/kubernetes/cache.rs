@@ -14,7 +14,6 @@ use crate::scenarios::site::{Method, ScenarioThread, within};
 use crate::scenarios::watching::{self, CREATE, LOOK};
 use bytes::Bytes;
 use futures_lite::FutureExt;
-use prost::Message as _;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -241,10 +240,8 @@ impl Cache {
 
     fn take(&self, message: StreamMessage, begin: Instant) -> Result<(), Ended> {
         let StreamMessage { at, bytes } = message;
-        self.site.record.borrow_mut().message_bytes += bytes.len() as u64;
-        let response = WatchResponse::decode(Bytes::from(bytes));
-        let response =
-            response.map_err(|error| Ended::Wrong(format!("malformed watch response: {error}")))?;
+        let response: WatchResponse =
+            self.site.decode(bytes, "watch response").map_err(Ended::Wrong)?;
         if response.compact_revision != 0 {
             return Err(Ended::Compacted);
         }

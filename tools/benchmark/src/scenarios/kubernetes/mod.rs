@@ -179,26 +179,31 @@ impl Part {
     }
 
     async fn create(&self, client: &LoadClient) -> Result<Instant, String> {
-        let mut object = self.objects.borrow_mut().take_absent();
-        let created = self.change(client, &mut object, 0, Change::Put).await;
-        if let Ok(at) = created {
+        let object = self.objects.borrow_mut().take_absent();
+        self.store(client, object, 0).await
+    }
+
+    async fn update(&self, client: &LoadClient, random: u64) -> Result<Instant, String> {
+        let object = self.objects.borrow_mut().take_present(random);
+        let outdated = random % 100 < self.plan.args.conflict_percent;
+        let revision = object.revision - i64::from(outdated);
+        self.store(client, object, revision).await
+    }
+
+    /// Puts a new value of `object`, which is expected at `revision`, and returns the object to the existing ones.
+    async fn store(
+        &self,
+        client: &LoadClient,
+        mut object: Object,
+        revision: i64,
+    ) -> Result<Instant, String> {
+        let stored = self.change(client, &mut object, revision, Change::Put).await;
+        if let Ok(at) = stored {
             self.written(&object, at);
         }
         // Treat the object as existing even after an error: its creation may have been applied nevertheless.
         self.objects.borrow_mut().give_present(object);
-        created
-    }
-
-    async fn update(&self, client: &LoadClient, random: u64) -> Result<Instant, String> {
-        let mut object = self.objects.borrow_mut().take_present(random);
-        let outdated = random % 100 < self.plan.args.conflict_percent;
-        let revision = object.revision - i64::from(outdated);
-        let updated = self.change(client, &mut object, revision, Change::Put).await;
-        if let Ok(at) = updated {
-            self.written(&object, at);
-        }
-        self.objects.borrow_mut().give_present(object);
-        updated
+        stored
     }
 
     async fn delete(&self, client: &LoadClient, random: u64) -> Result<Instant, String> {
