@@ -4,8 +4,8 @@
 //! |---|---|
 //! | no [`circles`] between the files of a crate | the files can be read in an order |
 //! | the APIs v2 and v3 do not know each other | each can be read alone |
-//! | `engine` and `store` name no clock, socket, randomness or hash map | all members must have the same data |
-//! | `unsafe` only in a few files | these files can be reviewed again |
+//! | `engine` and `store` name no clock, socket, file or hash map of `std` | all members must have the same data |
+//! | only a few files allow `unsafe` | these files can be reviewed again |
 //! | each coverage mark stands in the crate under which it is listed | the simulator counts the path that is meant |
 //! | no tests in programs with `test = false` | they would not run |
 //! | files and functions are short, and structs have few fields | large ones do several things |
@@ -15,6 +15,7 @@
 //! | comments and pages use plain words and short lines | they are understood at the first reading |
 //!
 //! Each rule is a function from a source to complaints, with a sample that it must refuse. Macros are not expanded.
+//! Clippy refuses `bool::then` and `then_some` (`clippy.toml`).
 
 mod circles;
 mod outline;
@@ -39,8 +40,7 @@ const RULES: &[Rule] = &[
     places::unsafe_stays_inside,
     places::tests_run,
     sizes::files_are_short,
-    sizes::functions_are_short,
-    sizes::structs_are_small,
+    sizes::functions_and_structs_are_small,
     statements::statements_are_plain,
     prose::files_say_what_they_are,
     prose::todos_have_owners,

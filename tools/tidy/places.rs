@@ -2,24 +2,15 @@
 
 use crate::source::{Source, check, line};
 
-/// Words whose use could make the data of two members differ, or bind the state machine to an operating system.
+/// Words of `std` whose use could make the data of two members differ, or bind the state machine to an operating system.
+/// The compiler refuses executors, HTTP and random numbers: the crates do not depend on them.
 const FORBIDDEN_IN_THE_STATE_MACHINE: &[&str] = &[
-    "glommio",
-    "tokio",
-    "http",
-    "h2",
-    "hyper",
-    "grpc",
-    "tonic",
     "TcpStream",
     "TcpListener",
     "UdpSocket",
     "Instant",
     "SystemTime",
     "sleep",
-    "fastrand",
-    "rand",
-    "getrandom",
     "HashMap",
     "HashSet",
     "RandomState",
@@ -42,7 +33,7 @@ pub const FILES_WITH_IO: &[&str] = &[
 pub const PROGRAMS_WITHOUT_TESTS: &[&str] =
     &["src/main.rs", "benches/src/bin/", "tools/verify/src/bin/"];
 
-/// Files that may have `unsafe` code, and why.
+/// Files that may allow `unsafe` code, which the workspace denies, and why.
 pub const UNSAFE_FILES: &[&str] = &[
     "wal/src/disk/map.rs",               // mapped log segments, read at recovery
     "src/engine/map.rs",                 // the mapped files of the store; prefetch instructions
@@ -67,8 +58,7 @@ pub fn api_versions_do_not_meet(source: &Source<'_>) -> Vec<String> {
         path if path.starts_with("src/api/v3/") => "v2",
         _ => return Vec::new(),
     };
-    let what = "api/v2 and api/v3 do not know each other";
-    source.find(&[other]).iter().map(|word| source.complaint(line(word.span()), what)).collect()
+    source.refuse(other, "api/v2 and api/v3 do not know each other")
 }
 
 pub fn the_state_machine_is_pure(source: &Source<'_>) -> Vec<String> {
@@ -91,9 +81,7 @@ pub fn unsafe_stays_inside(source: &Source<'_>) -> Vec<String> {
     if UNSAFE_FILES.contains(&source.path) {
         return Vec::new();
     }
-    let words = source.find(&["unsafe", "unsafe_code"]);
-    let what = "unsafe outside of UNSAFE_FILES";
-    words.iter().map(|word| source.complaint(line(word.span()), what)).collect()
+    source.refuse("unsafe_code", "unsafe outside of UNSAFE_FILES")
 }
 
 pub fn tests_run(source: &Source<'_>) -> Vec<String> {
@@ -116,10 +104,10 @@ fn words_in_wrong_files_are_seen() {
     let rule = the_state_machine_is_pure;
     check(rule, "src/store/a.rs", "use std::BTreeMap;", "use std::HashMap;");
     check(rule, "src/store/a.rs", "/// No Instant.\nfn f() {}", "fn f() { g!(Instant::now()) }");
-    check(rule, "src/engine/a.rs", "const A: &str = \"rand\";", "use fastrand::u8;");
+    check(rule, "src/engine/a.rs", "const A: &str = \"env\";", "use std::env;");
     check(rule, "src/engine/a.rs", "use a;\n#[cfg(test)]\nmod tests { use fs; }", "use fs;");
     let rule = unsafe_stays_inside;
-    check(rule, "a.rs", "const A: &str = \"unsafe\";", "fn f() { unsafe { read(p) } }");
+    check(rule, "a.rs", "const A: &str = \"unsafe_code\";", "#[expect(unsafe_code)] fn f() {}");
     check(rule, "a.rs", "#![deny(warnings)]", "#![allow(unsafe_code)]");
     check(tests_run, "src/main.rs", "// no #[test]\nfn test() {}", "#[test]\nfn f() {}");
 }

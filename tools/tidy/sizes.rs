@@ -25,29 +25,27 @@ pub const WIDE_STRUCTS: &[(&str, &str)] = &[
     ("tools/verify/src/simulator/settings.rs", "Settings"),      // everything that a seed draws
 ];
 
-/// The functions and structs of a file's product code.
-#[derive(Default)]
+/// Measures the functions and structs of a file's product code.
 struct Sizes<'a> {
-    /// Each with the number of its statements.
-    functions: Vec<(&'a Ident, usize)>,
-    structs: Vec<&'a ItemStruct>,
+    source: &'a Source<'a>,
+    complaints: Vec<String>,
     /// The statements that were visited so far.
     statements: usize,
 }
 
 impl<'a> Sizes<'a> {
-    fn of(source: &'a Source<'_>) -> Self {
-        let mut sizes = Sizes::default();
-        for item in source.product() {
-            sizes.visit_item(item);
-        }
-        sizes
-    }
-
-    fn measure(&mut self, name: &'a Ident, body: &'a Block) {
+    fn measure(&mut self, name: &Ident, body: &'a Block) {
         let before = self.statements;
         self.visit_block(body);
-        self.functions.push((name, self.statements - before));
+        self.limit(name, self.statements - before, "statements", FUNCTION_STATEMENTS_MAX);
+    }
+
+    /// Complains if the item `name` has more than `most` of its `parts`.
+    fn limit(&mut self, name: &Ident, count: usize, parts: &str, most: usize) {
+        if count > most {
+            let what = format!("{name} has {count} {parts}, at most {most}");
+            self.complaints.push(self.source.complaint(line(name.span()), &what));
+        }
     }
 }
 
@@ -79,7 +77,10 @@ impl<'a> Visit<'a> for Sizes<'a> {
     }
 
     fn visit_item_struct(&mut self, item: &'a ItemStruct) {
-        self.structs.push(item);
+        let name = item.ident.to_string();
+        if !has_flags(item) && !WIDE_STRUCTS.contains(&(self.source.path, &name)) {
+            self.limit(&item.ident, item.fields.len(), "fields", FIELDS_MAX);
+        }
     }
 }
 
@@ -91,28 +92,12 @@ pub fn files_are_short(source: &Source<'_>) -> Vec<String> {
     vec![source.complaint(1, &format!("{lines} lines without tests, at most {FILE_LINES_MAX}"))]
 }
 
-pub fn functions_are_short(source: &Source<'_>) -> Vec<String> {
-    let mut complaints = Vec::new();
-    for (name, count) in Sizes::of(source).functions {
-        if count > FUNCTION_STATEMENTS_MAX {
-            let what = format!("{name} has {count} statements, at most {FUNCTION_STATEMENTS_MAX}");
-            complaints.push(source.complaint(line(name.span()), &what));
-        }
+pub fn functions_and_structs_are_small(source: &Source<'_>) -> Vec<String> {
+    let mut sizes = Sizes { source, complaints: Vec::new(), statements: 0 };
+    for item in source.product() {
+        sizes.visit_item(item);
     }
-    complaints
-}
-
-pub fn structs_are_small(source: &Source<'_>) -> Vec<String> {
-    let mut complaints = Vec::new();
-    for item in Sizes::of(source).structs {
-        let name = item.ident.to_string();
-        let count = item.fields.len();
-        if count > FIELDS_MAX && !has_flags(item) && !WIDE_STRUCTS.contains(&(source.path, &name)) {
-            let what = format!("{name} has {count} fields, at most {FIELDS_MAX}");
-            complaints.push(source.complaint(line(item.ident.span()), &what));
-        }
-    }
-    complaints
+    sizes.complaints
 }
 
 /// Whether clap derives flags from the struct.
@@ -128,15 +113,16 @@ fn sizes_are_seen() {
     let with_tests = lines(FILE_LINES_MAX) + "#[cfg(test)]\nmod tests {}";
     check(files_are_short, "a.rs", &with_tests, &lines(FILE_LINES_MAX + 1));
 
+    let rule = functions_and_structs_are_small;
     let function = |count| format!("fn f() {{ {} }}", "g(\n);".repeat(count));
     let longest = function(FUNCTION_STATEMENTS_MAX);
-    check(functions_are_short, "a.rs", &longest, &function(FUNCTION_STATEMENTS_MAX + 1));
+    check(rule, "a.rs", &longest, &function(FUNCTION_STATEMENTS_MAX + 1));
     let arms = "1 => g(),".repeat(FUNCTION_STATEMENTS_MAX);
     let method = format!("impl A {{ fn f() {{ match a {{ {arms} }} }} }}");
-    check(functions_are_short, "a.rs", "trait T { fn f(&self); }", &method);
+    check(rule, "a.rs", "trait T { fn f(&self); }", &method);
 
     let fields = |count| format!("struct S {{ {} }}", "a: b::C<D, E>,".repeat(count));
     let wide = fields(FIELDS_MAX + 1);
-    check(structs_are_small, "a.rs", &fields(FIELDS_MAX), &wide);
-    check(structs_are_small, "a.rs", &format!("#[derive(clap::Args)] {wide}"), &wide);
+    check(rule, "a.rs", &fields(FIELDS_MAX), &wide);
+    check(rule, "a.rs", &format!("#[derive(clap::Args)] {wide}"), &wide);
 }

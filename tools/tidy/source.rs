@@ -51,6 +51,11 @@ impl<'a> Source<'a> {
         found
     }
 
+    /// The complaint `what` for each place where the code has the identifier `word`.
+    pub fn refuse(&self, word: &str, what: &str) -> Vec<String> {
+        self.find(&[word]).iter().map(|found| self.complaint(line(found.span()), what)).collect()
+    }
+
     pub fn complaint(&self, line: usize, what: &str) -> String {
         format!("{}:{line}: {what}", self.path)
     }
