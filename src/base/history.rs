@@ -42,7 +42,7 @@ macro_rules! random_id {
             /// Reads the id from a format in which 0 means "none".
             #[must_use]
             pub fn unless_zero(number: u64) -> Option<Self> {
-                (number != 0).then_some(Self(number))
+                if number == 0 { None } else { Some(Self(number)) }
             }
         }
 
