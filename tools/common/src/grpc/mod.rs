@@ -6,11 +6,12 @@
 //! | module | content |
 //! |---|---|
 //! | [`request_head`] | request headers. [`urd_proto::http2`] has frame heads and header compression |
-//! | [`connection`], `response`, `window` | the state of a connection, without I/O |
+//! | [`connection`], `frames`, `response`, `window` | the state of a connection, without I/O |
 //! | [`status`] | errors of calls |
 //! | [`transport`] | the socket of a connection, with TLS or without |
 //! | [`login`] | a user's token |
 //! | [`dial`] | connecting, also after a loss |
+//! | [`exchange`] | the loop of a connection, with retries and new logins |
 //! | [`channel`] | a connection that tasks share, with calls and streams as futures |
 //! | [`unary`] | a single call on its own connection |
 //!
@@ -20,6 +21,8 @@ pub mod channel;
 pub mod connection;
 pub mod dial;
 pub mod endpoint;
+pub mod exchange;
+mod frames;
 pub mod login;
 pub mod request_head;
 mod response;
