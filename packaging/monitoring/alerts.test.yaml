@@ -85,7 +85,7 @@ tests:
           - exp_labels: { severity: critical, job: urd, instance: b }
             exp_annotations:
               summary: 'The disk of b is full.'
-              description: 'The member rejects writes until there is space.'
+              description: 'Free some space. Requests that add data fail if no majority of the voters has a reserve. The member rejects all writes if its log is full.'
       - eval_time: 15m
         alertname: UrdQuotaNearlyUsed
         exp_alerts:

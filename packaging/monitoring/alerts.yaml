@@ -48,7 +48,7 @@ groups:
           severity: critical
         annotations:
           summary: 'The disk of {{ $labels.instance }} is full.'
-          description: 'The member rejects writes until there is space.'
+          description: 'Free some space. Requests that add data fail if no majority of the voters has a reserve. The member rejects all writes if its log is full.'
 
       - alert: UrdQuotaNearlyUsed
         expr: etcd_mvcc_db_total_size_in_use_in_bytes{job="urd"} / (etcd_server_quota_backend_bytes{job="urd"} > 0) > 0.8

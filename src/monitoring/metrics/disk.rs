@@ -64,7 +64,8 @@ impl DiskMetrics {
         let under_way = self.defragmentations_under_way.load(Relaxed);
         let help = "Whether a defragmentation is in progress.";
         page.gauge("etcd_disk_defrag_inflight", help, under_way);
-        let help = "Whether the disk is full. If it is, this member rejects writes and still serves reads.";
+        let help = "Whether the disk has no space for the reserve, a checkpoint or the log. Requests that add data fail if no \
+                    majority of the voters has a reserve, and all writes at this member if its log is full. Reads go on.";
         page.gauge("urd_disk_full", help, u8::from(published.is_disk_full));
         let help = "Whether this member cannot keep up with the cluster, and sends its clients to the others.";
         page.gauge("urd_sheds_clients", help, u8::from(published.sheds_clients));
