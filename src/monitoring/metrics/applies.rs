@@ -91,13 +91,15 @@ impl Applies {
     }
 
     pub(super) fn show(&self, page: &mut MetricsPage) {
-        let name = "etcd_server_apply_duration_seconds";
-        page.head(name, "Durations of applying the batch of each request.", "histogram");
+        page.head(
+            "etcd_server_apply_duration_seconds",
+            "Durations of applying the batch of each request.",
+            "histogram",
+        );
         for (index, (histogram, operation)) in self.0.iter().zip(OPERATIONS).enumerate() {
             if histogram.count() > 0 {
                 page.duration_series(
                     histogram,
-                    name,
                     &[("op", &operation), ("success", &(index != 0)), ("version", &"v3")],
                 );
             }

@@ -31,27 +31,25 @@ pub(super) fn show<'a>(
         page.head(name, help, "counter");
         for method in Method::ALL.iter() {
             let count: u64 = of_shards(*method).map(|it| value(it).get()).sum();
-            with_labels(*method, |labels| page.series(name, labels, count));
+            with_labels(*method, |labels| page.series(labels, count));
         }
     }
-    let name = "grpc_server_handled_total";
-    page.head(name, "gRPC calls ended, by status code.", "counter");
+    page.head("grpc_server_handled_total", "gRPC calls ended, by status code.", "counter");
     for method in Method::ALL.iter() {
         for (number, code) in CODE_NAMES.iter().enumerate() {
             let count: u64 = of_shards(*method).map(|it| it.handled[number].get()).sum();
             with_labels(*method, |labels| {
                 let code: (&str, &dyn fmt::Display) = ("grpc_code", code);
                 let labels = [&[code], labels].concat();
-                page.series(name, &labels, count);
+                page.series(&labels, count);
             });
         }
     }
-    let name = "grpc_server_handling_seconds";
-    page.head(name, "Durations of gRPC calls.", "histogram");
+    page.head("grpc_server_handling_seconds", "Durations of gRPC calls.", "histogram");
     for method in Method::ALL.iter() {
         let took = Histogram::new(&BOUNDS);
         of_shards(*method).for_each(|it| took.add(&it.took));
-        with_labels(*method, |labels| page.duration_series(&took, name, labels));
+        with_labels(*method, |labels| page.duration_series(&took, labels));
     }
     show_clients(page, shards);
 }
@@ -61,8 +59,11 @@ pub(super) fn show_requests<'a>(
     page: &mut MetricsPage,
     shards: impl Iterator<Item = &'a CallCounters> + Clone,
 ) {
-    let name = "etcd_server_request_duration_seconds";
-    page.head(name, "Durations of reads, and of requests that go through raft.", "histogram");
+    page.head(
+        "etcd_server_request_duration_seconds",
+        "Durations of reads, and of requests that go through raft.",
+        "histogram",
+    );
     for (method, kind) in Method::ALL.iter().filter_map(|it| Some((*it, request_type(*it)?))) {
         for is_success in [false, true] {
             let took = Histogram::new(&REQUEST_BOUNDS);
@@ -70,17 +71,20 @@ pub(super) fn show_requests<'a>(
                 took.add(&calls.method(method).requests[usize::from(is_success)]);
             }
             if took.count() > 0 {
-                page.duration_series(&took, name, &[("success", &is_success), ("type", &kind)]);
+                page.duration_series(&took, &[("success", &is_success), ("type", &kind)]);
             }
         }
     }
-    let name = "etcd_server_learner_promote_failures";
-    page.head(name, "Failed calls of MemberPromote, by status code.", "counter");
+    page.head(
+        "etcd_server_learner_promote_failures",
+        "Failed calls of MemberPromote, by status code.",
+        "counter",
+    );
     for (code, reason) in CODE_NAMES.iter().enumerate().skip(1) {
         let of = |calls: &CallCounters| calls.method(Method::MemberPromote).handled[code].get();
         let count: u64 = shards.clone().map(of).sum();
         if count > 0 {
-            page.series(name, &[("Reason", reason)], count);
+            page.series(&[("Reason", reason)], count);
         }
     }
 }
@@ -122,10 +126,13 @@ fn show_clients<'a>(page: &mut MetricsPage, shards: impl Iterator<Item = &'a Cal
             }
         }
     }
-    let name = "etcd_server_client_requests_total";
-    page.head(name, "gRPC calls by the API version of the client.", "counter");
+    page.head(
+        "etcd_server_client_requests_total",
+        "gRPC calls by the API version of the client.",
+        "counter",
+    );
     for ((version, kind), count) in sums.into_iter().filter(|(_, count)| *count > 0) {
-        page.series(name, &[("client_api_version", &version), ("type", &kind)], count);
+        page.series(&[("client_api_version", &version), ("type", &kind)], count);
     }
 }
 
@@ -139,9 +146,9 @@ mod tests {
     use super::*;
 
     fn page(shards: &[CallCounters]) -> String {
-        let mut page = MetricsPage(String::new());
+        let mut page = MetricsPage::default();
         show(&mut page, shards.iter());
-        page.0
+        page.text
     }
 
     #[test]

@@ -5,10 +5,9 @@ use urd_client::tls;
 use super::page::MetricsPage;
 
 pub(super) fn show(page: &mut MetricsPage) {
-    let name = "urd_certificate_expiry_timestamp_seconds";
     let help = "Unix time at which the certificate in a file expires. For a CA file: the last of its certificates.";
-    page.head(name, help, "gauge");
+    page.head("urd_certificate_expiry_timestamp_seconds", help, "gauge");
     for tls::CertificateExpiry { purpose, path, time } in tls::expiries() {
-        page.series(name, &[("file", &path.display()), ("purpose", &purpose)], time.0);
+        page.series(&[("file", &path.display()), ("purpose", &purpose)], time.0);
     }
 }

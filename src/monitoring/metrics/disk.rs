@@ -69,13 +69,12 @@ impl DiskMetrics {
         page.gauge("urd_disk_full", help, u8::from(published.is_disk_full));
         let help = "Whether this member cannot keep up with the cluster, and sends its clients to the others.";
         page.gauge("urd_sheds_clients", help, u8::from(published.sheds_clients));
-        let name = "urd_disk_slow";
         let help = "Whether most writes to a member's log take longer than a heartbeat interval. The leader shows all members.";
-        page.head(name, help, "gauge");
+        page.head("urd_disk_slow", help, "gauge");
         let members = published.view.members().iter().map(|member| MemberId(member.id));
         for member in members.filter(|id| *id == own || published.leader == Some(own)) {
             let is_slow = u8::from(published.slow_disks.contains(&member));
-            page.series(name, &[("server_id", &member)], is_slow);
+            page.series(&[("server_id", &member)], is_slow);
         }
         let help = "Transfers of leadership by this member because its disk was slow.";
         let transfers = self.transfers.load(Relaxed);

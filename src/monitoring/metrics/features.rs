@@ -6,9 +6,12 @@ use super::page::MetricsPage;
 pub type ShownFeatureGate = (&'static str, &'static str, bool);
 
 pub(super) fn show(page: &mut MetricsPage, features: &[ShownFeatureGate]) {
-    let metric = "etcd_server_feature_enabled";
-    page.head(metric, "Whether this member behaves as if a feature gate is on.", "gauge");
+    page.head(
+        "etcd_server_feature_enabled",
+        "Whether this member behaves as if a feature gate is on.",
+        "gauge",
+    );
     for (name, stage, is_on) in features {
-        page.series(metric, &[("name", name), ("stage", stage)], u8::from(*is_on));
+        page.series(&[("name", name), ("stage", stage)], u8::from(*is_on));
     }
 }

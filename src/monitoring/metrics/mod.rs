@@ -99,7 +99,7 @@ impl Metrics {
         memory: &MemoryBudget,
         v2: &V2Tally,
     ) -> String {
-        let mut page = MetricsPage(String::with_capacity(256 * 1024));
+        let mut page = MetricsPage::with_capacity(256 * 1024);
         self.server.show(&mut page, identity, limits, published);
         features::show(&mut page, &self.features);
         self.applies.show(&mut page);
@@ -119,6 +119,6 @@ impl Metrics {
         peers::show(&mut page, &self.peers.load(), identity.member, published);
         certificates::show(&mut page);
         process::show(&mut page);
-        page.0
+        page.text
     }
 }

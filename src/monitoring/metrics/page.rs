@@ -4,74 +4,90 @@ use std::fmt::{Arguments, Display, Write as _};
 
 use urd_base::durations::Histogram;
 
-pub(super) struct MetricsPage(pub(super) String);
+#[derive(Default)]
+pub(super) struct MetricsPage {
+    pub(super) text: String,
+    /// The name of the metric that [`MetricsPage::head`] has begun last.
+    metric: &'static str,
+}
 
 /// Labels of a series with their values, sorted by label.
 pub(super) type Labels<'a> = &'a [(&'a str, &'a dyn Display)];
 
 impl MetricsPage {
+    pub(super) fn with_capacity(bytes: usize) -> Self {
+        Self { text: String::with_capacity(bytes), metric: "" }
+    }
+
     fn line(&mut self, line: Arguments<'_>) {
-        self.0.write_fmt(line).expect("invariant: writing to a String does not fail");
-        self.0.push('\n');
+        writeln!(self.text, "{line}").expect("invariant: writing to a String does not fail");
     }
 
     /// Writes the `HELP` and `TYPE` lines of a metric. Its series must follow.
-    pub(super) fn head(&mut self, name: &str, help: &str, kind: &str) {
+    pub(super) fn head(&mut self, name: &'static str, help: &str, kind: &str) {
+        self.metric = name;
         self.line(format_args!("# HELP {name} {help}"));
         self.line(format_args!("# TYPE {name} {kind}"));
     }
 
     /// Adds a series to the metric that [`MetricsPage::head`] has begun.
-    pub(super) fn series(&mut self, name: &str, labels: Labels<'_>, value: impl Display) {
-        self.0.push_str(name);
-        let mut before = '{';
+    pub(super) fn series(&mut self, labels: Labels<'_>, value: impl Display) {
+        self.sample("", labels, value);
+    }
+
+    /// Writes a line with a value. `suffix` follows the metric's name, as `_sum` does in a histogram.
+    fn sample(&mut self, suffix: &str, labels: Labels<'_>, value: impl Display) {
+        self.text.extend([self.metric, suffix]);
+        let mut before = "{";
         for (label, text) in labels {
-            self.0.push(before);
-            self.0.push_str(label);
-            self.0.push_str("=\"");
-            escape(&mut self.0, &text.to_string());
-            self.0.push('"');
-            before = ',';
+            self.text.extend([before, label, "=\""]);
+            escape(&mut self.text, &text.to_string());
+            self.text.push('"');
+            before = ",";
         }
         self.line(format_args!("{} {value}", if labels.is_empty() { "" } else { "}" }));
     }
 
     /// Adds a gauge without labels.
-    pub(super) fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
+    pub(super) fn gauge(&mut self, name: &'static str, help: &str, value: impl Display) {
         self.head(name, help, "gauge");
-        self.series(name, &[], value);
+        self.series(&[], value);
     }
 
     /// Adds a counter without labels.
-    pub(super) fn counter(&mut self, name: &str, help: &str, value: impl Display) {
+    pub(super) fn counter(&mut self, name: &'static str, help: &str, value: impl Display) {
         self.head(name, help, "counter");
-        self.series(name, &[], value);
+        self.series(&[], value);
     }
 
-    /// Adds an info metric: a gauge with the value 1, whose `label` carries a `text` such as a version.
-    pub(super) fn fact(&mut self, name: &str, help: &str, label: &str, text: &dyn Display) {
+    /// Adds an info metric: a gauge with the value 1, whose `labels` carry texts such as a version.
+    pub(super) fn fact(&mut self, name: &'static str, help: &str, labels: Labels<'_>) {
         self.head(name, help, "gauge");
-        self.series(name, &[(label, text)], 1);
+        self.series(labels, 1);
     }
 
     /// Adds a histogram without labels.
-    pub(super) fn durations<const N: usize>(&mut self, of: &Histogram<N>, name: &str, help: &str) {
+    pub(super) fn durations<const N: usize>(
+        &mut self,
+        of: &Histogram<N>,
+        name: &'static str,
+        help: &str,
+    ) {
         self.head(name, help, "histogram");
-        self.duration_series(of, name, &[]);
+        self.duration_series(of, &[]);
     }
 
     /// Adds the buckets, sum and count of a labelled histogram to the metric that [`MetricsPage::head`] has begun.
     pub(super) fn duration_series<const N: usize>(
         &mut self,
         of: &Histogram<N>,
-        name: &str,
         labels: Labels<'_>,
     ) {
         // Render a copy: other threads go on counting, and Prometheus requires buckets that agree with the count.
         let of = of.clone();
         let mut bucket = |bound: &dyn Display, below: u64| {
             let labels = [labels, &[("le", bound)]].concat();
-            self.series(&format!("{name}_bucket"), &labels, below);
+            self.sample("_bucket", &labels, below);
         };
         let mut below = 0;
         for (bound, count) in of.bounds.iter().zip(of.buckets()) {
@@ -81,8 +97,8 @@ impl MetricsPage {
         }
         let count = of.count();
         bucket(&"+Inf", count);
-        self.series(&format!("{name}_sum"), labels, of.total().as_secs_f64());
-        self.series(&format!("{name}_count"), labels, count);
+        self.sample("_sum", labels, of.total().as_secs_f64());
+        self.sample("_count", labels, count);
     }
 }
 
@@ -106,10 +122,11 @@ mod tests {
 
     #[test]
     fn series_have_their_labels_escaped() {
-        let mut page = MetricsPage(String::new());
-        page.series("a", &[], 1);
-        page.series("b", &[("x", &"\"\\\n"), ("y", &7)], -2);
-        assert_eq!(page.0, "a 1\nb{x=\"\\\"\\\\\\n\",y=\"7\"} -2\n");
+        let mut page = MetricsPage { metric: "a", ..MetricsPage::default() };
+        page.series(&[], 1);
+        page.metric = "b";
+        page.series(&[("x", &"\"\\\n"), ("y", &7)], -2);
+        assert_eq!(page.text, "a 1\nb{x=\"\\\"\\\\\\n\",y=\"7\"} -2\n");
     }
 
     #[test]
@@ -120,11 +137,11 @@ mod tests {
         histogram.observe(Duration::from_micros(125));
         histogram.observe(Duration::from_micros(126));
         histogram.observe(Duration::from_secs(3600));
-        let mut page = MetricsPage(String::new());
+        let mut page = MetricsPage::default();
         page.durations(&histogram, "h", "Help.");
         let expected = "# HELP h Help.\n# TYPE h histogram\nh_bucket{le=\"0.000125\"} 2\n\
                         h_bucket{le=\"0.00025\"} 3\nh_bucket{le=\"0.0005\"} 3\nh_bucket{le=\"0.001\"} 3\n\
                         h_bucket{le=\"+Inf\"} 4\nh_sum 3600.000351\nh_count 4\n";
-        assert_eq!(page.0, expected);
+        assert_eq!(page.text, expected);
     }
 }

@@ -61,10 +61,9 @@ pub(super) fn show(
     own: MemberId,
     published: &Published,
 ) {
-    let name = "etcd_network_known_peers";
-    page.head(name, "Members, this one included.", "gauge");
+    page.head("etcd_network_known_peers", "Members, this one included.", "gauge");
     for member in published.view.members().iter() {
-        page.series(name, &[("Local", &own), ("Remote", &MemberId(member.id))], 1);
+        page.series(&[("Local", &own), ("Remote", &MemberId(member.id))], 1);
     }
     if peers.is_empty() {
         return;
@@ -74,10 +73,10 @@ pub(super) fn show(
         for peer in peers {
             let member = &peer.member;
             match value(peer) {
-                Number(number) => page.series(name, &[(label, member)], number),
-                Between(number) => page.series(name, &[("Local", &own), (label, member)], number),
-                Pings(times) => page.duration_series(times, name, &[(label, member)]),
-                Transfers(times) => page.duration_series(times, name, &[(label, member)]),
+                Number(number) => page.series(&[(label, member)], number),
+                Between(number) => page.series(&[("Local", &own), (label, member)], number),
+                Pings(times) => page.duration_series(times, &[(label, member)]),
+                Transfers(times) => page.duration_series(times, &[(label, member)]),
             }
         }
     }

@@ -42,10 +42,13 @@ pub(super) fn show(page: &mut MetricsPage) {
 
 fn show_io(page: &mut MetricsPage) {
     let choice = runtime::choice();
-    let name = "urd_io_info";
+
     let help = "The interface to the kernel, uring or epoll, and how to enable io_uring.";
-    page.head(name, help, "gauge");
-    page.series(name, &[("advice", &choice.advice().unwrap_or_default()), ("io", &choice.io)], 1);
+    page.fact(
+        "urd_io_info",
+        help,
+        &[("advice", &choice.advice().unwrap_or_default()), ("io", &choice.io)],
+    );
 }
 
 /// Renders the metrics from `/proc/self/stat`. `booted` is the machine's boot time, in seconds of Unix time.
@@ -108,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_command_with_blanks_and_brackets_does_not_shift_the_fields() {
-        let mut page = MetricsPage(String::new());
+        let mut page = MetricsPage::default();
         let stat = "7 (a) b (c) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 4 0 300 8192 2 1844";
         show_stat(&mut page, stat, Some(1000));
         let ticks = clock_ticks_per_second() as f64;
@@ -118,16 +121,16 @@ mod tests {
             "process_virtual_memory_bytes 8192".to_owned(),
             format!("process_resident_memory_bytes {}", 2 * page_size()),
         ] {
-            assert!(page.0.lines().any(|found| found == line), "{line}\n{}", page.0);
+            assert!(page.text.lines().any(|found| found == line), "{line}\n{}", page.text);
         }
     }
 
     #[test]
     fn traffic_is_found_by_name() {
-        let mut page = MetricsPage(String::new());
+        let mut page = MetricsPage::default();
         let netstat = "TcpExt: A B\nTcpExt: 1 2\nIpExt: X InOctets OutOctets\nIpExt: 5 6 7\n";
         show_traffic(&mut page, netstat);
-        assert!(page.0.contains("process_network_receive_bytes_total 6\n"), "{}", page.0);
-        assert!(page.0.contains("process_network_transmit_bytes_total 7\n"), "{}", page.0);
+        assert!(page.text.contains("process_network_receive_bytes_total 6\n"), "{}", page.text);
+        assert!(page.text.contains("process_network_transmit_bytes_total 7\n"), "{}", page.text);
     }
 }

@@ -23,7 +23,7 @@ pub struct Saved {
 
 /// Renders the page of `/proxy/metrics`.
 pub fn text(saved: &Saved, calls: &CallCounters) -> String {
-    let mut page = MetricsPage(String::with_capacity(64 * 1024));
+    let mut page = MetricsPage::with_capacity(64 * 1024);
     let name = "etcd_grpc_proxy_watchers_coalescing_total";
     page.gauge(name, "Watchers that share the watch of another one.", saved.watchers);
     let name = "etcd_grpc_proxy_events_coalescing_total";
@@ -36,5 +36,5 @@ pub fn text(saved: &Saved, calls: &CallCounters) -> String {
     calls::show(&mut page, std::iter::once(calls));
     certificates::show(&mut page);
     process::show(&mut page);
-    page.0
+    page.text
 }

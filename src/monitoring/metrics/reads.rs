@@ -52,13 +52,16 @@ impl ReadMetrics {
     }
 
     pub(super) fn show(&self, page: &mut MetricsPage) {
-        let name = "etcd_server_range_duration_seconds";
-        page.head(name, "Time to read the keys of a Range, without its read index.", "histogram");
+        page.head(
+            "etcd_server_range_duration_seconds",
+            "Time to read the keys of a Range, without its read index.",
+            "histogram",
+        );
         for is_success in [false, true] {
             let sum = Histogram::new(&RANGE_BOUNDS);
             self.ranges.iter().for_each(|Ranges(of)| sum.add(&of[usize::from(is_success)]));
             if sum.count() > 0 {
-                page.duration_series(&sum, name, &[("success", &is_success)]);
+                page.duration_series(&sum, &[("success", &is_success)]);
             }
         }
         let help = "Time to hash all data for Hash.";

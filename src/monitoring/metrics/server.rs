@@ -75,24 +75,27 @@ impl ServerMetrics {
         let nearly_used = self.quota_nearly_used.load(Relaxed);
         page.gauge("urd_server_quota_nearly_used", help, nearly_used);
         let help = "Version of etcd whose API this member has.";
-        page.fact("etcd_server_version", help, "server_version", &ETCD_VERSION);
+        page.fact("etcd_server_version", help, &[("server_version", &ETCD_VERSION)]);
         let members = published.view.members();
         let cluster = members.etcd_version().rsplit_once('.').map_or("", |(version, _)| version);
         let help = "Cluster version of etcd's API.";
-        page.fact("etcd_cluster_version", help, "cluster_version", &cluster);
+        page.fact("etcd_cluster_version", help, &[("cluster_version", &cluster)]);
         let help =
             "Protocol version that all members understand. It is raised at the end of an upgrade.";
         page.gauge("urd_cluster_version", help, members.version());
-        page.fact("etcd_server_id", "This member's id.", "server_id", &identity.member);
+        page.fact("etcd_server_id", "This member's id.", &[("server_id", &identity.member)]);
         self.show_proposals(page, published);
         self.show_events(page);
         self.show_checks(page);
-        let name = "etcd_debugging_server_alarms";
-        page.head(name, "Raised alarms, by type and by the member that caused them.", "gauge");
+        page.head(
+            "etcd_debugging_server_alarms",
+            "Raised alarms, by type and by the member that caused them.",
+            "gauge",
+        );
         for alarm in published.view.alarms(AlarmType::None) {
             let member = format!("{:x}", alarm.member_id);
             let kind = alarm.alarm().as_str_name();
-            page.series(name, &[("alarm_type", &kind), ("server_id", &member)], 1);
+            page.series(&[("alarm_type", &kind), ("server_id", &member)], 1);
         }
     }
 
@@ -140,19 +143,17 @@ impl ServerMetrics {
         page.counter("etcd_server_health_success", "Passed checks of /health.", whole.passed);
         page.counter("etcd_server_health_failures", "Failed checks of /health.", whole.failed);
         let named = checks.iter().filter(|(check, _)| **check != WHOLE);
-        let name = "etcd_server_healthcheck";
         let help = "Last result of each check of /livez and /readyz: 1 if it passed.";
-        page.head(name, help, "gauge");
+        page.head("etcd_server_healthcheck", help, "gauge");
         for ((endpoint, check), outcomes) in named.clone() {
-            page.series(name, &[("name", check), ("type", endpoint)], u8::from(outcomes.passes));
+            page.series(&[("name", check), ("type", endpoint)], u8::from(outcomes.passes));
         }
-        let name = "etcd_server_healthchecks_total";
-        page.head(name, "Checks of /livez and /readyz.", "counter");
+        page.head("etcd_server_healthchecks_total", "Checks of /livez and /readyz.", "counter");
         for ((endpoint, check), outcomes) in named {
             for (status, count) in [("success", outcomes.passed), ("error", outcomes.failed)] {
                 let labels: [(&str, &dyn std::fmt::Display); 3] =
                     [("name", check), ("status", &status), ("type", endpoint)];
-                page.series(name, &labels, count);
+                page.series(&labels, count);
             }
         }
     }

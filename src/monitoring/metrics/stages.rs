@@ -87,11 +87,10 @@ impl Metrics {
 
 impl StageHistograms {
     pub(super) fn show(&self, page: &mut MetricsPage) {
-        let name = "urd_put_stage_duration_seconds";
         let help = "Time that writes of this member's clients spend in each stage.";
-        page.head(name, help, "histogram");
+        page.head("urd_put_stage_duration_seconds", help, "histogram");
         for (stage, durations) in NAMES.iter().zip(&self.0) {
-            page.duration_series(durations, name, &[("stage", stage)]);
+            page.duration_series(durations, &[("stage", stage)]);
         }
     }
 }
@@ -119,7 +118,7 @@ mod tests {
         let millis = Duration::from_millis;
         metrics.put([1, 2, 3, 4].map(millis), 7);
         metrics.answered(millis(5), 3);
-        let mut page = MetricsPage(String::new());
+        let mut page = MetricsPage::default();
         metrics.stages.show(&mut page);
         let series = |stage: &str| format!("urd_put_stage_duration_seconds_{stage}");
         for line in [
@@ -131,7 +130,7 @@ mod tests {
             series("sum{stage=\"answer\"} 0.015"),
             series("count{stage=\"answer\"} 3"),
         ] {
-            assert!(page.0.lines().any(|found| found == line), "{line}\n{}", page.0);
+            assert!(page.text.lines().any(|found| found == line), "{line}\n{}", page.text);
         }
     }
 }

@@ -11,12 +11,18 @@ pub(super) fn show(page: &mut MetricsPage, tally: &V2Tally, published: &Publishe
     let counts = published.view.v2_statistics();
     let found = tally.gets.load(Relaxed);
     let not_found = tally.gets_failed.load(Relaxed);
-    let name = "etcd_debugging_store_reads_total";
-    page.head(name, "Reads of v2 keys, failed ones included.", "counter");
-    page.series(name, &[("action", &"get")], found + not_found);
-    let name = "etcd_debugging_store_reads_failed_total";
-    page.head(name, "Reads of v2 keys that do not exist.", "counter");
-    page.series(name, &[("action", &"get")], not_found);
+    page.head(
+        "etcd_debugging_store_reads_total",
+        "Reads of v2 keys, failed ones included.",
+        "counter",
+    );
+    page.series(&[("action", &"get")], found + not_found);
+    page.head(
+        "etcd_debugging_store_reads_failed_total",
+        "Reads of v2 keys that do not exist.",
+        "counter",
+    );
+    page.series(&[("action", &"get")], not_found);
     let writes = [
         ("set", counts.sets),
         ("create", counts.creates),
@@ -25,15 +31,21 @@ pub(super) fn show(page: &mut MetricsPage, tally: &V2Tally, published: &Publishe
         ("compareAndSwap", counts.swaps),
         ("compareAndDelete", counts.compared_deletes),
     ];
-    let name = "etcd_debugging_store_writes_total";
-    page.head(name, "Changes of v2 keys, failed ones included.", "counter");
+    page.head(
+        "etcd_debugging_store_writes_total",
+        "Changes of v2 keys, failed ones included.",
+        "counter",
+    );
     for (action, ends) in &writes {
-        page.series(name, &[("action", action)], ends.success + ends.fail);
+        page.series(&[("action", action)], ends.success + ends.fail);
     }
-    let name = "etcd_debugging_store_writes_failed_total";
-    page.head(name, "Changes of v2 keys that failed.", "counter");
+    page.head(
+        "etcd_debugging_store_writes_failed_total",
+        "Changes of v2 keys that failed.",
+        "counter",
+    );
     for (action, ends) in &writes {
-        page.series(name, &[("action", action)], ends.fail);
+        page.series(&[("action", action)], ends.fail);
     }
     let name = "etcd_debugging_store_expires_total";
     page.counter(name, "Expired v2 keys.", counts.expired);
