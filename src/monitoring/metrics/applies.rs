@@ -13,7 +13,22 @@ use super::page::MetricsPage;
 /// etcd's bucket bounds for the durations of applying requests.
 const BOUNDS: [Duration; 20] = doubling(Duration::from_micros(100));
 
-/// etcd's names of the operations. A failed request counts as `unknown`, because its error does not name the operation.
+/// The operations that etcd measures, in the order of [`OPERATIONS`].
+#[derive(Clone, Copy)]
+enum Measured {
+    /// The error of a failed request does not name its operation.
+    Failed,
+    Put,
+    DeleteRange,
+    Txn,
+    Compaction,
+    LeaseGrant,
+    LeaseRevoke,
+    LeaseCheckpoint,
+    Alarm,
+}
+
+/// etcd's name of each [`Measured`] operation.
 const OPERATIONS: [&str; 9] = [
     "unknown",
     "Put",
@@ -26,23 +41,25 @@ const OPERATIONS: [&str; 9] = [
     "Alarm",
 ];
 
-/// The index of an outcome's operation in [`OPERATIONS`], or `None` if etcd does not measure the operation.
-fn operation(outcome: &CommandOutcome) -> Option<usize> {
+/// The operation of an outcome, or `None` if etcd does not measure it.
+fn operation(outcome: &CommandOutcome) -> Option<Measured> {
     match outcome {
-        Err(_) => Some(0),
-        Ok(CommandResponse::Put(_)) => Some(1),
-        Ok(CommandResponse::DeleteRange(_)) => Some(2),
-        Ok(CommandResponse::Txn(_)) => Some(3),
+        Err(_) => Some(Measured::Failed),
+        Ok(CommandResponse::Put(_)) => Some(Measured::Put),
+        Ok(CommandResponse::DeleteRange(_)) => Some(Measured::DeleteRange),
+        Ok(CommandResponse::Txn(_)) => Some(Measured::Txn),
         Ok(CommandResponse::Draft(draft)) => match draft.response() {
-            Operation::ResponsePut(_) => Some(1),
-            Operation::ResponseDeleteRange(_) => Some(2),
-            Operation::ResponseTxn(_) | Operation::ResponseRange(_) => Some(3),
+            Operation::ResponsePut(_) => Some(Measured::Put),
+            Operation::ResponseDeleteRange(_) => Some(Measured::DeleteRange),
+            Operation::ResponseTxn(_) | Operation::ResponseRange(_) => Some(Measured::Txn),
         },
-        Ok(CommandResponse::Compaction(_)) => Some(4),
-        Ok(CommandResponse::LeaseGrant(_)) => Some(5),
-        Ok(CommandResponse::LeaseRevoke(_) | CommandResponse::LeaseExpiry) => Some(6),
-        Ok(CommandResponse::LeaseCheckpoints) => Some(7),
-        Ok(CommandResponse::Alarm(_)) => Some(8),
+        Ok(CommandResponse::Compaction(_)) => Some(Measured::Compaction),
+        Ok(CommandResponse::LeaseGrant(_)) => Some(Measured::LeaseGrant),
+        Ok(CommandResponse::LeaseRevoke(_) | CommandResponse::LeaseExpiry) => {
+            Some(Measured::LeaseRevoke)
+        }
+        Ok(CommandResponse::LeaseCheckpoints) => Some(Measured::LeaseCheckpoint),
+        Ok(CommandResponse::Alarm(_)) => Some(Measured::Alarm),
         Ok(
             CommandResponse::MemberAdd(_)
             | CommandResponse::MemberRemove(_)
@@ -80,8 +97,8 @@ impl Applies {
         let mut requests = 0;
         for outcome in outcomes {
             requests += 1;
-            if let Some(count) = operation(outcome).and_then(|index| counts.get_mut(index)) {
-                *count += 1;
+            if let Some(operation) = operation(outcome) {
+                counts[operation as usize] += 1;
             }
         }
         for (histogram, count) in self.0.iter().zip(counts).filter(|(_, count)| *count > 0) {
@@ -100,7 +117,11 @@ impl Applies {
             if histogram.count() > 0 {
                 page.duration_series(
                     histogram,
-                    &[("op", &operation), ("success", &(index != 0)), ("version", &"v3")],
+                    &[
+                        ("op", &operation),
+                        ("success", &(index != Measured::Failed as usize)),
+                        ("version", &"v3"),
+                    ],
                 );
             }
         }

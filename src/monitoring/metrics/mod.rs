@@ -5,7 +5,8 @@
 //! does not have, are left out.
 //!
 //! Counters are atomics. One shard writes them, and the shard that serves `/metrics` reads them. All accesses are relaxed,
-//! because the order of changes to different counters does not matter.
+//! because the order of changes to different counters does not matter. Health checks and downloads of snapshots are rare, so
+//! their maps have locks.
 
 mod applies;
 mod archive;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
 
-use arc_swap::ArcSwap;
 use urd_api::limits::ServiceLimits;
 use urd_base::identity::MemberIdentity;
 use urd_base::version::ETCD_VERSION;
@@ -28,8 +28,8 @@ pub struct ServerMetrics {
     pub(super) is_installing: AtomicU64,
     pub learners_promoted: AtomicU64,
     pub(super) quota_nearly_used: AtomicU64,
-    /// Outcomes of health checks, by endpoint and check. Checks are few and rare, so each change copies the map.
-    checks: ArcSwap<BTreeMap<(&'static str, &'static str), Checks>>,
+    /// Outcomes of health checks, by endpoint and check.
+    checks: Mutex<BTreeMap<(&'static str, &'static str), Checks>>,
 }
 
 /// How often one health check has passed and failed, and its latest result.
@@ -44,14 +44,11 @@ struct Checks {
 impl Metrics {
     /// Counts the result of a single named check within `/livez` or `/readyz`, or of `/health` as a whole.
     pub fn health_checked(&self, endpoint: &'static str, check: &'static str, passes: bool) {
-        self.server.checks.rcu(|checks| {
-            let mut checks = BTreeMap::clone(checks);
-            let outcomes = checks.entry((endpoint, check)).or_default();
-            outcomes.passed += u64::from(passes);
-            outcomes.failed += u64::from(!passes);
-            outcomes.passes = passes;
-            checks
-        });
+        let mut checks = self.server.checks.lock().unwrap_or_else(PoisonError::into_inner);
+        let outcomes = checks.entry((endpoint, check)).or_default();
+        outcomes.passed += u64::from(passes);
+        outcomes.failed += u64::from(!passes);
+        outcomes.passes = passes;
     }
 }
 
@@ -138,7 +135,7 @@ impl ServerMetrics {
     }
 
     fn show_checks(&self, page: &mut MetricsPage) {
-        let checks = self.checks.load();
+        let checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let whole = checks.get(&WHOLE).copied().unwrap_or_default();
         page.counter("etcd_server_health_success", "Passed checks of /health.", whole.passed);
         page.counter("etcd_server_health_failures", "Failed checks of /health.", whole.failed);

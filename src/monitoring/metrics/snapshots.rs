@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
 use urd_base::durations::{Histogram, doubling};
 
 use super::Metrics;
@@ -20,8 +20,8 @@ const FLUSH_BOUNDS: [Duration; 14] = doubling(Duration::from_millis(1));
 #[derive(Debug)]
 pub(super) struct SnapshotMetrics {
     begun: AtomicU64,
-    /// Start times of clients' running snapshot downloads, by sequence number. They are few, so copying on write is cheap.
-    under_way: ArcSwap<BTreeMap<u64, Instant>>,
+    /// Start times of clients' running snapshot downloads, by sequence number.
+    under_way: Mutex<BTreeMap<u64, Instant>>,
     durations: Histogram<17>,
     saves: Histogram<10>,
     flushes: Histogram<14>,
@@ -31,7 +31,7 @@ impl Default for SnapshotMetrics {
     fn default() -> Self {
         Self {
             begun: AtomicU64::new(0),
-            under_way: ArcSwap::default(),
+            under_way: Mutex::default(),
             durations: Histogram::new(&BOUNDS),
             saves: Histogram::new(&SAVE_BOUNDS),
             flushes: Histogram::new(&FLUSH_BOUNDS),
@@ -43,21 +43,15 @@ impl Metrics {
     /// Records that a client has begun to download a snapshot. Returns the number to pass to [`Metrics::snapshot_ended`].
     pub fn snapshot_begun(&self) -> u64 {
         let number = self.snapshots.begun.fetch_add(1, Relaxed);
-        let now = Instant::now();
-        self.change(|under_way| {
-            under_way.insert(number, now);
-        });
+        self.snapshots.under_way().insert(number, Instant::now());
         number
     }
 
     /// Records the duration of a client's snapshot download, complete or not. `number` comes from `snapshot_begun`.
     pub fn snapshot_ended(&self, number: u64) {
-        if let Some(begun) = self.snapshots.under_way.load().get(&number) {
+        if let Some(begun) = self.snapshots.under_way().remove(&number) {
             self.snapshots.durations.observe(begun.elapsed());
         }
-        self.change(|under_way| {
-            under_way.remove(&number);
-        });
     }
 
     /// Counts a snapshot that this member has received and made durable. `writing` is the part of `took` that the disk needed.
@@ -65,17 +59,13 @@ impl Metrics {
         self.snapshots.saves.observe(took);
         self.snapshots.flushes.observe(writing);
     }
-
-    fn change(&self, change: impl Fn(&mut BTreeMap<u64, Instant>)) {
-        self.snapshots.under_way.rcu(|under_way| {
-            let mut under_way = BTreeMap::clone(under_way);
-            change(&mut under_way);
-            under_way
-        });
-    }
 }
 
 impl SnapshotMetrics {
+    fn under_way(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
+        self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn show(&self, page: &mut MetricsPage) {
         let help = "Durations of snapshot downloads, cancelled ones included.";
         page.durations(&self.durations, "etcd_disk_backend_snapshot_duration_seconds", help);
@@ -84,7 +74,7 @@ impl SnapshotMetrics {
         let help =
             "Time to write and flush a snapshot of the leader, without waiting for the network.";
         page.durations(&self.flushes, "etcd_snap_db_fsync_duration_seconds", help);
-        let under_way = self.under_way.load();
+        let under_way = self.under_way();
         let help = "Snapshot downloads in progress. Each keeps obsolete data files on the disk.";
         page.gauge("urd_snapshots_under_way", help, under_way.len());
         let oldest = under_way.values().min().map_or(0, |begun| begun.elapsed().as_secs());

@@ -13,9 +13,9 @@ use super::page::MetricsPage;
 const BOUNDS: [Duration; 24] = doubling(Duration::from_micros(1));
 const NAMES: [&str; 5] = ["queue", "log", "replicate", "apply", "answer"];
 
-/// A histogram of durations for each stage of a write, in the order of [`NAMES`].
-#[derive(Debug)]
-pub(super) struct StageHistograms([Histogram<24>; 5]);
+/// A histogram of durations for each stage of a write, in the order of `NAMES`.
+#[derive(Clone, Debug)]
+pub struct StageHistograms([Histogram<24>; 5]);
 
 impl Default for StageHistograms {
     fn default() -> Self {
@@ -23,52 +23,38 @@ impl Default for StageHistograms {
     }
 }
 
-/// A copy of the latency histograms of each stage of a write. Subtracting an earlier copy gives an interval's percentiles.
-#[derive(Clone, Copy, Debug)]
-pub struct StageCounts([Counts; 5]);
-
-#[derive(Clone, Copy, Debug)]
-struct Counts {
-    /// The histogram's total count of samples, including those above its last bucket.
-    all: u64,
-    buckets: [u64; 24],
-}
-
-impl StageCounts {
-    /// Median and 99th percentile in seconds of each write stage, over the samples added since `before`. `None` without any.
+impl StageHistograms {
+    /// Median and 99th percentile in seconds of each write stage, since the copy `before` was taken. `None` without samples.
     pub fn percentiles_since(&self, before: &Self) -> [Option<[f32; 2]>; 5] {
         std::array::from_fn(|stage| {
-            let quantile = |part| self.0[stage].quantile_since(&before.0[stage], part);
+            let quantile = |part| quantile_since(&self.0[stage], &before.0[stage], part);
             Some([quantile(0.5)?, quantile(0.99)?])
         })
     }
 }
 
-impl Counts {
-    /// The quantile `part` (0 to 1), in seconds, of the samples added since `before`, an earlier copy of this histogram.
-    /// Interpolates within a bucket, as Prometheus does. `None` without new samples.
-    fn quantile_since(&self, before: &Self, part: f64) -> Option<f32> {
-        let all = self.all.checked_sub(before.all).filter(|all| *all > 0)?;
-        let mut rank = all as f64 * part;
-        let mut lower = 0.0;
-        for ((now, earlier), bound) in self.buckets.iter().zip(before.buckets).zip(BOUNDS) {
-            let count = now.saturating_sub(earlier) as f64;
-            let upper = bound.as_secs_f32();
-            if count >= rank {
-                return Some(lower + (upper - lower) * (rank / count) as f32);
-            }
-            rank -= count;
-            lower = upper;
+/// The quantile `part` (0 to 1), in seconds, of the samples added since `before`, an earlier copy of `histogram`.
+/// Interpolates within a bucket, as Prometheus does. `None` without new samples.
+fn quantile_since(histogram: &Histogram<24>, before: &Histogram<24>, part: f64) -> Option<f32> {
+    let all = histogram.count().checked_sub(before.count()).filter(|all| *all > 0)?;
+    let mut rank = all as f64 * part;
+    let mut lower = 0.0;
+    for ((now, earlier), bound) in histogram.buckets().iter().zip(before.buckets()).zip(BOUNDS) {
+        let count = now.saturating_sub(earlier) as f64;
+        let upper = bound.as_secs_f32();
+        if count >= rank {
+            return Some(lower + (upper - lower) * (rank / count) as f32);
         }
-        Some(lower)
+        rank -= count;
+        lower = upper;
     }
+    Some(lower)
 }
 
 impl Metrics {
-    pub fn stage_counts(&self) -> StageCounts {
-        let counts =
-            |stage: &Histogram<24>| Counts { all: stage.count(), buckets: stage.buckets() };
-        StageCounts(self.stages.0.each_ref().map(counts))
+    /// A copy of the histograms of the stages. Two copies give the percentiles of the time between them.
+    pub fn stage_counts(&self) -> StageHistograms {
+        self.stages.clone()
     }
 
     /// Counts the `requests` of an applied entry. `took` has the times for queue, log write, replication and apply.

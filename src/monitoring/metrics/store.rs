@@ -1,8 +1,10 @@
 //! Metrics of the store: sizes, operations, watchers, leases and compactions.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use urd_api::operations::Operations;
 use urd_api::v3::watch::WatchCounts;
 use urd_base::durations::{Histogram, doubling};
@@ -28,8 +30,8 @@ pub(super) struct StoreMetrics {
     /// Duration of each background job of a compaction, multiplied by 1000 because etcd's metric is in milliseconds.
     pub(super) compaction_slices: Histogram<13>,
     pub(super) compactions: Histogram<14>,
-    /// The counters of watchers, by shard.
-    watchers: Vec<Watchers>,
+    /// The counts of watch streams, watchers and events that each shard has last reported.
+    watchers: Vec<ArcSwap<WatchCounts>>,
 }
 
 #[derive(Debug, Default)]
@@ -48,16 +50,6 @@ pub(super) struct StoreCounters {
     pub(super) last_compaction: AtomicU64,
 }
 
-/// The counts of watch streams, watchers and events that one shard has last reported.
-#[derive(Debug, Default)]
-struct Watchers {
-    streams: AtomicU64,
-    watchers: AtomicU64,
-    lagging: AtomicU64,
-    events_pending: AtomicU64,
-    events_sent: AtomicU64,
-}
-
 impl Metrics {
     /// Adds served `Range` requests to `etcd_mvcc_range_total`.
     pub fn ranges(&self, ranges: u64) {
@@ -65,13 +57,10 @@ impl Metrics {
     }
 
     /// Replaces the counters of a shard's watchers.
-    pub fn watched(&self, shard: usize, watched: &WatchCounts) {
-        let Some(watchers) = self.store.watchers.get(shard) else { return };
-        watchers.streams.store(watched.streams as u64, Relaxed);
-        watchers.watchers.store(watched.watchers as u64, Relaxed);
-        watchers.lagging.store(watched.behind as u64, Relaxed);
-        watchers.events_pending.store(watched.events_pending as u64, Relaxed);
-        watchers.events_sent.store(watched.events_sent, Relaxed);
+    pub fn watched(&self, shard: usize, watched: WatchCounts) {
+        if let Some(counts) = self.store.watchers.get(shard) {
+            counts.store(Arc::new(watched));
+        }
     }
 }
 
@@ -82,7 +71,7 @@ impl StoreMetrics {
             lease_ttls: Histogram::new(&TTL_BOUNDS),
             compaction_slices: Histogram::new(&PAUSE_BOUNDS),
             compactions: Histogram::new(&COMPACTION_BOUNDS),
-            watchers: (0..shards).map(|_| Watchers::default()).collect(),
+            watchers: (0..shards).map(|_| ArcSwap::default()).collect(),
         }
     }
 
@@ -155,19 +144,19 @@ impl StoreMetrics {
     }
 
     fn show_watchers(&self, page: &mut MetricsPage) {
-        let sum = |value: fn(&Watchers) -> &AtomicU64| {
-            self.watchers.iter().map(|shard| value(shard).load(Relaxed)).sum::<u64>()
+        let sum = |value: fn(&WatchCounts) -> u64| {
+            self.watchers.iter().map(|shard| value(&shard.load())).sum::<u64>()
         };
-        let streams = sum(|shard| &shard.streams);
+        let streams = sum(|shard| shard.streams as u64);
         page.gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", streams);
-        let watchers = sum(|shard| &shard.watchers);
+        let watchers = sum(|shard| shard.watchers as u64);
         page.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", watchers);
-        let lagging = sum(|shard| &shard.lagging);
+        let lagging = sum(|shard| shard.behind as u64);
         page.gauge("etcd_debugging_mvcc_slow_watcher_total", "Lagging watchers.", lagging);
-        let pending = sum(|shard| &shard.events_pending);
+        let pending = sum(|shard| shard.events_pending as u64);
         let help = "Events not sent to watchers yet.";
         page.gauge("etcd_debugging_mvcc_pending_events_total", help, pending);
-        let sent = sum(|shard| &shard.events_sent);
+        let sent = sum(|shard| shard.events_sent);
         page.counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", sent);
     }
 

@@ -56,7 +56,7 @@ impl ServerHost {
     /// Updates the metrics with the `Range` requests that this shard has served, and with its current watchers.
     pub fn count(&self, state: &ShardState) {
         self.shared.metrics.ranges(self.ranges.take());
-        self.shared.metrics.watched(self.id, &state.watchers.borrow().watched());
+        self.shared.metrics.watched(self.id, state.watchers.borrow().watched());
     }
 
     /// A task that measures the last stage of writes.
