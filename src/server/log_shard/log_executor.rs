@@ -41,7 +41,7 @@ use crate::listeners::peer_port;
 use crate::log_shard;
 use crate::mesh::port::{Port, post_to_all};
 use crate::mesh::uplink::Uplink;
-use crate::mesh::{LogShardEnd, Outbox, ToShard};
+use crate::mesh::{LogShardEnd, ToShard};
 use crate::repair::scrubber::Scrubber;
 use crate::shard::{MemberShared, Shard, new_shard};
 use crate::start::claim::IdentityClaim;
@@ -344,7 +344,7 @@ async fn check_data(
 fn connect_shards(own: &Rc<Frontend>, inbox: &Rc<Inbox>, ends: Vec<LogShardEnd>) -> Rc<[Port]> {
     let mut ports = vec![Port::Local(Rc::clone(own))];
     for (to_shard, mut receiver) in ends {
-        ports.push(Port::Mesh(Outbox::start(to_shard)));
+        ports.push(Port::Mesh(to_shard));
         let inbox = Rc::clone(inbox);
         runtime::spawn_local(async move {
             while let Some(message) = receiver.recv().await {

@@ -1,27 +1,18 @@
 //! The messages between shards and the log shard, and the channels that carry them.
 //!
-//! A message is posted without waiting. An [`Outbox`] hands messages to the channel in order; while the channel is full, a task
-//! does that. The number of messages is bounded by the shards: each has a bounded number of requests without a response, and the
-//! member responds to each once.
+//! A message is posted without waiting, and dropped if the other executor has ended. The channels need no bound of their own:
+//! each shard has a bounded number of requests without a response, and the member responds to each once.
 
 pub(super) mod port;
 pub(super) mod uplink;
 
-use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
-use std::rc::Rc;
 use std::sync::Arc;
 
-use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use urd_api::auth::SimpleToken;
 use urd_member::{ShardRequest, ShardResponse};
 use urd_net::{Bound, ListenerOptions};
-use urd_rpc::signal::Signal;
-use urd_runtime::{self as runtime, AcceptedTcpStream};
-
-/// Capacity of a channel between two shards, in messages.
-const CHANNEL_MESSAGES: usize = 256;
+use urd_runtime::AcceptedTcpStream;
 
 /// A request to the log shard, with the number of the shard that gets the response.
 pub struct ToLog {
@@ -55,65 +46,14 @@ pub enum ToShard {
 }
 
 /// A shard's end of its channels to and from the log shard.
-pub type ShardEnd = (Sender<ToLog>, Receiver<ToShard>);
+pub type ShardEnd = (UnboundedSender<ToLog>, UnboundedReceiver<ToShard>);
 
 /// The log shard's end of the channels with another shard.
-pub type LogShardEnd = (Sender<ToShard>, Receiver<ToLog>);
+pub type LogShardEnd = (UnboundedSender<ToShard>, UnboundedReceiver<ToLog>);
 
 /// Creates the channels between the log shard and one other shard, before their executors run.
 pub fn link() -> (LogShardEnd, ShardEnd) {
-    let (to_shard, at_shard) = channel(CHANNEL_MESSAGES);
-    let (to_log, at_log) = channel(CHANNEL_MESSAGES);
+    let (to_shard, at_shard) = unbounded_channel();
+    let (to_log, at_log) = unbounded_channel();
     ((to_shard, at_log), (to_log, at_shard))
-}
-
-/// Posts messages to another executor, in order.
-pub struct Outbox<T: Send + 'static> {
-    sender: Sender<T>,
-    /// Messages that wait to be sent, because the channel to the other executor was full.
-    queue: RefCell<VecDeque<T>>,
-    queued: Signal,
-    /// Whether a task is sending the messages that found the channel full. Meanwhile new ones are queued, to keep the order.
-    draining: Cell<bool>,
-}
-
-impl<T: Send + 'static> Outbox<T> {
-    /// Starts the task that sends queued messages. Call it on the executor that will post.
-    pub fn start(sender: Sender<T>) -> Rc<Self> {
-        let (queue, queued, draining) = Default::default();
-        let outbox = Rc::new(Self { sender, queue, queued, draining });
-        let sending = Rc::clone(&outbox);
-        runtime::spawn_local(async move {
-            let Self { sender, queue, queued, draining } = &*sending;
-            loop {
-                queued.wait().await;
-                loop {
-                    let Some(message) = queue.borrow_mut().pop_front() else { break };
-                    if sender.send(message).await.is_err() {
-                        return;
-                    }
-                }
-                draining.set(false);
-            }
-        })
-        .detach();
-        outbox
-    }
-
-    /// Sends `message`, now or as soon as there is capacity. It is dropped if the other executor has ended.
-    pub fn post(&self, message: T) {
-        if self.draining.get() {
-            self.queue.borrow_mut().push_back(message);
-            return;
-        }
-        debug_assert!(
-            self.queue.borrow().is_empty(),
-            "invariant: no message overtakes a queued one"
-        );
-        if let Err(TrySendError::Full(message)) = self.sender.try_send(message) {
-            self.queue.borrow_mut().push_back(message);
-            self.draining.set(true);
-            self.queued.set();
-        }
-    }
 }

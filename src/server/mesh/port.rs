@@ -2,21 +2,23 @@
 
 use std::rc::Rc;
 
-use super::{Outbox, ToShard};
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::ToShard;
 use crate::listeners::frontend::Frontend;
 
 /// Carries messages from the log shard's executor to one shard.
 pub enum Port {
     /// The shard that runs on the log shard's executor, and is called directly.
     Local(Rc<Frontend>),
-    Mesh(Rc<Outbox<ToShard>>),
+    Mesh(UnboundedSender<ToShard>),
 }
 
 impl Port {
     pub fn post(&self, message: ToShard) {
         match self {
             Self::Local(frontend) => frontend.receive(message),
-            Self::Mesh(outbox) => outbox.post(message),
+            Self::Mesh(channel) => drop(channel.send(message)),
         }
     }
 }

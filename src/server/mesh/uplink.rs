@@ -2,7 +2,9 @@
 
 use std::rc::Rc;
 
-use super::{Outbox, ToLog};
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::ToLog;
 use crate::log_shard::inbox::Inbox;
 
 /// Carries messages from one shard to the log shard.
@@ -10,14 +12,14 @@ pub enum Uplink {
     /// This shard is on the log shard's executor.
     Local(Rc<Inbox>),
     /// The sending shard is not on the log shard's executor, so it uses a channel.
-    Mesh(Rc<Outbox<ToLog>>),
+    Mesh(UnboundedSender<ToLog>),
 }
 
 impl Uplink {
     pub fn post(&self, message: ToLog) {
         match self {
             Self::Local(inbox) => inbox.push_request(message),
-            Self::Mesh(outbox) => outbox.post(message),
+            Self::Mesh(channel) => drop(channel.send(message)),
         }
     }
 }

@@ -46,7 +46,7 @@ use super::listeners::frontend::Frontend;
 use super::listeners::listen::{self, Listeners, Listening};
 use super::log_shard::log_executor::LogExecutor;
 use super::mesh::uplink::Uplink;
-use super::mesh::{self, Outbox, ShardEnd, ToShard};
+use super::mesh::{self, ShardEnd, ToShard};
 use super::repair::restart::Restarter;
 use super::repair::session;
 use super::shard::{MemberShared, new_shard};
@@ -375,8 +375,8 @@ fn spawn_shard<T: Future<Output = ()> + 'static>(
 /// Runs a shard that serves connections and nothing else.
 async fn run_shard(id: usize, shared: Arc<MemberShared>, options: net::Options, ends: ShardEnd) {
     let (to_log, mut receiver) = ends;
-    let outbox = Outbox::start(to_log);
-    let frontend = Frontend::start(new_shard(id, shared, Uplink::Mesh(outbox)), options);
+
+    let frontend = Frontend::start(new_shard(id, shared, Uplink::Mesh(to_log)), options);
     while let Some(message) = receiver.recv().await {
         if matches!(message, ToShard::End) {
             break;
