@@ -40,8 +40,8 @@ impl ServiceManager {
             }
         });
         let number = |name: &str| variable(name)?.to_str()?.parse::<u64>().ok();
-        let is_meant =
-            number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
+        let is_meant = socket.is_some()
+            && number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
         let watchdog = number("WATCHDOG_USEC").filter(|time| *time > 0 && is_meant);
         Self {
             socket,
@@ -55,7 +55,7 @@ impl ServiceManager {
 
     /// How long the member may go without [`Self::ping_watchdog`], if there is a watchdog.
     pub fn watchdog(&self) -> Option<Duration> {
-        if self.socket.is_some() { self.watchdog } else { None }
+        self.watchdog
     }
 
     /// Sends `STATUS=` with what the starting member waits for, once the start has taken `SILENCE_MAX`.

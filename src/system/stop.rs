@@ -83,26 +83,35 @@ impl Stop {
         if self.is_set() { Err(SystemError::Stopped) } else { Ok(()) }
     }
 
-    /// Calls `attempt` until it returns a value. `None` if it does not within `patience`.
+    /// Repeats `attempt` while it fails with an error that `is_temporary`, for `patience` at most. Returns its last result.
     ///
     /// # Errors
     /// [`SystemError::Stopped`] after a signal or a requested stop.
-    pub fn retry<T>(
+    pub fn retry<T, E>(
         &self,
         patience: Duration,
-        mut attempt: impl FnMut() -> Option<T>,
-    ) -> Result<Option<T>, SystemError> {
+        mut attempt: impl FnMut() -> Result<T, E>,
+        is_temporary: impl Fn(&E) -> bool,
+    ) -> Result<Result<T, E>, SystemError> {
         let give_up = Instant::now() + patience;
         loop {
             self.check()?;
-            if let Some(done) = attempt() {
-                return Ok(Some(done));
+            match attempt() {
+                Err(error) if is_temporary(&error) && Instant::now() < give_up => {
+                    std::thread::sleep(POLL_INTERVAL)
+                }
+                last => return Ok(last),
             }
-            if Instant::now() >= give_up {
-                return Ok(None);
-            }
-            std::thread::sleep(POLL_INTERVAL);
         }
+    }
+
+    /// Sleeps for `time`, rounded up to [`POLL_INTERVAL`].
+    ///
+    /// # Errors
+    /// [`SystemError::Stopped`] after a signal or a requested stop.
+    pub fn sleep(&self, time: Duration) -> Result<(), SystemError> {
+        let never_succeeds = || Err::<(), ()>(());
+        self.retry(time, never_succeeds, |()| true).map(drop)
     }
 
     /// Runs `work` on a separate thread and waits for its result. `None` if that takes longer than `patience`.
@@ -151,11 +160,13 @@ mod tests {
         let long = Duration::from_secs(60);
         let short = Duration::from_millis(1);
         let stop = Stop::default();
-        let mut attempts = [None, None, Some("third")].into_iter();
-        let third = stop.retry(long, || attempts.next().unwrap());
-        assert_eq!(third.unwrap(), Some("third"));
-        assert_eq!(stop.retry(short, || None::<()>).unwrap(), None);
-        assert!(matches!(stopped().retry(long, || None::<()>), Err(SystemError::Stopped)));
+        let is_busy = |error: &&str| *error == "busy";
+        let mut attempts = [Err("busy"), Err("busy"), Ok("third")].into_iter();
+        let third = stop.retry(long, || attempts.next().unwrap(), is_busy);
+        assert_eq!(third.unwrap(), Ok("third"));
+        assert_eq!(stop.retry(short, || Err::<(), _>("busy"), is_busy).unwrap(), Err("busy"));
+        assert_eq!(stop.retry(long, || Err::<(), _>("broken"), is_busy).unwrap(), Err("broken"));
+        assert!(matches!(stopped().sleep(long), Err(SystemError::Stopped)));
 
         assert_eq!(stop.unless_set(long, || 7).unwrap(), Some(7));
         let sleeps = || std::thread::sleep(Duration::from_secs(5));

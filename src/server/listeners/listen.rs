@@ -60,7 +60,10 @@ pub fn open(
     };
     let has_twin = |url: &ListenUrl| urls.iter().any(|other| url.is_twin(other));
     let open = |url: &ListenUrl| {
-        let bound = bind(url.address(), config, stop)?
+        // Retry an address that is in use: the kernel closes a killed process's listener only after it has removed that
+        // process's io_uring.
+        let bound = stop
+            .retry(BIND_TIMEOUT, || bind(url.address(), config), BindError::is_in_use)?
             .map_err(|source| RunError::Listen { purpose: scope.flag(), source })?;
         let identity = match scope {
             _ if !url.is_encrypted() => None,
@@ -73,22 +76,11 @@ pub fn open(
     urls.iter().filter(|url| url.is_encrypted() || !has_twin(url)).map(open).collect()
 }
 
-/// Binds an address, and retries for a while if it is in use: the kernel closes a killed process's listener only after it has
-/// removed that process's io_uring. The outer error means that a signal has stopped the start.
-fn bind(
-    address: &ListenAddress,
-    config: &Config,
-    stop: &Stop,
-) -> Result<Result<Bound, BindError>, RunError> {
-    let bind = || match address {
+fn bind(address: &ListenAddress, config: &Config) -> Result<Bound, BindError> {
+    match address {
         ListenAddress::Tcp(tcp) => Bound::bind_shared(*tcp, sharing(*tcp, config)),
         ListenAddress::Unix(path) => Bound::bind_unix(path),
-    };
-    let bound = stop.retry(BIND_TIMEOUT, || match bind() {
-        Err(error) if error.is_in_use() => None,
-        bound => Some(bound),
-    })?;
-    Ok(bound.unwrap_or_else(bind))
+    }
 }
 
 /// How the socket of `address` shares its port. `0.0.0.0` includes IPv6, unless an IPv6 URL has the same port.

@@ -87,7 +87,7 @@ pub fn await_members(
             tracing::warn!("this member has no data yet, and waits for another one: {reason}");
             warn_at = Instant::now() + WARNING_INTERVAL;
         }
-        stop.retry(RETRY_INTERVAL, || None::<()>)?;
+        stop.sleep(RETRY_INTERVAL)?;
         found = ask(config, identity, stop);
     }
     found

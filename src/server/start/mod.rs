@@ -17,7 +17,7 @@ pub(super) mod supervisor;
 mod survivor;
 
 use std::cell::OnceCell;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Once, mpsc};
 use std::thread::JoinHandle;
 
 use urd_api::http::health::STARTING;
@@ -283,7 +283,6 @@ pub(super) fn prepare_system(config: &Config) -> Result<Vec<usize>, SystemError>
 
 /// Opens and locks the data directory. Waits up to `LOCK_TIMEOUT` for the lock, since a killed process takes some time to end.
 pub(super) fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
-    let mut locked = None;
     let open = || {
         let mut data_dir = DataDir::open(&config.data_dir)?;
         if let Some(log) = &config.wal_dir {
@@ -291,23 +290,20 @@ pub(super) fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
         }
         Ok(data_dir)
     };
-    let opened = stop.retry(limits::LOCK_TIMEOUT, || match open() {
-        Err(DataDirError::InUse(path)) => {
-            if locked.replace(path.clone()).is_none() {
-                tracing::info!(
-                    ?path,
-                    "another process has the data directory: waiting for its end"
-                );
-            }
-            None
-        }
-        opened => Some(opened),
-    })?;
-    let in_use = || match locked {
-        Some(path) if path != config.data_dir => DataDirError::LogInUse(path),
-        _ => DataDirError::InUse(config.data_dir.clone()),
+    let waiting = Once::new();
+    let waits_for = |error: &DataDirError| {
+        let DataDirError::InUse(path) = error else { return false };
+        waiting.call_once(|| {
+            tracing::info!(?path, "another process has the data directory: waiting for its end")
+        });
+        true
     };
-    Ok(opened.ok_or_else(in_use)??)
+    match stop.retry(limits::LOCK_TIMEOUT, open, waits_for)? {
+        Err(DataDirError::InUse(path)) if path != config.data_dir => {
+            Err(DataDirError::LogInUse(path).into())
+        }
+        opened => Ok(opened?),
+    }
 }
 
 /// Flushes the audit log and the tracer when it is dropped.

@@ -116,8 +116,8 @@ impl Resolver {
             return Err(reason.to_owned());
         }
         tracing::warn!(reason, "a peer URL does not resolve yet, trying again");
-        // Sleep. Ignore the error of a shutdown signal: the next DNS lookup sees the signal too, and fails.
-        self.stop.retry(RETRY.min(left), || None::<()>).ok();
+        // Ignore the error of a shutdown signal: the next DNS lookup sees the signal too, and fails.
+        self.stop.sleep(RETRY.min(left)).ok();
         Ok(())
     }
 

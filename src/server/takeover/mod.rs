@@ -130,17 +130,16 @@ impl<'a> TakeOver<'a> {
             log_owner::check_free(log, &config.data_dir)?;
         }
         let waiting = Once::new();
-        let opened = stop.retry(limits::LOCK_TIMEOUT, || match Database::open_lazily(&path) {
-            Err(etcd::Error::InUse) => {
-                waiting.call_once(|| tracing::info!(?path, "waiting for etcd to stop"));
-                None
-            }
-            opened => Some(opened),
-        })?;
-        let opened = opened.ok_or_else(|| Error::EtcdRuns(config.data_dir.clone()))?;
-        let database =
-            opened.map_err(|source| Error::from(import::Error::database(&path, source)))?;
-        Ok(Self { config, files, database })
+        let waits_for = |error: &etcd::Error| {
+            let etcd::Error::InUse = error else { return false };
+            waiting.call_once(|| tracing::info!(?path, "waiting for etcd to stop"));
+            true
+        };
+        match stop.retry(limits::LOCK_TIMEOUT, || Database::open_lazily(&path), waits_for)? {
+            Ok(database) => Ok(Self { config, files, database }),
+            Err(etcd::Error::InUse) => Err(Error::EtcdRuns(config.data_dir.clone()).into()),
+            Err(source) => Err(Error::from(import::Error::database(&path, source)).into()),
+        }
     }
 
     /// Converts etcd's data to Urd's files, and moves etcd's files aside. An error before the moves changes nothing.

@@ -81,11 +81,8 @@ fn open(
     stop: &Stop,
 ) -> Result<Result<ArchiveDirectory, OpenArchiveError>, RunError> {
     // Retry while the directory is locked: a killed process takes a while to end.
-    let opened = stop.retry(LOCK_TIMEOUT, || match ArchiveDirectory::open(directory, owner) {
-        Err(OpenArchiveError::InUse(_)) => None,
-        opened => Some(opened),
-    })?;
-    match opened.unwrap_or_else(|| Err(OpenArchiveError::InUse(directory.to_owned()))) {
+    let is_locked = |error: &OpenArchiveError| matches!(error, OpenArchiveError::InUse(_));
+    match stop.retry(LOCK_TIMEOUT, || ArchiveDirectory::open(directory, owner), is_locked)? {
         Err(error @ (OpenArchiveError::InUse(_) | OpenArchiveError::OtherOwner { .. })) => {
             Err(error.into())
         }
