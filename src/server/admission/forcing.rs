@@ -8,10 +8,10 @@ use urd_config::Config;
 use urd_member::admission::{AdmissionRequest, AdmissionResponse, RunningMember};
 use urd_runtime as runtime;
 
-use super::session::StartContext;
 use super::wire;
 use crate::error::RunError;
 use crate::repair::known::KnownMembers;
+use crate::start::context::StartContext;
 
 /// The other members are usually gone. A start does not wait longer for them.
 const PATIENCE: Duration = Duration::from_secs(5);

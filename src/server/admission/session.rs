@@ -2,17 +2,16 @@
 //!
 //! No shard exists yet, so the record is written with blocking calls. That also keeps a response from overtaking the write.
 
-use std::cell::{OnceCell, RefCell};
-use std::io;
+use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::Message;
+use urd_base::identity::MemberIdentity;
 use urd_base::ids::MemberId;
 use urd_base::random;
 use urd_client::tls::TlsIdentity;
@@ -25,17 +24,15 @@ use urd_member::admission::{
 use urd_member::peer_request::PeerRequestKind;
 use urd_peer::{Anonymous, Handler, PeerRefusal, ResponseFuture, SnapshotReader, Transport};
 use urd_runtime as runtime;
-use urd_system::service_manager::ServiceManager;
-use urd_system::stop::{POLL_INTERVAL, Stop};
-use urd_system::{SystemError, executor};
+use urd_system::SystemError;
+use urd_system::stop::Stop;
 
 use super::{disk_file, wire};
 use crate::data_dir::DataDirError;
 use crate::error::RunError;
-use crate::listeners::certificates::Certificates;
-use crate::listeners::listen::{Listeners, Listening};
+use crate::listeners::listen::{self, Listeners, Listening};
 use crate::listeners::peer_port;
-use crate::repair::restart::Restarter;
+use crate::start::context::StartContext;
 use crate::start::member_list::MemberList;
 use crate::start::resolver::Resolver;
 use crate::start::{bootstrap, discovery, options};
@@ -48,18 +45,6 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 const WARNING_DELAY: Duration = Duration::from_secs(1);
 /// A warning is repeated after this time, and a different one follows after a sixth of it.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
-
-/// The parts of a start that a session needs.
-#[derive(Clone, Copy)]
-pub struct StartContext<'a> {
-    pub certificates: &'a Certificates,
-    /// The ports for clients and peers, which the first session opens. As in etcd, clients' connections wait there.
-    pub listeners: &'a OnceCell<Listeners>,
-    pub cpus: &'a [usize],
-    pub stop: &'a Stop,
-    pub manager: &'a ServiceManager,
-    pub restarter: &'a Restarter,
-}
 
 /// How a session has ended.
 pub enum Decision {
@@ -100,7 +85,7 @@ pub fn run(
     record: DiskRecord,
     start: StartContext<'_>,
 ) -> Result<Decision, RunError> {
-    let StartContext { certificates, cpus, stop, manager, .. } = start;
+    let StartContext { certificates, stop, manager, .. } = start;
     let is_alone = plan.founders.len() == 1;
     let is_asked = plan.role != NewcomerRole::Joiner;
     let random = random::unpredictable().map_err(RunError::Random)?;
@@ -115,17 +100,11 @@ pub fn run(
     }
     let listeners = if is_asked { peer_ports(config, start)? } else { Vec::new() };
     tracing::info!("asking the other members for the members of the cluster");
-    let (sender, ended) = mpsc::channel();
-    let body = move || async move { drop(sender.send(session.run(newcomer, listeners).await)) };
-    let thread = executor::spawn("urd-admission", cpus[0], body)?;
-    loop {
-        match ended.recv_timeout(POLL_INTERVAL) {
-            Ok(ended) => return executor::join(thread).map_err(RunError::from).and(ended),
-            Err(RecvTimeoutError::Disconnected) => return Err(RunError::Stopped),
-            Err(RecvTimeoutError::Timeout) => stop.check()?,
-        }
-        manager.starting(STATUS);
-    }
+    start.run_on_executor(
+        "urd-admission",
+        move || session.run(newcomer, listeners),
+        || manager.starting(STATUS),
+    )
 }
 
 /// Opens all ports, so that a member which cannot serve takes no part. Returns second descriptors of those for peers.
@@ -137,8 +116,7 @@ fn peer_ports(config: &Config, start: StartContext<'_>) -> Result<Vec<Listening>
             start.listeners.get_or_init(|| opened)
         }
     };
-    let copy = |(bound, options): &Listening| Ok((bound.try_clone()?, options.clone()));
-    let copies: io::Result<_> = listeners.peers.iter().map(copy).collect();
+    let copies = listen::duplicate(&listeners.peers);
     Ok(copies
         .map_err(|error| SystemError::Executor { what: format!("serve the peers: {error}") })?)
 }
@@ -171,12 +149,13 @@ impl Session {
         newcomer: Newcomer,
         listeners: Vec<Listening>,
     ) -> Result<Decision, RunError> {
-        let cluster = newcomer.cluster().unwrap_or_default();
+        let identity =
+            MemberIdentity { cluster: newcomer.cluster().unwrap_or_default(), member: MemberId(0) };
         let service = Rc::new(Service {
             newcomer: RefCell::new(newcomer),
             state_dir: self.config.state_dir(),
         });
-        let options = options::peer(&self.config, cluster, MemberId(0), 0, &self.certificate);
+        let options = options::peer(&self.config, identity, 0, &self.certificate);
         let transport = Transport::start(options, Rc::clone(&service) as _, Rc::new(Anonymous));
         let accepting = peer_port::accept_all(listeners, &transport, None);
         let decided = self.decide(&service).await;

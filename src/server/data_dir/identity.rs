@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use urd_base::identity::InitialMember;
+use urd_base::identity::{InitialMember, MemberIdentity};
+use urd_base::ids::{ClusterId, MemberId};
 
 use super::error::{DataDirError, io_error};
 
@@ -38,6 +39,11 @@ struct Alone {
 impl StoredIdentity {
     pub fn new(cluster_id: u64, member_id: u64, initial_members: Vec<InitialMember>) -> Self {
         Self { format: FORMAT, cluster_id, member_id, initial_members }
+    }
+
+    /// The ids of the cluster and of this member.
+    pub fn ids(&self) -> MemberIdentity {
+        MemberIdentity { cluster: ClusterId(self.cluster_id), member: MemberId(self.member_id) }
     }
 
     /// Whether this identity equals `complete`, apart from the format number, and the name and URLs that old files do not store.

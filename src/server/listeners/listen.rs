@@ -1,5 +1,6 @@
 //! Opens the ports and unix sockets that the flags name.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,6 +75,11 @@ pub fn open(
     };
     // If an address is listed both with and without TLS, open it once: one socket serves both.
     urls.iter().filter(|url| url.is_encrypted() || !has_twin(url)).map(open).collect()
+}
+
+/// Second descriptors of `listeners`, for an executor that serves them for a while.
+pub fn duplicate(listeners: &[Listening]) -> io::Result<Vec<Listening>> {
+    listeners.iter().map(|(bound, options)| Ok((bound.try_clone()?, options.clone()))).collect()
 }
 
 fn bind(address: &ListenAddress, config: &Config) -> Result<Bound, BindError> {

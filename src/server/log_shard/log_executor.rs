@@ -242,10 +242,13 @@ impl LogExecutor {
         frontend: &Rc<Frontend>,
         driver: &MemberDriver,
     ) -> (Rc<Transport>, Vec<Task<()>>) {
-        let cluster = self.shared.identity.cluster;
         let own = self.shared.identity.member;
-        let options =
-            options::peer(&self.config, cluster, own, self.raft.start_id, &self.peer_identity);
+        let options = options::peer(
+            &self.config,
+            self.shared.identity,
+            self.raft.start_id,
+            &self.peer_identity,
+        );
         let rejoins = Rc::clone(&service.rejoins);
         let roster = Rc::clone(&service.roster);
         let transport = Transport::start(options, Rc::new(service), roster);

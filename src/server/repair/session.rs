@@ -5,12 +5,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
-use urd_base::ids::{ClusterId, Index, MemberId};
+use urd_base::ids::{Index, MemberId};
 use urd_base::limits;
 use urd_config::Config;
 use urd_formats::archive;
@@ -26,18 +25,17 @@ use urd_peer::{
 use urd_proto::etcdserverpb::Member;
 use urd_rpc::Scope;
 use urd_runtime as runtime;
-use urd_system::executor;
 use urd_system::stop::POLL_INTERVAL;
 
 use super::known::KnownMembers;
 use crate::admission::disk_file;
 use crate::admission::roster::Roster;
-use crate::admission::session::StartContext;
 use crate::data_dir::{self, IDENTITY, StoredIdentity, io_error, log_end};
 use crate::error::RunError;
 use crate::listeners::listen::{self, Listening};
 use crate::listeners::peer_port;
 use crate::start::bootstrap::record;
+use crate::start::context::StartContext;
 use crate::start::member_list::{self, MemberList};
 use crate::start::{discovery, options};
 
@@ -99,10 +97,8 @@ pub fn run(
     if config.force_new_cluster {
         members.clear();
     }
-    let cluster = ClusterId(identity.cluster_id);
-    let own = MemberId(identity.member_id);
     let seed = urd_base::random::unpredictable().map_err(RunError::Random)?;
-    let options = options::peer(config, cluster, own, seed, &certificates.peer);
+    let options = options::peer(config, identity.ids(), seed, &certificates.peer);
     let session = Session {
         config: config.clone(),
         options: peer::TransportOptions { is_absent: true, ..options },
@@ -111,20 +107,11 @@ pub fn run(
         members,
     };
     let listeners = listen::open(Scope::Peers, config, certificates, stop)?;
-    let (sender, ended) = mpsc::channel();
-    let body = move || async move { drop(sender.send(session.run(listeners).await)) };
-    let thread = executor::spawn("urd-repair", cpus[0], body)?;
-    loop {
-        match ended.recv_timeout(POLL_INTERVAL) {
-            Ok(ended) => return executor::join(thread).map_err(RunError::from).and(ended),
-            Err(RecvTimeoutError::Disconnected) => {
-                return Ok(executor::join(thread).map(|()| None)?);
-            }
-            Err(RecvTimeoutError::Timeout) => stop.check()?,
-        }
+    let report = || {
         manager.starting(STATUS);
         manager.ping_watchdog();
-    }
+    };
+    start.run_on_executor("urd-repair", move || session.run(listeners), report)
 }
 
 /// If this member's data differ from the majority's, hard-links or copies its files to a directory that `urdutl` reads.

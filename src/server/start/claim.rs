@@ -5,18 +5,18 @@
 //! is in use, the next start is a first one again.
 
 use urd_base::identity::MemberIdentity;
-use urd_base::ids::{ClusterId, MemberId};
 use urd_base::url;
 use urd_config::{ClusterState, Config, Discovery};
 use urd_member::admission::{Admitted, DiskRecord, NewcomerPlan, NewcomerRole};
 use urd_rpc::Scope;
 
 use super::bootstrap;
+use super::context::StartContext;
 use super::discovery;
 use super::first_flags::FirstFlags;
 use super::member_list::MemberList;
 use super::resolver::Resolver;
-use crate::admission::session::{self, Decision, StartContext};
+use crate::admission::session::{self, Decision};
 use crate::admission::{disk_file, forcing};
 use crate::data_dir::{CHECKPOINT_FILE, DataDir, StoredIdentity};
 use crate::error::RunError;
@@ -76,9 +76,8 @@ impl IdentityClaim {
         identity.complete(&config.name, &url::texts(&config.initial_advertise_peer_urls));
         if let Some(restored) = record.take_if(|it| it.seed.is_some() && !config.force_new_cluster)
         {
-            let cluster = ClusterId(identity.cluster_id);
             let plan = NewcomerPlan {
-                identity: MemberIdentity { cluster, member: MemberId(identity.member_id) },
+                identity: identity.ids(),
                 founders: identity.initial_members.clone(),
                 ..session::plan(config, NewcomerRole::Founder)
             };
@@ -112,8 +111,7 @@ impl IdentityClaim {
             drop(listen::open(Scope::Peers, config, start.certificates, start.stop)?);
         }
         let resolver = Resolver::new(start.stop);
-        let found = discovery::complete(config, &resolver, start.stop)?;
-        let config = found.as_ref().unwrap_or(config);
+        let config = &discovery::complete(config, &resolver, start.stop)?;
         let checked = config.validate_first_start(|urls, others| resolver.are_same(urls, others));
         start.stop.check()?;
         checked?;
@@ -159,15 +157,15 @@ fn admit(
 }
 
 fn await_members(config: &Config, start: StartContext<'_>) -> Result<MemberList, RunError> {
-    let found = match config.discovery {
+    let config = match config.discovery {
         Some(Discovery::Dns(_)) => {
             discovery::complete(config, &Resolver::new(start.stop), start.stop)?
         }
         // Without DNS discovery, a joining member finds its peers by `--initial-cluster`: `--discovery-token` works only for a
         // new cluster.
-        _ => None,
+        _ => config.clone(),
     };
-    discovery::await_members(found.as_ref().unwrap_or(config), &start.certificates.peer, start.stop)
+    discovery::await_members(&config, &start.certificates.peer, start.stop)
 }
 
 fn of_new_cluster(config: &Config) -> StoredIdentity {

@@ -26,27 +26,23 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// A copy of `config` whose initial cluster is found by DNS or at a discovery cluster. `None` if no discovery is configured.
+/// A copy of `config` whose initial cluster is found by DNS or at a discovery cluster. An exact copy without discovery.
 ///
 /// # Errors
 /// The members cannot be found, or a signal ended the start.
-pub fn complete(
-    config: &Config,
-    resolver: &Resolver,
-    stop: &Stop,
-) -> Result<Option<Config>, RunError> {
-    let Some(discovery) = &config.discovery else { return Ok(None) };
-    let config = config.clone();
-    Ok(Some(match discovery {
-        Discovery::Dns(domain) => {
-            Config { initial_cluster: dns::members(&config, domain, resolver, stop)?, ..config }
-        }
-        Discovery::Registry(registry) => Config {
-            initial_cluster: token::members(&config, registry, stop)?,
+pub fn complete(config: &Config, resolver: &Resolver, stop: &Stop) -> Result<Config, RunError> {
+    match &config.discovery {
+        None => Ok(config.clone()),
+        Some(Discovery::Dns(domain)) => Ok(Config {
+            initial_cluster: dns::members(config, domain, resolver, stop)?,
+            ..config.clone()
+        }),
+        Some(Discovery::Registry(registry)) => Ok(Config {
+            initial_cluster: token::members(config, registry, stop)?,
             initial_cluster_token: registry.token.clone(),
-            ..config
-        },
-    }))
+            ..config.clone()
+        }),
+    }
 }
 
 /// Requests the list of members from the other members in `--initial-cluster`, until one responds.

@@ -16,7 +16,7 @@ use urd_runtime::sleep;
 use urd_system::executor::spawn;
 use urd_system::stop::POLL_INTERVAL;
 
-use crate::listeners::listen::Listening;
+use crate::listeners::listen::{self, Listening};
 
 /// Time after which a member that is still starting begins to answer health probes: half of Kubernetes' default probe timeout.
 const DELAY: Duration = Duration::from_millis(500);
@@ -31,15 +31,14 @@ pub struct EarlyProbes(Option<(Sender<()>, JoinHandle<()>)>);
 impl EarlyProbes {
     /// Starts the thread that answers probes. `None` without listeners, or if creating a descriptor or the thread fails.
     pub fn start(listeners: &[Listening], reason: &'static str, cpus: &[usize]) -> Option<Self> {
-        // Answer health probes on the member's last CPU, since the log shard is busy on the first one.
         if listeners.is_empty() {
             return None;
         }
+        // Answer health probes on the member's last CPU, since the log shard is busy on the first one.
+
         let cpu = *cpus.last()?;
         let start = || -> io::Result<Self> {
-            let listeners =
-                listeners.iter().map(|(bound, options)| Ok((bound.try_clone()?, options.clone())));
-            let listeners = listeners.collect::<io::Result<Vec<_>>>()?;
+            let listeners = listen::duplicate(listeners)?;
             let (end, ended) = mpsc::channel();
             let thread = urd_base::thread::spawn("urd-probes", move || {
                 if ended.recv_timeout(DELAY) != Err(RecvTimeoutError::Timeout) {

@@ -3,6 +3,7 @@
 pub mod bootstrap;
 pub(super) mod claim;
 pub(super) mod contents;
+pub(super) mod context;
 pub(super) mod discovery;
 pub(super) mod early_probes;
 pub(super) mod first_flags;
@@ -35,10 +36,10 @@ use urd_system::stop::Stop;
 use urd_system::{SystemError, cpus, memory_limit, resources};
 
 use self::claim::IdentityClaim;
+use self::context::StartContext;
 use self::early_probes::EarlyProbes;
 use self::supervisor::LogShardReport;
 use super::admission::disk_file;
-use super::admission::session::StartContext;
 use super::data_dir::{self, DataDir, DataDirError};
 use super::error::RunError;
 use super::listeners::certificates::Certificates;
@@ -175,7 +176,7 @@ fn start(
     let listeners = open_listeners(config, opened.into_inner(), metrics, &certificates, stop)?;
     create_member(config, &mut data_dir, &claim)?;
 
-    let shared = Arc::new(options::shared(config, &claim.identity, &cpus, etcd, restarter)?);
+    let shared = Arc::new(options::shared(config, claim.identity.ids(), &cpus, etcd, restarter)?);
     on_start(shared.identity, &shared.publication);
     let log = LogExecutor {
         config: config.clone(),

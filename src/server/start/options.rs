@@ -6,7 +6,7 @@ use std::time::Duration;
 use urd_api::limits::{Roles, ServiceLimits};
 use urd_api::migrate::Migration;
 use urd_base::identity::MemberIdentity;
-use urd_base::ids::{ClusterId, MemberId};
+use urd_base::ids::MemberId;
 use urd_base::{limits, random};
 use urd_client::{Client, tls};
 use urd_config::Config;
@@ -18,7 +18,6 @@ use urd_peer as peer;
 use urd_rpc::fair::MemoryBudget;
 
 use super::startup::Startup;
-use crate::data_dir::StoredIdentity;
 use crate::error::RunError;
 use crate::hashes::compaction_hashes::CompactionHashes;
 use crate::repair::restart::Restarter;
@@ -31,13 +30,11 @@ use crate::tasks::observers::CallMonitors;
 /// Builds the state that all shards of the member share.
 pub fn shared(
     config: &Config,
-    own: &StoredIdentity,
+    identity: MemberIdentity,
     cpus: &[usize],
     etcd: Option<Client>,
     restarter: &Arc<Restarter>,
 ) -> Result<MemberShared, RunError> {
-    let identity =
-        MemberIdentity { cluster: ClusterId(own.cluster_id), member: MemberId(own.member_id) };
     let has_probe_shard = !config.listen_metrics_urls.is_empty();
     let shards = ShardTable::new(cpus, has_probe_shard);
     let metrics = Arc::new(Metrics::new(shards.count(), config.features()));
@@ -106,12 +103,16 @@ pub fn raft(config: &Config, member: MemberId) -> Result<raft::DriverOptions, Ru
 
 pub fn peer(
     config: &Config,
-    cluster: ClusterId,
-    member: MemberId,
+    identity: MemberIdentity,
     seed: u64,
     certificate: &Arc<tls::TlsIdentity>,
 ) -> peer::TransportOptions {
-    let usual = peer::TransportOptions::new(cluster, member, seed, config.election_timeout);
+    let usual = peer::TransportOptions::new(
+        identity.cluster,
+        identity.member,
+        seed,
+        config.election_timeout,
+    );
     let PeerTimeouts { read, write } = config.network.peers;
     // Peer read and write timeouts must span at least two ping intervals, since an idle connection carries only pings.
     let bounded = |timeout: Duration| timeout.max(2 * usual.ping_interval);

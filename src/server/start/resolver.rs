@@ -70,9 +70,10 @@ impl Resolver {
         Ok(addresses.iter().any(|address| others.contains(address)))
     }
 
+    /// The IP addresses of the URL's host. A failed lookup is retried until the resolver gives up.
     fn addresses(&self, url: &Url) -> Result<Vec<IpAddr>, String> {
         loop {
-            match self.attempted(url) {
+            match self.addresses_now(url) {
                 Ok(addresses) => return Ok(addresses),
                 Err(reason) => self.pause(&reason)?,
             }
@@ -80,7 +81,7 @@ impl Resolver {
     }
 
     /// The IP addresses of the URL's host. A failed lookup is not retried.
-    fn attempted(&self, url: &Url) -> Result<Vec<IpAddr>, String> {
+    fn addresses_now(&self, url: &Url) -> Result<Vec<IpAddr>, String> {
         let (_, host, _) = url.normalized();
         if let Ok(address) = host.parse() {
             return Ok(vec![address]);
@@ -88,12 +89,13 @@ impl Resolver {
         if let Some(known) = self.known.borrow().get(&host) {
             return Ok(known.clone());
         }
-        let addresses = self.attempt(&host)?;
+        let addresses = self.look_up(&host)?;
         self.known.borrow_mut().insert(host, addresses.clone());
         Ok(addresses)
     }
 
-    fn attempt(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+    /// Asks the system's resolver once for the addresses of `host`.
+    fn look_up(&self, host: &str) -> Result<Vec<IpAddr>, String> {
         let left = self.give_up.saturating_duration_since(Instant::now());
         let name = host.to_owned();
         let found = self.stop.unless_set(left, move || {
@@ -138,7 +140,7 @@ impl Resolver {
             for url in urls {
                 let port = scheme_and_port(url);
                 for other in others.iter().filter(|other| scheme_and_port(other) == port) {
-                    match (self.attempted(url), self.attempted(other)) {
+                    match (self.addresses_now(url), self.addresses_now(other)) {
                         (Ok(one), Ok(other)) if one.iter().any(|it| other.contains(it)) => {
                             found.push(url.clone());
                             break;

@@ -16,9 +16,10 @@ use urd_store::Store;
 use urd_wal::disk::plain::PlainDisk;
 
 use super::bootstrap;
+use super::context::StartContext;
 use super::new_member::{self, NewMember, NewMemberTarget};
 use super::resolver::Resolver;
-use crate::admission::session::{self, StartContext};
+use crate::admission::session;
 use crate::data_dir::io_error;
 use crate::error::RunError;
 

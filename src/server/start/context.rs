@@ -1,0 +1,53 @@
+//! The parts of a start that its steps share, and a way to run a step that talks to other members before any shard exists.
+
+use std::cell::OnceCell;
+use std::sync::mpsc::{self, RecvTimeoutError};
+
+use urd_system::executor;
+use urd_system::service_manager::ServiceManager;
+use urd_system::stop::{POLL_INTERVAL, Stop};
+
+use crate::error::RunError;
+use crate::listeners::certificates::Certificates;
+use crate::listeners::listen::Listeners;
+use crate::repair::restart::Restarter;
+
+/// The parts of a start that admission, restores and repairs need.
+#[derive(Clone, Copy)]
+pub struct StartContext<'a> {
+    pub certificates: &'a Certificates,
+    /// The ports for clients and peers, which the first admission opens. As in etcd, clients' connections wait there.
+    pub listeners: &'a OnceCell<Listeners>,
+    pub cpus: &'a [usize],
+    pub stop: &'a Stop,
+    pub manager: &'a ServiceManager,
+    pub restarter: &'a Restarter,
+}
+
+impl StartContext<'_> {
+    /// Runs `step` on a new executor with the thread `name`, and calls `report` at intervals until it has ended.
+    ///
+    /// # Errors
+    /// The step's error, or [`RunError::Stopped`] after a signal. The executor is abandoned then.
+    pub fn run_on_executor<T: Send + 'static, F: Future<Output = Result<T, RunError>> + 'static>(
+        self,
+        name: &str,
+        step: impl FnOnce() -> F + Send + 'static,
+        report: impl Fn(),
+    ) -> Result<T, RunError> {
+        let (sender, ended) = mpsc::channel();
+        let body = move || async move { drop(sender.send(step().await)) };
+        let thread = executor::spawn(name, self.cpus[0], body)?;
+        loop {
+            match ended.recv_timeout(POLL_INTERVAL) {
+                Ok(ended) => return executor::join(thread).map_err(RunError::from).and(ended),
+                Err(RecvTimeoutError::Disconnected) => {
+                    executor::join(thread)?;
+                    return Err(RunError::Stopped);
+                }
+                Err(RecvTimeoutError::Timeout) => self.stop.check()?,
+            }
+            report();
+        }
+    }
+}
