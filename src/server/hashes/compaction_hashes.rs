@@ -5,7 +5,6 @@
 //! that was published with the compaction. The hashes are in memory only. A compaction is not hashed if `KEPT` others are
 //! already waiting, or if there are more than `BYTES_MAX` of data: reading them would cost more than the compaction itself.
 
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -25,28 +24,17 @@ const STEP_BYTES: usize = 1 << 20;
 /// The hashes of the last compacted revisions, for `HashKV`, and the thread that computes them.
 #[derive(Debug, Default)]
 pub struct CompactionHashes {
-    /// The store's compacted revision in the last published view, to detect a new compaction.
-    compacted: AtomicI64,
     thread: OnceLock<SyncSender<HashScan>>,
     hashes: Arc<Mutex<Vec<HashKv>>>,
 }
 
 impl CompactionHashes {
-    /// If `view`, which is being published, has a new compaction, a thread on one of `cpus` computes the `HashKV` of the
-    /// compacted revision. Skipped if the store's size, `bytes`, exceeds `BYTES_MAX`.
-    pub fn hash_if_compacted(
-        &self,
-        view: &View,
-        bytes: u64,
-        cpus: &[usize],
-        restarter: &Arc<Restarter>,
-    ) {
+    /// Lets a thread on one of `cpus` compute the `HashKV` of the compacted revision. `view` is the first one that is published
+    /// with the compaction. Skipped if the store's size, `bytes`, exceeds `BYTES_MAX`.
+    pub fn hash(&self, view: &View, bytes: u64, cpus: &[usize], restarter: &Arc<Restarter>) {
         let Revision(compacted) = view.compacted();
-        // Hash only a new compaction, and never revision 0, which in a `HashKV` request means the newest revision.
-        if self.compacted.swap(compacted, Ordering::Relaxed) == compacted || compacted == 0 {
-            return;
-        }
-        if bytes > BYTES_MAX {
+        // Never hash revision 0, which in a `HashKV` request means the newest revision.
+        if compacted == 0 || bytes > BYTES_MAX {
             return;
         }
         let Some(scan) = HashScan::before_compaction(view.clone()) else { return };

@@ -1,6 +1,6 @@
 //! A shard with its connections.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -24,8 +24,6 @@ pub struct Frontend {
     shard: Rc<Shard>,
     service: Rc<ShardService>,
     connections: Rc<net::Connections>,
-    /// The connections' counters as they were last added to the member's metrics.
-    counted: Cell<ConnectionCounts>,
     /// The tasks that accept connections for this shard alone.
     accepting: RefCell<Vec<Task<()>>>,
 }
@@ -40,17 +38,10 @@ impl Frontend {
             service: Rc::new(ShardService(Rc::clone(&shard))),
             shard,
             connections,
-            counted: Cell::default(),
+
             accepting: RefCell::default(),
         });
-        let counting = Rc::clone(&frontend);
-        runtime::spawn_local(async move {
-            loop {
-                runtime::tick(COUNT_INTERVAL).await;
-                counting.count();
-            }
-        })
-        .detach();
+        runtime::spawn_local(Rc::clone(&frontend).count()).detach();
         frontend
     }
 
@@ -129,14 +120,20 @@ impl Frontend {
         self.shard.host().shared.shards.probe_shard() == Some(self.shard.host().id)
     }
 
-    fn count(&self) {
-        self.shard.host().count(self.shard.state());
-        let statistics = self.connections.statistics();
-        let now = ConnectionCounts {
-            connections: statistics.open.get() as u64,
-            bytes_received: statistics.message_received_bytes.get(),
-            bytes_sent: statistics.message_sent_bytes.get(),
-        };
-        self.shard.host().shared.metrics.network(self.counted.replace(now), now);
+    /// A task that adds the counters of this shard and of its connections to the member's metrics.
+    async fn count(self: Rc<Self>) {
+        let mut counted = ConnectionCounts::default();
+        loop {
+            runtime::tick(COUNT_INTERVAL).await;
+            self.shard.host().count(self.shard.state());
+            let statistics = self.connections.statistics();
+            let now = ConnectionCounts {
+                connections: statistics.open.get() as u64,
+                bytes_received: statistics.message_received_bytes.get(),
+                bytes_sent: statistics.message_sent_bytes.get(),
+            };
+            self.shard.host().shared.metrics.network(counted, now);
+            counted = now;
+        }
     }
 }

@@ -26,7 +26,7 @@ use super::accepting::Accepting;
 use super::end_recorder::EndRecorder;
 use super::inbox::Inbox;
 use super::peer_service::PeerService;
-use super::snapshots::SnapshotReceiver;
+use super::snapshots::{SnapshotReceiver, SnapshotSender};
 use super::world::{self, ServerWorld};
 use crate::admission::disk_file;
 use crate::admission::rejoins::Rejoins;
@@ -107,8 +107,10 @@ impl LogExecutor {
         let opened = if is_checked.get() { None } else { Some(driver.publish()) };
         let check = check_data(&local, &comparer, opened, &is_checked);
         if shared.limits.console {
-            sampling::start(&shared, &transport);
-            member_reports::start(&shared, &transport);
+            runtime::spawn_local(sampling::run(Arc::clone(&shared), Rc::clone(&transport)))
+                .detach();
+            runtime::spawn_local(member_reports::run(Arc::clone(&shared), Rc::clone(&transport)))
+                .detach();
         }
 
         let world = self.world(inbox, &ports, transport, &driver, &disk, roster);
@@ -149,7 +151,12 @@ impl LogExecutor {
     ) -> ServerWorld {
         ServerWorld {
             roster,
-            disk: disk.clone(),
+            snapshots: Rc::new(SnapshotSender {
+                inbox: Rc::clone(&inbox),
+                transport: Rc::clone(&transport),
+                disk: disk.clone(),
+                restarter: Arc::clone(&self.shared.restarter),
+            }),
             inbox,
             shared: Arc::clone(&self.shared),
             ports: Rc::clone(ports),
@@ -230,7 +237,11 @@ impl LogExecutor {
             stop: self.stop.clone(),
             inbox: Rc::clone(inbox),
             shared: Arc::clone(&self.shared),
-            snapshots: SnapshotReceiver::new(disk.clone(), Arc::clone(&self.shared.metrics)),
+            snapshots: SnapshotReceiver::new(
+                Rc::clone(inbox),
+                Arc::clone(&self.shared),
+                disk.clone(),
+            ),
             hasher: Rc::clone(hasher),
         }
     }

@@ -1,6 +1,7 @@
 //! Takes messages and requests of other members from the transport. It responds itself if the published data are enough, and
 //! hands everything else to the member.
 
+use std::future::ready;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -48,32 +49,27 @@ impl Handler for PeerService {
     }
 
     fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
-        match (PeerRequestKind::from_byte(kind), from) {
+        let response = match (PeerRequestKind::from_byte(kind), from) {
             (Some(PeerRequestKind::Members), _) => self.list_members(&body),
-            (Some(PeerRequestKind::Admission), _) => self.describe(),
-            (Some(PeerRequestKind::Rejoin), _) => {
-                // Detach the `--auto-rejoin` task, so that its membership changes complete even if the requester gives up.
-                let rejoins = Rc::clone(&self.rejoins);
-                let (sender, response) = oneshot::channel();
-                runtime::spawn_local(async { drop(sender.send(rejoins.respond(body).await)) })
-                    .detach();
-                Box::pin(async { response.await.map_err(|_| "this member is stopping")? })
-            }
+            (Some(PeerRequestKind::Admission), _) => Ok(self.describe()),
+            (Some(PeerRequestKind::Rejoin), _) => return self.rejoin(body),
             (Some(PeerRequestKind::Differs), Some(_)) => {
                 divergence::replace_own(&self.shared.restarter, &self.stop);
-                Box::pin(async { Ok(Bytes::new()) })
+                Ok(Bytes::new())
             }
-            (Some(PeerRequestKind::Hash), Some(_)) => self.hash(&body),
-            (Some(PeerRequestKind::Report), Some(_)) => self.report(),
-            (Some(kind), Some(_)) => self.hand_over(kind, body),
-            (Some(_), None) => refuse("only members may send this request"),
-            (None, _) => refuse("unknown kind of request"),
-        }
+            (Some(PeerRequestKind::Hash), Some(_)) => return self.hash(&body),
+            (Some(PeerRequestKind::Report), Some(_)) => {
+                Ok(member_reports::own(&self.shared).encode_to_vec().into())
+            }
+            (Some(kind), Some(_)) => return self.hand_over(kind, body),
+            (Some(_), None) => Err("only members may send this request"),
+            (None, _) => Err("unknown kind of request"),
+        };
+        Box::pin(ready(response.map_err(str::to_owned)))
     }
 
     fn snapshot(&self, from: MemberId, header: Bytes, reader: SnapshotReader) {
-        let own = self.shared.identity.member;
-        Rc::clone(&self.snapshots).receive(Rc::clone(&self.inbox), from, own, &header, reader);
+        Rc::clone(&self.snapshots).receive(from, &header, reader);
     }
 
     fn refused(&self, refusal: &PeerRefusal) {
@@ -92,30 +88,30 @@ impl Handler for PeerService {
 }
 
 impl PeerService {
-    fn list_members(&self, body: &[u8]) -> ResponseFuture {
+    fn list_members(&self, body: &[u8]) -> Result<Bytes, &'static str> {
         if !member_list::is_request(body) {
-            return refuse("a request of another version");
+            return Err("a request of another version");
         }
         let published = self.shared.publication.load();
         if published.view.members().is_empty() {
-            return refuse("this member has not joined the cluster yet");
+            return Err("this member has not joined the cluster yet");
         }
-        let response =
-            member_list::response(self.shared.identity.cluster, published.view.members().to_vec());
-        Box::pin(async move { Ok(response) })
+        Ok(member_list::response(self.shared.identity.cluster, published.view.members().to_vec()))
     }
 
     /// Tells a newcomer what this member knows of its cluster.
-    fn describe(&self) -> ResponseFuture {
+    fn describe(&self) -> Bytes {
         let published = self.shared.publication.load();
         let running = RunningMember::new(self.shared.identity, &self.roster.record(), &published);
-        let response = wire::encode_response(&AdmissionResponse::Running(running));
-        Box::pin(async move { Ok(response) })
+        wire::encode_response(&AdmissionResponse::Running(running))
     }
 
-    fn report(&self) -> ResponseFuture {
-        let report = member_reports::own(&self.shared).encode_to_vec();
-        Box::pin(async move { Ok(report.into()) })
+    /// Serves `--auto-rejoin` in a detached task, so that its membership changes complete even if the requester gives up.
+    fn rejoin(&self, body: Bytes) -> ResponseFuture {
+        let rejoins = Rc::clone(&self.rejoins);
+        let (sender, response) = oneshot::channel();
+        runtime::spawn_local(async { drop(sender.send(rejoins.respond(body).await)) }).detach();
+        Box::pin(async { response.await.map_err(|_| "this member is stopping")? })
     }
 
     fn hand_over(&self, kind: PeerRequestKind, body: Bytes) -> ResponseFuture {
@@ -141,5 +137,5 @@ impl PeerService {
 }
 
 fn refuse(reason: &'static str) -> ResponseFuture {
-    Box::pin(async move { Err(reason.to_owned()) })
+    Box::pin(ready(Err(reason.to_owned())))
 }

@@ -24,7 +24,6 @@ use urd_base::random;
 use urd_member::raft::message::snapshot_message;
 use urd_member::repair::RepairCause;
 use urd_member::{MemberEvent, PeerEvent, snapshots};
-use urd_monitoring::metrics::Metrics;
 use urd_peer::{SnapshotReader, Transport};
 use urd_runtime as runtime;
 use urd_store::View;
@@ -33,6 +32,7 @@ use urd_wal::disk::ReadDisk;
 
 use super::inbox::Inbox;
 use crate::repair::restart::Restarter;
+use crate::shard::MemberShared;
 
 /// Longest pause after writing a part of a received snapshot. The pauses leave the disk to clients' writes.
 const RECEIVER_PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -49,10 +49,20 @@ const SPARE_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MA
 
 /// Receives snapshots, one at a time.
 pub struct SnapshotReceiver {
+    inbox: Rc<Inbox>,
+    shared: Arc<MemberShared>,
     disk: runtime::Disk,
     /// Held while a snapshot is received, so that the next snapshot waits until this one's files are installed or removed.
     turn: Mutex<()>,
-    metrics: Arc<Metrics>,
+}
+
+/// Sends snapshots to members that lag.
+pub struct SnapshotSender {
+    pub inbox: Rc<Inbox>,
+    pub transport: Rc<Transport>,
+    /// The directory of the store.
+    pub disk: runtime::Disk,
+    pub restarter: Arc<Restarter>,
 }
 
 /// Chooses the pauses between the chunks of a snapshot, which leave disk and network to clients' writes.
@@ -76,26 +86,19 @@ impl Pace {
 
 impl SnapshotReceiver {
     /// A receiver that writes snapshots to `disk`, the directory of the checkpoint.
-    pub fn new(disk: runtime::Disk, metrics: Arc<Metrics>) -> Rc<Self> {
-        Rc::new(Self { disk, turn: Mutex::new(()), metrics })
+    pub fn new(inbox: Rc<Inbox>, shared: Arc<MemberShared>, disk: runtime::Disk) -> Rc<Self> {
+        Rc::new(Self { inbox, shared, disk, turn: Mutex::new(()) })
     }
 
     /// Starts a task that receives and installs a snapshot, and reports the outcome to its sender.
-    pub fn receive(
-        self: Rc<Self>,
-        inbox: Rc<Inbox>,
-        from: MemberId,
-        own: MemberId,
-        header: &[u8],
-        mut reader: SnapshotReader,
-    ) {
-        let message = snapshot_message(header, from, own);
+    pub fn receive(self: Rc<Self>, from: MemberId, header: &[u8], mut reader: SnapshotReader) {
+        let message = snapshot_message(header, from, self.shared.identity.member);
         runtime::spawn_local(async move {
             let turn = self.turn.lock().await;
             let begun = Instant::now();
             let received = match message {
                 Err(malformed) => Err(format!("malformed announcement: {malformed}")),
-                Ok(message) => self.hand_over(&inbox, message, &mut reader).await,
+                Ok(message) => self.hand_over(message, &mut reader).await,
             };
             drop(turn);
             match &received {
@@ -109,12 +112,7 @@ impl SnapshotReceiver {
     }
 
     /// Writes a snapshot to disk, hands it to the member, and waits for the outcome.
-    async fn hand_over(
-        &self,
-        inbox: &Rc<Inbox>,
-        message: Message,
-        reader: &mut SnapshotReader,
-    ) -> Result<(), String> {
+    async fn hand_over(&self, message: Message, reader: &mut SnapshotReader) -> Result<(), String> {
         let start = Instant::now();
         let writing = Cell::new(Duration::ZERO);
         let begun = Cell::new(start);
@@ -129,98 +127,80 @@ impl SnapshotReceiver {
             begun.set(Instant::now());
         };
         let arrived = snapshots::receive(self.disk.clone(), message, next, pause).await?;
-        self.metrics.snapshot_saved(start.elapsed(), writing.get() + begun.get().elapsed());
+        self.shared.metrics.snapshot_saved(start.elapsed(), writing.get() + begun.get().elapsed());
         let (sender, outcome) = oneshot::channel();
-        let former = inbox.snapshot_outcome.replace(Some(sender));
+        let former = self.inbox.snapshot_outcome.replace(Some(sender));
         debug_assert!(former.is_none(), "invariant: the member gets one snapshot at a time");
-        inbox.push(MemberEvent::SnapshotArrived(Box::new(arrived)));
+        self.inbox.push(MemberEvent::SnapshotArrived(Box::new(arrived)));
         outcome.await.unwrap_or_else(|_| Err("this member is stopping".to_owned()))
     }
 }
 
-/// Sends a snapshot, which `message` announces, to a member that lags.
-pub fn send(
-    inbox: &Rc<Inbox>,
-    transport: &Rc<Transport>,
-    disk: &runtime::Disk,
-    restarter: &Arc<Restarter>,
-    message: Message,
-    view: View,
-) {
-    let to = MemberId(message.to);
-    let inbox = Rc::clone(inbox);
-    let transport = Rc::clone(transport);
-    let disk = disk.clone();
-    let restarter = Arc::clone(restarter);
-    let index = message.get_snapshot().get_metadata().index;
-    runtime::spawn_local(async move {
-        tracing::info!(%to, index, "sending a snapshot to a member that lags");
-        let sent = match message.write_to_bytes() {
-            Err(error) => Err(format!("encode the announcement: {error}")),
-            Ok(header) => {
-                stream(&inbox, &transport, &disk, &restarter, to, header.into(), view).await
+impl SnapshotSender {
+    /// Starts a task that sends the snapshot which `message` announces, and reports the outcome to the member.
+    pub fn send(self: Rc<Self>, message: Message, view: View) {
+        let to = MemberId(message.to);
+        let index = message.get_snapshot().get_metadata().index;
+        runtime::spawn_local(async move {
+            tracing::info!(%to, index, "sending a snapshot to a member that lags");
+            let sent = match message.write_to_bytes() {
+                Err(error) => Err(format!("encode the announcement: {error}")),
+                Ok(header) => self.stream(to, header.into(), view).await,
+            };
+            if let Err(error) = &sent {
+                tracing::warn!(%to, index, "the snapshot was not installed: {error}");
             }
-        };
-        if let Err(error) = &sent {
-            tracing::warn!(%to, index, "the snapshot was not installed: {error}");
-        }
-        let index = Index(index);
-        let is_installed = sent.is_ok();
-        inbox.push_peer(PeerEvent::SnapshotSent { to, index, is_installed });
-    })
-    .detach();
-}
-
-async fn stream(
-    inbox: &Inbox,
-    transport: &Transport,
-    disk: &runtime::Disk,
-    restarter: &Restarter,
-    to: MemberId,
-    header: Bytes,
-    view: View,
-) -> Result<(), String> {
-    let version = transport.highest_version(to).unwrap_or(view.members().version());
-    if SnapshotExport::needs_conversion(version) {
-        tracing::info!(%to, "converting the snapshot for a member that runs an earlier release");
-    }
-    let number = random::unpredictable().map_err(|error| error.to_string())?;
-    let export = SnapshotExport::for_version(disk, &view, version, number).await;
-    if let Err(EngineError::Damaged(damage)) = &export {
-        restarter.read_failed(damage);
-    }
-    let mut export = Some(export.map_err(|error| error.to_string())?);
-    drop(view);
-    let mut begun: Option<Instant> = None;
-    let mut pace = Pace::default();
-    let start = Instant::now();
-    let mut bytes = 0;
-    let next = async || {
-        let mut source = export.take().ok_or("the chunk before has failed")?;
-        if let Some(begun) = begun {
-            let took = begun.elapsed();
-            let sent = source.progress();
-            let due = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND_MIN);
-            let spare = due.saturating_sub(start.elapsed());
-            let (last_index, window_bytes) = inbox.log.get();
-            runtime::sleep(pace.pause(took, sent, last_index, window_bytes).min(spare)).await;
-        }
-        begun = Some(Instant::now());
-        // Read the snapshot's next chunk on another thread, so that the log shard does not wait for the disk.
-        let read = move || {
-            let chunk = source.next_chunk();
-            (source, chunk)
-        };
-        let (source, chunk) = disk.compute(read).await;
-        export = Some(source);
-        bytes += chunk.iter().flatten().map(|it| it.len()).sum::<usize>();
-        chunk.map_err(|damage| {
-            restarter.record(RepairCause::Damaged, &damage.to_string());
-            damage.to_string()
+            let index = Index(index);
+            let is_installed = sent.is_ok();
+            self.inbox.push_peer(PeerEvent::SnapshotSent { to, index, is_installed });
         })
-    };
-    let sent = transport.send_snapshot(to, header, next).await;
-    sent.map_err(|error| error.to_string())
+        .detach();
+    }
+
+    async fn stream(&self, to: MemberId, header: Bytes, view: View) -> Result<(), String> {
+        let Self { inbox, transport, disk, restarter } = self;
+        let version = transport.highest_version(to).unwrap_or(view.members().version());
+        if SnapshotExport::needs_conversion(version) {
+            tracing::info!(%to, "converting the snapshot for a member that runs an earlier release");
+        }
+        let number = random::unpredictable().map_err(|error| error.to_string())?;
+        let export = SnapshotExport::for_version(disk, &view, version, number).await;
+        if let Err(EngineError::Damaged(damage)) = &export {
+            restarter.read_failed(damage);
+        }
+        let mut export = Some(export.map_err(|error| error.to_string())?);
+        drop(view);
+        let mut begun: Option<Instant> = None;
+        let mut pace = Pace::default();
+        let start = Instant::now();
+        let mut bytes = 0;
+        let next = async || {
+            let mut source = export.take().ok_or("the chunk before has failed")?;
+            if let Some(begun) = begun {
+                let took = begun.elapsed();
+                let sent = source.progress();
+                let due = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND_MIN);
+                let spare = due.saturating_sub(start.elapsed());
+                let (last_index, window_bytes) = inbox.log.get();
+                runtime::sleep(pace.pause(took, sent, last_index, window_bytes).min(spare)).await;
+            }
+            begun = Some(Instant::now());
+            // Read the snapshot's next chunk on another thread, so that the log shard does not wait for the disk.
+            let read = move || {
+                let chunk = source.next_chunk();
+                (source, chunk)
+            };
+            let (source, chunk) = disk.compute(read).await;
+            export = Some(source);
+            bytes += chunk.iter().flatten().map(|it| it.len()).sum::<usize>();
+            chunk.map_err(|damage| {
+                restarter.record(RepairCause::Damaged, &damage.to_string());
+                damage.to_string()
+            })
+        };
+        let sent = transport.send_snapshot(to, header, next).await;
+        sent.map_err(|error| error.to_string())
+    }
 }
 
 #[cfg(test)]

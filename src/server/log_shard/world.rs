@@ -31,7 +31,7 @@ use urd_store::history::Mark;
 use urd_store::members::Members;
 
 use super::inbox::Inbox;
-use super::snapshots;
+use super::snapshots::SnapshotSender;
 use crate::admission::roster::Roster;
 use crate::clock::unix_nanoseconds;
 use crate::data_dir::refuse_first_release;
@@ -50,8 +50,7 @@ pub struct ServerWorld {
     pub transport: Rc<Transport>,
     pub roster: Rc<Roster>,
     pub data_dir: PathBuf,
-    /// The directory of the store.
-    pub disk: runtime::Disk,
+    pub snapshots: Rc<SnapshotSender>,
     pub last: Cell<LastPublished>,
     /// The learners as of the last membership change, to count promotions.
     pub learners: RefCell<Vec<MemberId>>,
@@ -62,6 +61,7 @@ pub struct ServerWorld {
 pub struct LastPublished {
     leader: Option<MemberId>,
     revision: Revision,
+    compacted: Revision,
     v2_index: u64,
     /// Whether authentication is enabled, and its revision.
     auth: (bool, u64),
@@ -151,6 +151,7 @@ impl World for ServerWorld {
             sheds_clients: published.sheds_clients,
             leader: published.leader,
             revision: view.revision(),
+            compacted: view.compacted(),
             v2_index: view.v2_index(),
             is_v2_open: v2::is_open_to_guests(&shared.limits, view),
             auth: (view.auth().is_enabled(), view.auth().revision()),
@@ -174,13 +175,10 @@ impl World for ServerWorld {
                  remove that setting, or enable v2's own authentication"
             );
         }
-        let bytes = published.sizes.bytes_in_use;
-        shared.compaction_hashes.hash_if_compacted(
-            view,
-            bytes,
-            &shared.shards.cpus,
-            &shared.restarter,
-        );
+        if now.compacted != last.compacted {
+            let bytes = published.sizes.bytes_in_use;
+            shared.compaction_hashes.hash(view, bytes, &shared.shards.cpus, &shared.restarter);
+        }
         let is_migrating = view.mirror().is_some() || shared.migration.is_on();
         shared.publication.store(published, self.inbox.prefetcher.is_on());
         if is_migrating {
@@ -215,14 +213,7 @@ impl World for ServerWorld {
     }
 
     fn send_snapshot(&self, message: Message, view: View) {
-        snapshots::send(
-            &self.inbox,
-            &self.transport,
-            &self.disk,
-            &self.shared.restarter,
-            message,
-            view,
-        );
+        Rc::clone(&self.snapshots).send(message, view);
     }
 
     fn end_snapshot(&self, outcome: Result<(), String>) {

@@ -20,19 +20,14 @@ use crate::shard::MemberShared;
 const INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Starts the task that requests the members' status reports while the web console is open.
-pub fn start(shared: &Arc<MemberShared>, transport: &Rc<Transport>) {
-    let shared = Arc::clone(shared);
-    let transport = Rc::clone(transport);
-    runtime::spawn_local(async move {
-        loop {
-            runtime::tick(INTERVAL).await;
-            if shared.console.member_reports.is_wanted.swap(false, Relaxed) {
-                refresh(&shared, &transport).await;
-            }
+/// A task that requests the members' status reports while the web console is open.
+pub async fn run(shared: Arc<MemberShared>, transport: Rc<Transport>) {
+    loop {
+        runtime::tick(INTERVAL).await;
+        if shared.console.member_reports.is_wanted.swap(false, Relaxed) {
+            refresh(&shared, &transport).await;
         }
-    })
-    .detach();
+    }
 }
 
 /// Requests the status reports of all members, and caches them for the web console.

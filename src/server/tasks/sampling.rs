@@ -15,33 +15,28 @@ use super::member_reports;
 use crate::clock::unix_nanoseconds;
 use crate::shard::MemberShared;
 
-/// Starts the task that samples request rates and write latencies for the web console.
-pub fn start(shared: &Arc<MemberShared>, transport: &Rc<Transport>) {
-    let shared = Arc::clone(shared);
-    let transport = Rc::clone(transport);
-    runtime::spawn_local(async move {
-        let own = shared.identity.member;
-        let mut reports =
-            Arc::new(vec![Reported { member: own, report: Ok(member_reports::own(&shared)) }]);
-        let mut stages = shared.metrics.stage_counts();
-        loop {
-            runtime::sleep(INTERVAL).await;
-            let time = unix_nanoseconds();
-            let newer_stages = shared.metrics.stage_counts();
-            let newer = member_reports::refresh(&shared, &transport).await;
-            let calls = |member| rate(member, &reports, &newer, |report| report.calls);
-            shared.console.samples.push(LoadSample {
-                time: time / 1_000_000,
-                own_calls: calls(own).unwrap_or_default(),
-                calls: newer.iter().filter_map(|reported| calls(reported.member)).sum(),
-                writes: rate(own, &reports, &newer, |it| it.requests_applied).unwrap_or_default(),
-                stages: newer_stages.percentiles_since(&stages),
-            });
-            reports = newer;
-            stages = newer_stages;
-        }
-    })
-    .detach();
+/// A task that samples request rates and write latencies for the web console.
+pub async fn run(shared: Arc<MemberShared>, transport: Rc<Transport>) {
+    let own = shared.identity.member;
+    let mut reports =
+        Arc::new(vec![Reported { member: own, report: Ok(member_reports::own(&shared)) }]);
+    let mut stages = shared.metrics.stage_counts();
+    loop {
+        runtime::sleep(INTERVAL).await;
+        let time = unix_nanoseconds();
+        let newer_stages = shared.metrics.stage_counts();
+        let newer = member_reports::refresh(&shared, &transport).await;
+        let calls = |member| rate(member, &reports, &newer, |report| report.calls);
+        shared.console.samples.push(LoadSample {
+            time: time / 1_000_000,
+            own_calls: calls(own).unwrap_or_default(),
+            calls: newer.iter().filter_map(|reported| calls(reported.member)).sum(),
+            writes: rate(own, &reports, &newer, |it| it.requests_applied).unwrap_or_default(),
+            stages: newer_stages.percentiles_since(&stages),
+        });
+        reports = newer;
+        stages = newer_stages;
+    }
 }
 
 /// The increase per second of `counter` between `member`'s reports in `before` and `after`, by that member's clock. `None` if a
