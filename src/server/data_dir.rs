@@ -39,8 +39,8 @@ pub use self::error::DataDirError;
 pub(super) use self::error::{io_error, listed};
 pub(super) use self::files::set_member_aside;
 pub(super) use self::files::{
-    MEMBERS, MIGRATED, has_log, is_of_log, is_same, make_private, names, remove, rename, replace,
-    sync,
+    MEMBERS, MIGRATED, has_log, is_of_log, is_same, make_private, names, read_if_exists, remove,
+    rename, replace, sync, with_checksum,
 };
 pub(super) use self::identity::{IDENTITY, store as store_identity};
 pub use self::identity::{StoredIdentity, refuse_first_release};
@@ -239,11 +239,8 @@ impl DataDir {
 
 pub(super) fn read_identity(state_dir: &Path) -> Result<Option<StoredIdentity>, DataDirError> {
     let path = state_dir.join(IDENTITY);
-    match fs::read(&path) {
-        Ok(bytes) => identity::parse(&path, &bytes).map(Some),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(io_error("read", &path, source)),
-    }
+    let Some(bytes) = read_if_exists(&path)? else { return Ok(None) };
+    identity::parse(&path, &bytes).map(Some)
 }
 
 /// Free bytes in a directory's file system. Practically unlimited if the file system does not report them.

@@ -4,7 +4,6 @@
 //! counts as another disk, so there are two files. Either is enough.
 
 use std::fs;
-use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -32,11 +31,7 @@ struct Contents<R> {
 pub fn read(state: &Path) -> Result<Option<DiskRecord>, DataDirError> {
     for name in NAMES {
         let path = state.join(name);
-        let bytes = match fs::read(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            Err(source) => return Err(io_error("read", &path, source)),
-        };
+        let Some(bytes) = data_dir::read_if_exists(&path)? else { continue };
         if let Some(Contents { format, .. }) = decode::<serde::de::IgnoredAny>(&bytes)
             && format > FORMAT
         {
@@ -85,12 +80,12 @@ pub(crate) fn draw_id(state: &Path) -> Result<DiskId, DataDirError> {
 fn encode(record: &DiskRecord) -> Vec<u8> {
     let contents = Contents { format: FORMAT, record };
     let line = serde_json::to_string(&contents).expect("invariant: numbers and maps are JSON");
-    format!("{line}\n{:08x}\n", crc32fast::hash(line.as_bytes())).into_bytes()
+    data_dir::with_checksum(&line).into_bytes()
 }
 
 fn decode<R: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Option<Contents<R>> {
-    let (line, checksum) = str::from_utf8(bytes).ok()?.split_once('\n')?;
-    if checksum != format!("{:08x}\n", crc32fast::hash(line.as_bytes())) {
+    let (line, _) = str::from_utf8(bytes).ok()?.split_once('\n')?;
+    if bytes != data_dir::with_checksum(line).as_bytes() {
         return None;
     }
     serde_json::from_str(line).ok()

@@ -27,10 +27,6 @@ pub(super) struct EtcdBinary {
 }
 
 impl EtcdBinary {
-    pub(super) fn new(path: PathBuf) -> Self {
-        Self { path }
-    }
-
     fn command(&self) -> Command {
         let mut command = Command::new(&self.path);
         command.arg0("etcd").args(arguments_of_etcd(env::args_os().skip(1)));
@@ -97,7 +93,7 @@ pub fn become_etcd_if_child() -> io::Result<()> {
     if parent.parse() != Ok(Pid::as_raw(getppid())) {
         return Err(io::Error::other("the process that carries etcd has ended"));
     }
-    let error = EtcdBinary::new(path.into()).command().env_remove(BECOME).exec();
+    let error = EtcdBinary { path: path.into() }.command().env_remove(BECOME).exec();
     Err(io::Error::new(error.kind(), format!("cannot run the carried etcd {path}: {error}")))
 }
 

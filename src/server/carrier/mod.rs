@@ -63,7 +63,7 @@ impl Carrier {
         let failure = env::var(FAILED).ok();
         Some(Self(CarrierSetup {
             config: contents::with_data_dir(config),
-            etcd: EtcdBinary::new(path),
+            etcd: EtcdBinary { path },
             refusal,
             failure,
         }))

@@ -43,6 +43,19 @@ pub fn set_member_aside(data_dir: &Path) -> Result<PathBuf, DataDirError> {
     Ok(aside)
 }
 
+/// The contents of a file. `None` if it does not exist.
+pub fn read_if_exists(path: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
+    match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(|source| io_error("read", path, source)),
+    }
+}
+
+/// The text of a file with two lines: `line`, and its CRC-32.
+pub fn with_checksum(line: &str) -> String {
+    format!("{line}\n{:08x}\n", crc32fast::hash(line.as_bytes()))
+}
+
 /// Replaces a file atomically and durably: writes and syncs `NAME.new`, and renames it to `NAME`.
 pub fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
     let path = directory.join(name);

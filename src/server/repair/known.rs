@@ -37,7 +37,7 @@ impl KnownMembers {
 
     fn encode(&self) -> String {
         let line = serde_json::to_string(self).expect("invariant: strings and numbers are JSON");
-        format!("{line}\n{:08x}\n", crc32fast::hash(line.as_bytes()))
+        data_dir::with_checksum(&line)
     }
 
     /// Saves the peers' URLs and this member's identity in the file `members`, for a later repair, unless the file is up to date.

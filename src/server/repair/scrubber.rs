@@ -8,7 +8,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use futures_lite::future::zip;
 use urd_api::node::StateAccess;
@@ -25,6 +25,7 @@ use super::known::KnownMembers;
 use super::restart::Restarter;
 use super::session::REPAIRED;
 use super::slow_reader::SlowReader;
+use crate::clock::unix_seconds;
 use crate::data_dir::StoredIdentity;
 use crate::hashes::comparer::Comparer;
 use crate::log_shard::inbox::Inbox;
@@ -210,9 +211,12 @@ impl Scrubber {
         Ok(())
     }
 
+    /// Compares the hash of the newest revision with the other members', and stops for a repair if a majority differs.
     async fn compare_data(&self) {
         let view = self.shard.published().view.clone();
-        divergence::check_own(&self.comparer, &view, self.restarter(), &self.stop).await;
+        if view.members().len() > 2 && self.comparer.is_outvoted(&view).await {
+            divergence::replace_own(self.restarter(), &self.stop);
+        }
     }
 
     async fn write_small_files(&self) {
@@ -290,8 +294,4 @@ fn read(
             Ok(0)
         }
     }
-}
-
-fn unix_seconds(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }

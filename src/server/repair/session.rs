@@ -181,14 +181,15 @@ impl Session {
         let leader_due = Instant::now() + self.config.election_timeout * LEADER_WAIT;
         let peers = RefCell::default();
         let pause = Cell::new(RETRY);
-        let around = Around { own, transport, service, disk, state_dir, peers, leader_due, pause };
-        around.set_members(&self.members);
+        let others =
+            RepairPeers { own, transport, service, disk, state_dir, peers, leader_due, pause };
+        others.set_members(&self.members);
         let mut warn_at = begun + WARNING_DELAY;
         let ended = loop {
-            let setback = match repair.attempt(&around).await {
+            let setback = match repair.attempt(&others).await {
                 Ok(()) => break Ok(None),
-                Err(_) if around.service.is_removed.get() => break Ok(Some(MemberEnd::Removed)),
-                Err(setback) if around.peers().is_empty() => {
+                Err(_) if others.service.is_removed.get() => break Ok(Some(MemberEnd::Removed)),
+                Err(setback) if others.peers().is_empty() => {
                     break Err(self.failure(setback, repair.damage()));
                 }
                 Err(setback) => setback,
@@ -197,12 +198,12 @@ impl Session {
                 warn_at = Instant::now() + WARNING_INTERVAL;
                 tracing::error!("the repair waits: {setback}. See docs/repair.md if that lasts");
             }
-            runtime::sleep(around.pause.get()).await;
-            around.update_members().await;
+            runtime::sleep(others.pause.get()).await;
+            others.update_members().await;
         };
         if let (Ok(None), Some(damage)) = (&ended, damage) {
             tracing::info!(took = ?begun.elapsed(), "repaired the files");
-            fs::write(around.state_dir.join(REPAIRED), damage + "\n").ok();
+            fs::write(others.state_dir.join(REPAIRED), damage + "\n").ok();
         }
         peer_port::finish(accepting).await;
         ended
@@ -296,7 +297,8 @@ impl Handler for Service {
     }
 }
 
-struct Around {
+/// The other members, from which a repair gets intact data.
+struct RepairPeers {
     own: MemberId,
     transport: Rc<Transport>,
     service: Rc<Service>,
@@ -310,7 +312,7 @@ struct Around {
     pause: Cell<Duration>,
 }
 
-impl Around {
+impl RepairPeers {
     fn set_members(&self, members: &[Member]) {
         let peers = member_list::peers(members.iter(), self.own);
         self.peers.replace(peers.iter().map(|peer| peer.id).collect());
@@ -332,7 +334,7 @@ impl Around {
     }
 }
 
-impl RepairServices for Around {
+impl RepairServices for RepairPeers {
     type Disk = runtime::Disk;
 
     fn peers(&self) -> Vec<MemberId> {

@@ -20,7 +20,7 @@ use urd_wal::disk::plain::PlainDisk;
 
 use super::error::Error;
 use super::files::TakeOverPaths;
-use crate::data_dir::free_bytes;
+use crate::data_dir::{etcd_paths, free_bytes};
 use crate::start::new_member::{self, NewMember};
 
 /// The size of the pieces halves whenever etcd commits during a read, and grows back to this.
@@ -62,11 +62,7 @@ pub enum ConversionProgress {
 
 impl Ahead {
     pub fn begin(config: &Config, owner: Owner) -> Result<Self, Error> {
-        Self::begin_with(
-            TakeOverPaths::new(&config.data_dir, config.wal_dir.as_deref()),
-            owner,
-            Orphans::default(),
-        )
+        Self::begin_with(TakeOverPaths::of(config), owner, Orphans::default())
     }
 
     fn begin_with(files: TakeOverPaths, owner: Owner, orphans: Orphans) -> Result<Self, Error> {
@@ -186,11 +182,11 @@ impl Ahead {
         config: &Config,
         read: impl FnOnce(&Database) -> Result<T, etcd::Error>,
     ) -> Option<T> {
-        live::read(&urd_config::snap_dir(&config.data_dir).join("db"), read).ok().flatten()
+        live::read(&etcd_paths::database(&config.data_dir), read).ok().flatten()
     }
 
     fn database(&self) -> PathBuf {
-        self.files.snap().join("db")
+        etcd_paths::database(&self.files.data_dir)
     }
 
     fn invalid(&self, error: etcd::Error) -> Error {

@@ -17,7 +17,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use urd_config::{MEMBER, engine_dir, log_dir, snap_dir, state_dir};
+use urd_config::{Config, MEMBER, engine_dir, log_dir, snap_dir, state_dir};
 use urd_formats::etcd::wal::message::Owner;
 
 use crate::data_dir::{
@@ -46,6 +46,10 @@ impl TakeOverPaths {
         let member = data_dir.join(MEMBER);
         let wal_dir = wal_dir.map(Path::to_owned);
         Self { data_dir: data_dir.to_owned(), member, wal_dir }
+    }
+
+    pub(super) fn of(config: &Config) -> Self {
+        Self::new(&config.data_dir, config.wal_dir.as_deref())
     }
 
     pub(super) fn snap(&self) -> PathBuf {

@@ -81,13 +81,13 @@ const SPARE_BYTES: u64 = 16 << 20;
 
 /// Finishes moving files if a process was killed while it swapped etcd's for Urd's, or swapped them back (`urdutl revert`).
 pub(super) fn finish_interrupted(config: &Config) -> Result<(), DataDirError> {
-    TakeOverPaths::new(&config.data_dir, config.wal_dir.as_deref()).finish_interrupted()
+    TakeOverPaths::of(config).finish_interrupted()
 }
 
 /// Replays the log of a stopped etcd on an empty store, to find anything that a take-over would refuse. Changes no file.
 pub(super) fn try_log(config: &Config, stop: &Stop) -> Result<(), RunError> {
-    let files = TakeOverPaths::new(&config.data_dir, config.wal_dir.as_deref());
-    if !files.snap().join("db").exists() || !etcd_paths::has_log(&files.etcd_log()) {
+    let files = TakeOverPaths::of(config);
+    if !etcd_paths::database(&config.data_dir).exists() || !etcd_paths::has_log(&files.etcd_log()) {
         return Ok(());
     }
     // This waits for an etcd that is still ending.
@@ -102,7 +102,7 @@ pub(super) fn try_log(config: &Config, stop: &Stop) -> Result<(), RunError> {
 
 /// The ids in the log of an etcd that may run. `None` if it has not written them yet.
 pub(super) fn owner(config: &Config) -> Option<Owner> {
-    let files = TakeOverPaths::new(&config.data_dir, config.wal_dir.as_deref());
+    let files = TakeOverPaths::of(config);
     EtcdLog::owner(&files.etcd_log()).filter(|owner| owner.member != 0)
 }
 
@@ -117,8 +117,8 @@ pub(super) struct TakeOver<'a> {
 impl<'a> TakeOver<'a> {
     /// Locks etcd's database. If an etcd still holds the lock, waits for a while, since that etcd may be shutting down.
     pub(super) fn open(config: &'a Config, stop: &Stop) -> Result<Self, RunError> {
-        let files = TakeOverPaths::new(&config.data_dir, config.wal_dir.as_deref());
-        let path = files.snap().join("db");
+        let files = TakeOverPaths::of(config);
+        let path = etcd_paths::database(&config.data_dir);
         if !path.exists() {
             return Err(Error::NoDatabase { path, log: files.etcd_log() }.into());
         }
@@ -170,8 +170,8 @@ impl<'a> TakeOver<'a> {
             tracing::warn!(file, offset, "skipping an incomplete record at the end of etcd's log");
         }
         let (_, last) = source.end()?;
-        let Owner { member: own, cluster } = source.log.owner;
-        if own == 0 {
+        let own = MemberId(source.log.owner.member);
+        if own == MemberId(0) {
             return Err(Error::NoOwner(self.files.etcd_log()));
         }
         let (member, mut store) = match ahead.and_then(|ahead| ahead.finish(&source)) {
@@ -182,19 +182,14 @@ impl<'a> TakeOver<'a> {
             source.resume(&mut store, unix_nanoseconds(), self.config.max_learners)?;
         let hard_state = HardState { term: state.term, vote: state.vote, ..HardState::default() };
 
-        let end = RaftEnd {
-            owner: Owner { member: own, cluster },
-            term: state.term,
-            vote: state.vote,
-            last,
-        };
+        let end = RaftEnd { owner: source.log.owner, term: state.term, vote: state.vote, last };
         self.keep_disk(&end, &member, &mut store)?;
-        if store.members().get(MemberId(own)).is_none() && !store.is_removed(MemberId(own)) {
+        if store.members().get(own).is_none() && !store.is_removed(own) {
             tracing::warn!("etcd had not joined its cluster yet: this member begins without data");
             return Ok(member.finish_with(None, &hard_state, &[])?);
         }
         tracing::info!(
-            member = %MemberId(own),
+            member = %own,
             revision = store.revision().0,
             committed = state.commit,
             last_index = last.index,
@@ -216,12 +211,16 @@ impl<'a> TakeOver<'a> {
     fn convert(&self, source: &EtcdFiles, stop: &Stop) -> Result<(NewMember, Store), Error> {
         let member = self.files.begin_building(source.log.owner)?;
         let usable = self.usable_bytes()?;
-        let store = member.build(|relieve| {
+        let store = member.build(|checkpoint_if_full| {
             let built = restore::build(&source.database, 0, |engine| {
                 if engine.statistics().bytes > usable {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
-                if stop.is_set() { Err(io::ErrorKind::Interrupted.into()) } else { relieve(engine) }
+                if stop.is_set() {
+                    Err(io::ErrorKind::Interrupted.into())
+                } else {
+                    checkpoint_if_full(engine)
+                }
             });
             built.map_err(|error| match error {
                 etcd::Error::Write(cause) if cause.kind() == io::ErrorKind::StorageFull => {

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures_lite::future::or;
@@ -21,6 +21,7 @@ use urd_store::View;
 use urd_store::command::CommandKind;
 use urd_store::mirror::{MirrorRequest, Step};
 
+use crate::clock::unix_seconds;
 use crate::shard::{MemberShared, Shard};
 
 type Outcome = Result<(), String>;
@@ -76,8 +77,7 @@ impl MigratingMember for Link {
     }
 
     fn record_caught_up(&self, time: SystemTime) {
-        let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        self.shared.metrics.migration.caught_up.store(seconds, Relaxed);
+        self.shared.metrics.migration.caught_up.store(unix_seconds(time), Relaxed);
     }
 
     fn record_held(&self, leases: usize) {
