@@ -282,7 +282,6 @@ async fn take_messages(
         ConnectionPurpose::Control => PEER_CONTROL_BYTES_MAX,
         _ => limits::PEER_MESSAGE_BYTES_MAX,
     };
-    let mut out = Vec::new();
     loop {
         let (kind, body) = reader.frame_within(shared.options.silence_max).await?;
         peer.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
@@ -305,9 +304,11 @@ async fn take_messages(
             PeerFrameKind::Condition => peer.liveness.condition.set(Some(frame::condition(&body)?)),
             PeerFrameKind::Ping => {
                 check_ping(&body)?;
-                out.clear();
-                frame::put(&mut out, PeerFrameKind::Pong, |out| out.extend_from_slice(&body));
-                writer.write(&out, shared.options.stall_max).await?;
+                writer
+                    .frame(PeerFrameKind::Pong, shared.options.stall_max, |out| {
+                        out.extend_from_slice(&body)
+                    })
+                    .await?;
             }
             _ => return Err(BrokenConnection::unexpected_frame()),
         }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::or;
 use protobuf::Message as _;
+use thiserror::Error;
 use urd_base::limits;
 use urd_base::version::VersionRange;
 use urd_client::tls::TlsIdentity;
@@ -23,14 +24,26 @@ use super::shared::TransportState;
 const PEER_GATHER_BYTES: usize = 256 * 1024;
 
 /// Why a connection could not be made, or ended.
+#[derive(Clone, Debug, Error)]
 pub(super) enum ConnectionEnd {
+    #[error(transparent)]
     Refused(PeerRefusal),
+    #[error("{0}")]
     Broken(String),
 }
 
 impl From<BrokenConnection> for ConnectionEnd {
     fn from(broken: BrokenConnection) -> Self {
         Self::Broken(broken.to_string())
+    }
+}
+
+impl From<ConnectionEnd> for RequestError {
+    fn from(ended: ConnectionEnd) -> Self {
+        match ended {
+            ConnectionEnd::Refused(refusal) => Self::Refused(refusal),
+            ConnectionEnd::Broken(text) => Self::Unreachable(text),
+        }
     }
 }
 
@@ -120,9 +133,12 @@ impl Remote {
                 Ok((reader, writer)) => {
                     retry = limits::PEER_RETRY_MIN;
                     self.logged.clear();
-                    self.serve(shared, purpose, reader, writer).await.err().map(ConnectionEnd::from)
+                    match self.serve(shared, purpose, reader, writer).await {
+                        Ok(()) => ConnectionEnd::Broken("closed".to_owned()),
+                        Err(broken) => broken.into(),
+                    }
                 }
-                Err(ended) => Some(ended),
+                Err(ended) => ended,
             };
             if purpose == ConnectionPurpose::Control {
                 untried = self.end_attempt(shared, untried);
@@ -199,25 +215,10 @@ impl Remote {
         &self,
         shared: &TransportState,
         purpose: ConnectionPurpose,
-        ended: Option<ConnectionEnd>,
+        ended: ConnectionEnd,
     ) {
-        let (text, refusal) = match ended {
-            None => ("closed".to_owned(), None),
-            Some(ConnectionEnd::Broken(text)) => (text, None),
-            Some(ConnectionEnd::Refused(refusal)) => (refusal.to_string(), Some(refusal)),
-        };
-        let is_refused = refusal.as_ref().is_some_and(|it| it.reason != RefusalReason::Stopping);
-        match self.logged.is_new(&text) {
-            true if is_refused => {
-                // A refusal by another cluster is logged with etcd's `error` field, because entrypoint scripts search for it.
-                let other_cluster = refusal.iter().find(|it| it.reason == RefusalReason::Cluster);
-                let error = other_cluster.map(|_| "cluster ID mismatch");
-                tracing::warn!(member = %self.id, error, "a member refuses connections of this one: {text}");
-            }
-            true => {
-                tracing::info!(member = %self.id, ?purpose, "no connection to a member: {text}");
-            }
-            false => {}
+        if self.logged.is_new(&ended.to_string()) {
+            self.log_loss(purpose, &ended);
         }
         let dropped = self.queue(purpose).map_or(0, MessageQueue::clear);
         self.traffic.borrow_mut().dropped_messages += dropped;
@@ -225,13 +226,25 @@ impl Remote {
             shared.handler.unreachable(self.id);
         }
         if purpose == ConnectionPurpose::Request {
-            self.requests.fail_all(&match &refusal {
-                Some(refusal) => RequestError::Refused(refusal.clone()),
-                None => RequestError::Unreachable(text),
-            });
+            self.requests.fail_all(&ended.clone().into());
         }
-        if let Some(refusal) = &refusal {
+        if let ConnectionEnd::Refused(refusal) = &ended {
             shared.handler.refused(refusal);
+        }
+    }
+
+    fn log_loss(&self, purpose: ConnectionPurpose, ended: &ConnectionEnd) {
+        match ended {
+            ConnectionEnd::Refused(refusal) if refusal.reason != RefusalReason::Stopping => {
+                // A refusal by another cluster is logged with etcd's `error` field, because entrypoint scripts search for it.
+                let error = if refusal.reason == RefusalReason::Cluster {
+                    Some("cluster ID mismatch")
+                } else {
+                    None
+                };
+                tracing::warn!(member = %self.id, error, "a member refuses connections of this one: {ended}");
+            }
+            _ => tracing::info!(member = %self.id, ?purpose, "no connection to a member: {ended}"),
         }
     }
 

@@ -20,7 +20,7 @@ use super::address::{Peer, PeerAddress};
 use super::connection::{BrokenConnection, PeerStream, within};
 use super::error::{RequestError, SnapshotError};
 use super::frame::{ConnectionPurpose, Hello, Numbered, PeerFrameKind};
-use super::outgoing::{ConnectionEnd, dial};
+use super::outgoing::dial;
 use super::records::DiskRecords;
 use super::remote::{Remote, RemotePeers};
 use super::shared::{Handler, TransportOptions, TransportState};
@@ -171,8 +171,7 @@ impl Transport {
 
     /// The highest cluster version that `peer` supports. `None` if it is not connected.
     pub fn highest_version(&self, peer: MemberId) -> Option<Version> {
-        let peer = self.peers.get(peer).filter(|peer| peer.liveness.connected_since().is_some())?;
-        Some(peer.understood.get()?.highest)
+        self.connection(peer)?.understands
     }
 
     /// Since when this member and `peer` are connected in both directions. `None` if they are not.
@@ -274,15 +273,6 @@ pub async fn request_once(
         }
     };
     within(timeout, RequestError::TimedOut, responded).await
-}
-
-impl From<ConnectionEnd> for RequestError {
-    fn from(ended: ConnectionEnd) -> Self {
-        match ended {
-            ConnectionEnd::Refused(refusal) => Self::Refused(refusal),
-            ConnectionEnd::Broken(text) => Self::Unreachable(text),
-        }
-    }
 }
 
 impl From<BrokenConnection> for RequestError {
