@@ -6,13 +6,13 @@ use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 use prost::Message as _;
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::Mutex;
 use urd_api::node::{LogAccess, StateAccess, Tasks};
 use urd_base::ids::MemberId;
 use urd_member::admission::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
 use urd_peer::{DiskRecords, Transport};
 use urd_proto::etcdserverpb::MemberRemoveRequest;
-use urd_rpc::reply::callback;
+use urd_rpc::reply::response_to;
 use urd_store::command::{BatchBuilder, Command, CommandKind, MemberAdd};
 
 use super::roster::Roster;
@@ -99,16 +99,14 @@ impl Rejoins {
     }
 
     async fn propose(&self, command: &Command) -> Result<(), String> {
-        let (sender, response) = oneshot::channel();
-        let reply = callback(move |it| drop(sender.send(it)));
-        if let Command::Identify(request) = command {
-            self.shard.propose(CommandKind::Identify, &request.encode_to_vec().into(), reply);
+        let response = if let Command::Identify(request) = command {
+            let message = request.encode_to_vec().into();
+            response_to(|reply| self.shard.propose(CommandKind::Identify, &message, reply)).await
         } else {
             let mut batch = BatchBuilder::default();
             batch.append_command(command);
-            self.shard.reconfigure(batch.finish(), reply);
-        }
-        let response = response.await.map_err(|_| "it is stopping")?;
+            response_to(|reply| self.shard.reconfigure(batch.finish(), reply)).await
+        };
         response.map(drop).map_err(|status| status.message.to_string())
     }
 }

@@ -6,12 +6,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use prost::Message;
-use tokio::sync::oneshot;
 use urd_api::node::{LogAccess, StateAccess};
 use urd_base::ids::MemberId;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::Member;
-use urd_rpc::reply::callback;
+use urd_rpc::reply::response_to;
 use urd_runtime as runtime;
 use urd_store::command::CommandKind;
 
@@ -37,19 +36,14 @@ pub async fn run(shard: Rc<Shard>, own: Member) {
         // A joining member must wait until it is in its own list of members before it publishes its name and URLs.
         let is_member = published.view.members().get(MemberId(own.id)).is_some();
         if is_member && published.leader.is_some() && !is_published(&published, &own) {
-            let (sender, response) = oneshot::channel();
             let message = own.encode_to_vec().into();
-            let reply = callback(move |response| drop(sender.send(response)));
-            shard.propose(CommandKind::MemberPublish, &message, reply);
-            match response.await {
-                Ok(Ok(_)) => {
-                    tracing::info!(name = own.name, clients = ?own.client_ur_ls, "published");
+            match response_to(|reply| shard.propose(CommandKind::MemberPublish, &message, reply))
+                .await
+            {
+                Ok(_) => tracing::info!(name = own.name, clients = ?own.client_ur_ls, "published"),
+                Err(status) => {
+                    tracing::warn!("cannot publish name and URLs yet: {}", status.message)
                 }
-                Ok(Err(status)) => {
-                    tracing::warn!("cannot publish name and URLs yet: {}", status.message);
-                }
-                // The member is stopping, and has dropped the proposal of its name and client URLs, so give up.
-                Err(_) => return,
             }
         }
         runtime::sleep(RETRY).await;
