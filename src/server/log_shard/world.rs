@@ -63,15 +63,27 @@ pub struct LastPublished {
     revision: Revision,
     compacted: Revision,
     v2_index: u64,
-    /// Whether authentication is enabled, and its revision.
-    auth: (bool, u64),
+    auth: AuthSummary,
     /// Whether clients without credentials may use the v2 API although v3's authentication is enabled.
     is_v2_open: bool,
-    /// Whether the store has the id of its log, how many disks it records, and its newest mark. None is ever taken back.
-    recorded: (bool, usize, Option<Mark>),
+    recorded: RecordedSummary,
     /// The newest mark in the log, applied or not.
     logged_mark: Option<Mark>,
     sheds_clients: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct AuthSummary {
+    is_enabled: bool,
+    revision: u64,
+}
+
+/// How much the store records of its history. Nothing is ever taken back, so equal summaries mean equal records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct RecordedSummary {
+    has_log_id: bool,
+    disks: usize,
+    newest_mark: Option<Mark>,
 }
 
 impl World for ServerWorld {
@@ -142,11 +154,11 @@ impl World for ServerWorld {
         let view = &published.view;
         let recorded = view.members().recorded();
         let now = LastPublished {
-            recorded: (
-                recorded.log.is_some(),
-                recorded.disks.len(),
-                recorded.marks.last().copied(),
-            ),
+            recorded: RecordedSummary {
+                has_log_id: recorded.log.is_some(),
+                disks: recorded.disks.len(),
+                newest_mark: recorded.marks.last().copied(),
+            },
             logged_mark: published.unapplied_marks.last().or(recorded.marks.last()).copied(),
             sheds_clients: published.sheds_clients,
             leader: published.leader,
@@ -154,7 +166,10 @@ impl World for ServerWorld {
             compacted: view.compacted(),
             v2_index: view.v2_index(),
             is_v2_open: v2::is_open_to_guests(&shared.limits, view),
-            auth: (view.auth().is_enabled(), view.auth().revision()),
+            auth: AuthSummary {
+                is_enabled: view.auth().is_enabled(),
+                revision: view.auth().revision(),
+            },
         };
         let last = self.last.replace(now);
         if now.leader != last.leader {

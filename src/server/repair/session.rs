@@ -154,6 +154,7 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
 struct Session {
     config: Config,
     options: peer::TransportOptions,
+    /// The index at which this member's store began: 1 for an initial member, and 0 for one that has joined.
     first: Index,
     cpus: Vec<usize>,
     members: Vec<Member>,
