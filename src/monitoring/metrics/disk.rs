@@ -64,17 +64,17 @@ impl DiskMetrics {
         let under_way = self.defragmentations_under_way.load(Relaxed);
         let help = "Whether a defragmentation is in progress.";
         page.gauge("etcd_disk_defrag_inflight", help, under_way);
-        let help = "Whether the disk is full. If it is, this member rejects writes and still serves reads.";
+        let help = "Whether the disk has no space for the reserve, a checkpoint or the log. Requests that add data fail if no \
+                    majority of the voters has a reserve, and all writes at this member if its log is full. Reads go on.";
         page.gauge("urd_disk_full", help, u8::from(published.is_disk_full));
         let help = "Whether this member cannot keep up with the cluster, and sends its clients to the others.";
         page.gauge("urd_sheds_clients", help, u8::from(published.sheds_clients));
-        let name = "urd_disk_slow";
         let help = "Whether most writes to a member's log take longer than a heartbeat interval. The leader shows all members.";
-        page.head(name, help, "gauge");
+        page.head("urd_disk_slow", help, "gauge");
         let members = published.view.members().iter().map(|member| MemberId(member.id));
         for member in members.filter(|id| *id == own || published.leader == Some(own)) {
             let is_slow = u8::from(published.slow_disks.contains(&member));
-            page.series(name, &[("server_id", &member)], is_slow);
+            page.series(&[("server_id", &member)], is_slow);
         }
         let help = "Transfers of leadership by this member because its disk was slow.";
         let transfers = self.transfers.load(Relaxed);

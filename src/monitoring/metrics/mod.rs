@@ -5,7 +5,8 @@
 //! does not have, are left out.
 //!
 //! Counters are atomics. One shard writes them, and the shard that serves `/metrics` reads them. All accesses are relaxed,
-//! because the order of changes to different counters does not matter.
+//! because the order of changes to different counters does not matter. Health checks and downloads of snapshots are rare, so
+//! their maps have locks.
 
 mod applies;
 mod archive;
@@ -99,7 +100,7 @@ impl Metrics {
         memory: &MemoryBudget,
         v2: &V2Tally,
     ) -> String {
-        let mut page = MetricsPage(String::with_capacity(256 * 1024));
+        let mut page = MetricsPage::with_capacity(256 * 1024);
         self.server.show(&mut page, identity, limits, published);
         features::show(&mut page, &self.features);
         self.applies.show(&mut page);
@@ -119,6 +120,6 @@ impl Metrics {
         peers::show(&mut page, &self.peers.load(), identity.member, published);
         certificates::show(&mut page);
         process::show(&mut page);
-        page.0
+        page.text
     }
 }

@@ -26,7 +26,7 @@ use super::accepting::Accepting;
 use super::end_recorder::EndRecorder;
 use super::inbox::Inbox;
 use super::peer_service::PeerService;
-use super::snapshots::SnapshotReceiver;
+use super::snapshots::{SnapshotReceiver, SnapshotSender};
 use super::world::{self, ServerWorld};
 use crate::admission::disk_file;
 use crate::admission::rejoins::Rejoins;
@@ -41,7 +41,7 @@ use crate::listeners::peer_port;
 use crate::log_shard;
 use crate::mesh::port::{Port, post_to_all};
 use crate::mesh::uplink::Uplink;
-use crate::mesh::{LogShardEnd, Outbox, ToShard};
+use crate::mesh::{LogShardEnd, ToShard};
 use crate::repair::scrubber::Scrubber;
 use crate::shard::{MemberShared, Shard, new_shard};
 use crate::start::claim::IdentityClaim;
@@ -107,8 +107,10 @@ impl LogExecutor {
         let opened = if is_checked.get() { None } else { Some(driver.publish()) };
         let check = check_data(&local, &comparer, opened, &is_checked);
         if shared.limits.console {
-            sampling::start(&shared, &transport);
-            member_reports::start(&shared, &transport);
+            runtime::spawn_local(sampling::run(Arc::clone(&shared), Rc::clone(&transport)))
+                .detach();
+            runtime::spawn_local(member_reports::run(Arc::clone(&shared), Rc::clone(&transport)))
+                .detach();
         }
 
         let world = self.world(inbox, &ports, transport, &driver, &disk, roster);
@@ -149,7 +151,12 @@ impl LogExecutor {
     ) -> ServerWorld {
         ServerWorld {
             roster,
-            disk: disk.clone(),
+            snapshots: Rc::new(SnapshotSender {
+                inbox: Rc::clone(&inbox),
+                transport: Rc::clone(&transport),
+                disk: disk.clone(),
+                restarter: Arc::clone(&self.shared.restarter),
+            }),
             inbox,
             shared: Arc::clone(&self.shared),
             ports: Rc::clone(ports),
@@ -227,7 +234,11 @@ impl LogExecutor {
             stop: self.stop.clone(),
             inbox: Rc::clone(inbox),
             shared: Arc::clone(&self.shared),
-            snapshots: SnapshotReceiver::new(disk.clone(), Arc::clone(&self.shared.metrics)),
+            snapshots: SnapshotReceiver::new(
+                Rc::clone(inbox),
+                Arc::clone(&self.shared),
+                disk.clone(),
+            ),
             hasher: Rc::clone(hasher),
         }
     }
@@ -239,10 +250,13 @@ impl LogExecutor {
         frontend: &Rc<Frontend>,
         driver: &MemberDriver,
     ) -> (Rc<Transport>, Vec<Task<()>>) {
-        let cluster = self.shared.identity.cluster;
         let own = self.shared.identity.member;
-        let options =
-            options::peer(&self.config, cluster, own, self.raft.start_id, &self.peer_identity);
+        let options = options::peer(
+            &self.config,
+            self.shared.identity,
+            self.raft.start_id,
+            &self.peer_identity,
+        );
         let rejoins = Rc::clone(&service.rejoins);
         let roster = Rc::clone(&service.roster);
         let transport = Transport::start(options, Rc::new(service), roster);
@@ -341,7 +355,7 @@ async fn check_data(
 fn connect_shards(own: &Rc<Frontend>, inbox: &Rc<Inbox>, ends: Vec<LogShardEnd>) -> Rc<[Port]> {
     let mut ports = vec![Port::Local(Rc::clone(own))];
     for (to_shard, mut receiver) in ends {
-        ports.push(Port::Mesh(Outbox::start(to_shard)));
+        ports.push(Port::Mesh(to_shard));
         let inbox = Rc::clone(inbox);
         runtime::spawn_local(async move {
             while let Some(message) = receiver.recv().await {

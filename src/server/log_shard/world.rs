@@ -31,7 +31,7 @@ use urd_store::history::Mark;
 use urd_store::members::Members;
 
 use super::inbox::Inbox;
-use super::snapshots;
+use super::snapshots::SnapshotSender;
 use crate::admission::roster::Roster;
 use crate::clock::unix_nanoseconds;
 use crate::data_dir::refuse_first_release;
@@ -50,8 +50,7 @@ pub struct ServerWorld {
     pub transport: Rc<Transport>,
     pub roster: Rc<Roster>,
     pub data_dir: PathBuf,
-    /// The directory of the store.
-    pub disk: runtime::Disk,
+    pub snapshots: Rc<SnapshotSender>,
     pub last: Cell<LastPublished>,
     /// The learners as of the last membership change, to count promotions.
     pub learners: RefCell<Vec<MemberId>>,
@@ -62,16 +61,29 @@ pub struct ServerWorld {
 pub struct LastPublished {
     leader: Option<MemberId>,
     revision: Revision,
+    compacted: Revision,
     v2_index: u64,
-    /// Whether authentication is enabled, and its revision.
-    auth: (bool, u64),
+    auth: AuthSummary,
     /// Whether clients without credentials may use the v2 API although v3's authentication is enabled.
     is_v2_open: bool,
-    /// Whether the store has the id of its log, how many disks it records, and its newest mark. None is ever taken back.
-    recorded: (bool, usize, Option<Mark>),
+    recorded: RecordedSummary,
     /// The newest mark in the log, applied or not.
     logged_mark: Option<Mark>,
     sheds_clients: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct AuthSummary {
+    is_enabled: bool,
+    revision: u64,
+}
+
+/// How much the store records of its history. Nothing is ever taken back, so equal summaries mean equal records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct RecordedSummary {
+    has_log_id: bool,
+    disks: usize,
+    newest_mark: Option<Mark>,
 }
 
 impl World for ServerWorld {
@@ -142,18 +154,22 @@ impl World for ServerWorld {
         let view = &published.view;
         let recorded = view.members().recorded();
         let now = LastPublished {
-            recorded: (
-                recorded.log.is_some(),
-                recorded.disks.len(),
-                recorded.marks.last().copied(),
-            ),
+            recorded: RecordedSummary {
+                has_log_id: recorded.log.is_some(),
+                disks: recorded.disks.len(),
+                newest_mark: recorded.marks.last().copied(),
+            },
             logged_mark: published.unapplied_marks.last().or(recorded.marks.last()).copied(),
             sheds_clients: published.sheds_clients,
             leader: published.leader,
             revision: view.revision(),
+            compacted: view.compacted(),
             v2_index: view.v2_index(),
             is_v2_open: v2::is_open_to_guests(&shared.limits, view),
-            auth: (view.auth().is_enabled(), view.auth().revision()),
+            auth: AuthSummary {
+                is_enabled: view.auth().is_enabled(),
+                revision: view.auth().revision(),
+            },
         };
         let last = self.last.replace(now);
         if now.leader != last.leader {
@@ -174,13 +190,10 @@ impl World for ServerWorld {
                  remove that setting, or enable v2's own authentication"
             );
         }
-        let bytes = published.sizes.bytes_in_use;
-        shared.compaction_hashes.hash_if_compacted(
-            view,
-            bytes,
-            &shared.shards.cpus,
-            &shared.restarter,
-        );
+        if now.compacted != last.compacted {
+            let bytes = published.sizes.bytes_in_use;
+            shared.compaction_hashes.hash(view, bytes, &shared.shards.cpus, &shared.restarter);
+        }
         let is_migrating = view.mirror().is_some() || shared.migration.is_on();
         shared.publication.store(published, self.inbox.prefetcher.is_on());
         if is_migrating {
@@ -215,14 +228,7 @@ impl World for ServerWorld {
     }
 
     fn send_snapshot(&self, message: Message, view: View) {
-        snapshots::send(
-            &self.inbox,
-            &self.transport,
-            &self.disk,
-            &self.shared.restarter,
-            message,
-            view,
-        );
+        Rc::clone(&self.snapshots).send(message, view);
     }
 
     fn end_snapshot(&self, outcome: Result<(), String>) {

@@ -5,12 +5,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft::eraftpb::Message;
-use urd_base::ids::{ClusterId, Index, MemberId};
+use urd_base::ids::{Index, MemberId};
 use urd_base::limits;
 use urd_config::Config;
 use urd_formats::archive;
@@ -26,18 +25,17 @@ use urd_peer::{
 use urd_proto::etcdserverpb::Member;
 use urd_rpc::Scope;
 use urd_runtime as runtime;
-use urd_system::executor;
 use urd_system::stop::POLL_INTERVAL;
 
 use super::known::KnownMembers;
 use crate::admission::disk_file;
 use crate::admission::roster::Roster;
-use crate::admission::session::StartContext;
 use crate::data_dir::{self, IDENTITY, StoredIdentity, io_error, log_end};
 use crate::error::RunError;
 use crate::listeners::listen::{self, Listening};
 use crate::listeners::peer_port;
 use crate::start::bootstrap::record;
+use crate::start::context::StartContext;
 use crate::start::member_list::{self, MemberList};
 use crate::start::{discovery, options};
 
@@ -99,10 +97,8 @@ pub fn run(
     if config.force_new_cluster {
         members.clear();
     }
-    let cluster = ClusterId(identity.cluster_id);
-    let own = MemberId(identity.member_id);
     let seed = urd_base::random::unpredictable().map_err(RunError::Random)?;
-    let options = options::peer(config, cluster, own, seed, &certificates.peer);
+    let options = options::peer(config, identity.ids(), seed, &certificates.peer);
     let session = Session {
         config: config.clone(),
         options: peer::TransportOptions { is_absent: true, ..options },
@@ -111,20 +107,11 @@ pub fn run(
         members,
     };
     let listeners = listen::open(Scope::Peers, config, certificates, stop)?;
-    let (sender, ended) = mpsc::channel();
-    let body = move || async move { drop(sender.send(session.run(listeners).await)) };
-    let thread = executor::spawn("urd-repair", cpus[0], body)?;
-    loop {
-        match ended.recv_timeout(POLL_INTERVAL) {
-            Ok(ended) => return executor::join(thread).map_err(RunError::from).and(ended),
-            Err(RecvTimeoutError::Disconnected) => {
-                return Ok(executor::join(thread).map(|()| None)?);
-            }
-            Err(RecvTimeoutError::Timeout) => stop.check()?,
-        }
+    let report = || {
         manager.starting(STATUS);
         manager.ping_watchdog();
-    }
+    };
+    start.run_on_executor("urd-repair", move || session.run(listeners), report)
 }
 
 /// If this member's data differ from the majority's, hard-links or copies its files to a directory that `urdutl` reads.
@@ -167,6 +154,7 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
 struct Session {
     config: Config,
     options: peer::TransportOptions,
+    /// The index at which this member's store began: 1 for an initial member, and 0 for one that has joined.
     first: Index,
     cpus: Vec<usize>,
     members: Vec<Member>,
@@ -194,14 +182,15 @@ impl Session {
         let leader_due = Instant::now() + self.config.election_timeout * LEADER_WAIT;
         let peers = RefCell::default();
         let pause = Cell::new(RETRY);
-        let around = Around { own, transport, service, disk, state_dir, peers, leader_due, pause };
-        around.set_members(&self.members);
+        let others =
+            RepairPeers { own, transport, service, disk, state_dir, peers, leader_due, pause };
+        others.set_members(&self.members);
         let mut warn_at = begun + WARNING_DELAY;
         let ended = loop {
-            let setback = match repair.attempt(&around).await {
+            let setback = match repair.attempt(&others).await {
                 Ok(()) => break Ok(None),
-                Err(_) if around.service.is_removed.get() => break Ok(Some(MemberEnd::Removed)),
-                Err(setback) if around.peers().is_empty() => {
+                Err(_) if others.service.is_removed.get() => break Ok(Some(MemberEnd::Removed)),
+                Err(setback) if others.peers().is_empty() => {
                     break Err(self.failure(setback, repair.damage()));
                 }
                 Err(setback) => setback,
@@ -210,12 +199,12 @@ impl Session {
                 warn_at = Instant::now() + WARNING_INTERVAL;
                 tracing::error!("the repair waits: {setback}. See docs/repair.md if that lasts");
             }
-            runtime::sleep(around.pause.get()).await;
-            around.update_members().await;
+            runtime::sleep(others.pause.get()).await;
+            others.update_members().await;
         };
         if let (Ok(None), Some(damage)) = (&ended, damage) {
             tracing::info!(took = ?begun.elapsed(), "repaired the files");
-            fs::write(around.state_dir.join(REPAIRED), damage + "\n").ok();
+            fs::write(others.state_dir.join(REPAIRED), damage + "\n").ok();
         }
         peer_port::finish(accepting).await;
         ended
@@ -309,7 +298,8 @@ impl Handler for Service {
     }
 }
 
-struct Around {
+/// The other members, from which a repair gets intact data.
+struct RepairPeers {
     own: MemberId,
     transport: Rc<Transport>,
     service: Rc<Service>,
@@ -323,7 +313,7 @@ struct Around {
     pause: Cell<Duration>,
 }
 
-impl Around {
+impl RepairPeers {
     fn set_members(&self, members: &[Member]) {
         let peers = member_list::peers(members.iter(), self.own);
         self.peers.replace(peers.iter().map(|peer| peer.id).collect());
@@ -345,7 +335,7 @@ impl Around {
     }
 }
 
-impl RepairServices for Around {
+impl RepairServices for RepairPeers {
     type Disk = runtime::Disk;
 
     fn peers(&self) -> Vec<MemberId> {

@@ -3,6 +3,7 @@
 pub mod bootstrap;
 pub(super) mod claim;
 pub(super) mod contents;
+pub(super) mod context;
 pub(super) mod discovery;
 pub(super) mod early_probes;
 pub(super) mod first_flags;
@@ -17,7 +18,7 @@ pub(super) mod supervisor;
 mod survivor;
 
 use std::cell::OnceCell;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Once, mpsc};
 use std::thread::JoinHandle;
 
 use urd_api::http::health::STARTING;
@@ -35,10 +36,10 @@ use urd_system::stop::Stop;
 use urd_system::{SystemError, cpus, memory_limit, resources};
 
 use self::claim::IdentityClaim;
+use self::context::StartContext;
 use self::early_probes::EarlyProbes;
 use self::supervisor::LogShardReport;
 use super::admission::disk_file;
-use super::admission::session::StartContext;
 use super::data_dir::{self, DataDir, DataDirError};
 use super::error::RunError;
 use super::listeners::certificates::Certificates;
@@ -46,7 +47,7 @@ use super::listeners::frontend::Frontend;
 use super::listeners::listen::{self, Listeners, Listening};
 use super::log_shard::log_executor::LogExecutor;
 use super::mesh::uplink::Uplink;
-use super::mesh::{self, Outbox, ShardEnd, ToShard};
+use super::mesh::{self, ShardEnd, ToShard};
 use super::repair::restart::Restarter;
 use super::repair::session;
 use super::shard::{MemberShared, new_shard};
@@ -175,7 +176,7 @@ fn start(
     let listeners = open_listeners(config, opened.into_inner(), metrics, &certificates, stop)?;
     create_member(config, &mut data_dir, &claim)?;
 
-    let shared = Arc::new(options::shared(config, &claim.identity, &cpus, etcd, restarter)?);
+    let shared = Arc::new(options::shared(config, claim.identity.ids(), &cpus, etcd, restarter)?);
     on_start(shared.identity, &shared.publication);
     let log = LogExecutor {
         config: config.clone(),
@@ -283,7 +284,6 @@ pub(super) fn prepare_system(config: &Config) -> Result<Vec<usize>, SystemError>
 
 /// Opens and locks the data directory. Waits up to `LOCK_TIMEOUT` for the lock, since a killed process takes some time to end.
 pub(super) fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
-    let mut locked = None;
     let open = || {
         let mut data_dir = DataDir::open(&config.data_dir)?;
         if let Some(log) = &config.wal_dir {
@@ -291,23 +291,20 @@ pub(super) fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
         }
         Ok(data_dir)
     };
-    let opened = stop.retry(limits::LOCK_TIMEOUT, || match open() {
-        Err(DataDirError::InUse(path)) => {
-            if locked.replace(path.clone()).is_none() {
-                tracing::info!(
-                    ?path,
-                    "another process has the data directory: waiting for its end"
-                );
-            }
-            None
-        }
-        opened => Some(opened),
-    })?;
-    let in_use = || match locked {
-        Some(path) if path != config.data_dir => DataDirError::LogInUse(path),
-        _ => DataDirError::InUse(config.data_dir.clone()),
+    let waiting = Once::new();
+    let waits_for = |error: &DataDirError| {
+        let DataDirError::InUse(path) = error else { return false };
+        waiting.call_once(|| {
+            tracing::info!(?path, "another process has the data directory: waiting for its end")
+        });
+        true
     };
-    Ok(opened.ok_or_else(in_use)??)
+    match stop.retry(limits::LOCK_TIMEOUT, open, waits_for)? {
+        Err(DataDirError::InUse(path)) if path != config.data_dir => {
+            Err(DataDirError::LogInUse(path).into())
+        }
+        opened => Ok(opened?),
+    }
 }
 
 /// Flushes the audit log and the tracer when it is dropped.
@@ -375,8 +372,8 @@ fn spawn_shard<T: Future<Output = ()> + 'static>(
 /// Runs a shard that serves connections and nothing else.
 async fn run_shard(id: usize, shared: Arc<MemberShared>, options: net::Options, ends: ShardEnd) {
     let (to_log, mut receiver) = ends;
-    let outbox = Outbox::start(to_log);
-    let frontend = Frontend::start(new_shard(id, shared, Uplink::Mesh(outbox)), options);
+
+    let frontend = Frontend::start(new_shard(id, shared, Uplink::Mesh(to_log)), options);
     while let Some(message) = receiver.recv().await {
         if matches!(message, ToShard::End) {
             break;
