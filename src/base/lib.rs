@@ -6,7 +6,7 @@
 //! | [`history`] | origins, timelines and the ids of disks |
 //! | [`error`], [`limits`], [`version`] | errors of requests, bounds that users can meet, versions and their features |
 //! | [`url`], [`values`], [`go`], [`rfc3339`] | text as etcd and Go parse and print it |
-//! | [`source`], [`tls`] | the settings of a client and of TLS, as flags give them |
+//! | [`source`], [`credentials`], [`tls`] | the settings of a client and of TLS, as flags give them |
 //! | [`takeover`] | the keys with which a cluster switches between etcd and Urd |
 //! | [`command_line`], [`manual`], [`ownership`] | cobra's command lines, manual pages, hints for "permission denied" |
 //! | [`output`] | standard output and standard error, with a reader that may close its pipe |
@@ -27,6 +27,7 @@
 
 pub mod command_line;
 pub mod coverage;
+pub mod credentials;
 pub mod durations;
 pub mod error;
 pub mod go;

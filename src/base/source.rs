@@ -1,9 +1,8 @@
 //! A cluster that a client connects to, as flags describe it.
 
-use std::fmt;
-use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::credentials::ClientCredentials;
 use crate::tls;
 use crate::url::Url;
 
@@ -15,7 +14,7 @@ pub struct SourceCluster {
     /// Certificates for `https` and `unixs` endpoints.
     pub tls: tls::Settings,
     /// User and password, needed if authentication is enabled and the client certificate does not name a user.
-    pub login: Option<Login>,
+    pub login: ClientCredentials,
     /// Name of the flag that sets the trusted CAs. The error about an untrusted certificate suggests this flag.
     pub ca_flag: &'static str,
 }
@@ -36,30 +35,6 @@ impl Default for Timing {
             dial_timeout: Duration::from_secs(2),
             keepalive_interval: Duration::from_secs(6),
             keepalive_timeout: Duration::from_secs(3),
-        }
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Login {
-    pub user: String,
-    pub password: Password,
-}
-
-/// A password, or the path of a file that contains it.
-#[derive(Clone, PartialEq, Eq)]
-pub enum Password {
-    /// The password itself, which `Debug` does not show.
-    Text(String),
-    /// A file that has only the password. A line feed at its end is ignored.
-    File(PathBuf),
-}
-
-impl fmt::Debug for Password {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Password::Text(_) => f.write_str("(secret)"),
-            Password::File(path) => path.fmt(f),
         }
     }
 }

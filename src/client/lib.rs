@@ -74,7 +74,8 @@ use self::failover::Timeout;
 use self::link::{Endpoints, KEEP_ALIVE, NO_LEADER, ServerPolicy, TargetLink};
 pub use self::link::{LEARNER, StartError};
 pub use self::raw::Raw;
-pub use urd_base::source::{Login, Password, SourceCluster, Timing};
+pub use urd_base::credentials::ClientCredentials;
+pub use urd_base::source::{SourceCluster, Timing};
 
 /// Timeout of [`Client::unary`].
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(7);

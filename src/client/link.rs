@@ -19,7 +19,8 @@ use prost::Message;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
 use tonic::{Code, Status, Streaming};
-use urd_base::source::{Login, Password, SourceCluster, Timing};
+use urd_base::credentials::ClientCredentials;
+use urd_base::source::{SourceCluster, Timing};
 use urd_base::url::{Scheme, Url};
 use urd_proto::etcdserverpb as pb;
 
@@ -87,7 +88,8 @@ pub(super) struct ServerPolicy {
     targets: RefCell<Vec<Arc<Target>>>,
     /// Number of the configured endpoints.
     configured: usize,
-    login: Option<pb::AuthenticateRequest>,
+    /// The credentials, with the content of a password file in place of its path.
+    login: ClientCredentials,
     /// The flag for the file with trusted CAs, which the error about an untrusted certificate names.
     ca_flag: &'static str,
     /// Whether this client forwards calls for a proxy. If so, all its streams share one connection.
@@ -119,15 +121,10 @@ impl ServerPolicy {
         let targets =
             source.endpoints.iter().map(|url| Target::new(url, config.as_ref()).map(Arc::new));
         let targets = targets.collect::<Result<_, _>>()?;
-        let login = source.login.as_ref().map(|Login { user, password }| {
-            let name = user.clone();
-            let password = read_password(password)?;
-            Ok::<_, StartError>(pb::AuthenticateRequest { name, password })
-        });
         Ok(ServerPolicy {
             targets: RefCell::new(targets),
             configured: source.endpoints.len(),
-            login: login.transpose()?,
+            login: read_password_file(&source.login)?,
             ca_flag: source.ca_flag,
             passes,
             cluster: Cell::new(None),
@@ -175,8 +172,15 @@ impl ServerPolicy {
 
     /// Logs in, without a timeout, and returns the auth token. `None` if no user is configured, or authentication is disabled.
     async fn token(&self, link: &TargetLink) -> Result<Option<Bytes>, Unusable<Status>> {
-        let Some(login) = &self.login else { return Ok(None) };
-        link.authenticate(login.clone()).await.map_err(|status| match status {
+        let login = match &self.login {
+            ClientCredentials::Password { user, password } => pb::AuthenticateRequest {
+                name: user.clone(),
+                password: password.reveal().to_owned(),
+            },
+            ClientCredentials::Token(token) => return Ok(Some(token.reveal().to_owned().into())),
+            ClientCredentials::None | ClientCredentials::PasswordFile { .. } => return Ok(None),
+        };
+        link.authenticate(login).await.map_err(|status| match status {
             _ if self.is_of_learner(&status) => unusable(LEARNER),
             _ if is_broken(&status) || status.code() == Code::Unavailable => {
                 unusable(reason(&status))
@@ -254,7 +258,7 @@ impl Policy for ServerPolicy {
     }
 
     fn has_password(&self) -> bool {
-        self.login.is_some()
+        matches!(self.login, ClientCredentials::Password { .. })
     }
 
     async fn log_in(&self, link: &TargetLink) -> Result<Option<Bytes>, Unusable<Status>> {
@@ -436,14 +440,13 @@ fn innermost(error: &(dyn Error + 'static)) -> String {
     }
 }
 
-fn read_password(password: &Password) -> Result<String, StartError> {
-    match password {
-        Password::Text(text) => Ok(text.clone()),
-        Password::File(path) => match std::fs::read_to_string(path) {
-            Ok(text) => Ok(text.trim_end_matches(['\r', '\n']).to_owned()),
-            Err(error) => Err(StartError::Password { path: path.clone(), error }),
-        },
-    }
+/// Replaces the path of a password file by the password in it. Other credentials stay as they are.
+fn read_password_file(login: &ClientCredentials) -> Result<ClientCredentials, StartError> {
+    let ClientCredentials::PasswordFile { user, path } = login else { return Ok(login.clone()) };
+    let text = std::fs::read_to_string(path)
+        .map_err(|error| StartError::Password { path: path.clone(), error })?;
+    let password = text.trim_end_matches(['\r', '\n']).to_owned().into();
+    Ok(ClientCredentials::Password { user: user.clone(), password })
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use urd_base::source::{Login, Password, SourceCluster, Timing};
+use urd_base::credentials::ClientCredentials;
+use urd_base::source::{SourceCluster, Timing};
 use urd_base::url::Url;
 use urd_base::values;
 
@@ -149,7 +150,7 @@ fn registry(settings: &FlagValues, endpoints: &[String]) -> Result<Registry, Con
 }
 
 /// Reads the login for the discovery cluster. As in etcd, `--discovery-user` may contain the password after a colon.
-fn login(settings: &FlagValues) -> Result<Option<Login>, ConfigFailure> {
+fn login(settings: &FlagValues) -> Result<ClientCredentials, ConfigFailure> {
     let user = settings.text(USER);
     let password = settings.text(PASSWORD);
     let (user, password) = match password {
@@ -157,11 +158,11 @@ fn login(settings: &FlagValues) -> Result<Option<Login>, ConfigFailure> {
         password => (user, password),
     };
     match (user.is_empty(), password.is_empty()) {
-        (true, true) => Ok(None),
-        (false, false) => {
-            let password = Password::Text(password.to_owned());
-            Ok(Some(Login { user: user.to_owned(), password }))
-        }
+        (true, true) => Ok(ClientCredentials::None),
+        (false, false) => Ok(ClientCredentials::Password {
+            user: user.to_owned(),
+            password: password.to_owned().into(),
+        }),
         _ => Err(ConfigFailure::Invalid(format!(
             "--{USER} and --{PASSWORD} must both be present or both absent; set the password with the \
              variable ETCD_DISCOVERY_PASSWORD to keep it out of the list of processes"
@@ -207,12 +208,11 @@ mod tests {
         let plain = registry("--discovery-endpoints=a:1");
         assert_eq!(plain.timing.dial_timeout, Duration::from_secs(2));
         assert_eq!(plain.request_timeout, Duration::from_secs(5));
-        assert_eq!(plain.cluster.login, None);
-        let login = |flags: &str| {
-            let login = registry(&format!("--discovery-endpoints=a:1 {flags}")).cluster.login;
-            login.map(|login| (login.user, login.password))
-        };
-        let expected = Some(("root".to_owned(), Password::Text("a:b".to_owned())));
+        assert_eq!(plain.cluster.login, ClientCredentials::None);
+        let login =
+            |flags: &str| registry(&format!("--discovery-endpoints=a:1 {flags}")).cluster.login;
+        let password = "a:b".to_owned().into();
+        let expected = ClientCredentials::Password { user: "root".to_owned(), password };
         assert_eq!(login("--discovery-user=root:a:b"), expected);
         assert_eq!(login("--discovery-user=root --discovery-password=a:b"), expected);
     }

@@ -1,6 +1,6 @@
 //! The flags with which a member logs in at a cluster.
 
-use urd_base::source::{Login, Password};
+use urd_base::credentials::ClientCredentials;
 
 use super::failure::ConfigFailure;
 use super::names;
@@ -29,29 +29,28 @@ impl LoginFlagNames {
         )))
     }
 
-    pub(super) fn read(&self, settings: &FlagValues) -> Result<Option<Login>, ConfigFailure> {
+    /// Reads the user and the password. Fails unless the flags give both or neither.
+    pub(super) fn read(&self, settings: &FlagValues) -> Result<ClientCredentials, ConfigFailure> {
         self.check(settings)?;
         let Self { user: user_flag, password_file: file_flag, .. } = self;
         let variable = self.variable();
         let user = settings.text(self.user).to_owned();
-        let text = settings.text(self.password).to_owned();
-        let password = match (settings.path(self.password_file), text.is_empty()) {
-            (Some(_), false) => Err(format!(
+        let invalid = |reason| Err(ConfigFailure::Invalid(reason));
+        match (settings.text(self.password), settings.path(self.password_file)) {
+            ("", None) if user.is_empty() => Ok(ClientCredentials::None),
+            ("", None) => invalid(format!(
+                "--{user_flag} needs a password: put it in a file and set --{file_flag}, or set the variable {variable}"
+            )),
+            (password, Some(_)) if !password.is_empty() => invalid(format!(
                 "the password of --{user_flag} is set twice: by --{file_flag} and by {variable}; remove one of them"
             )),
-            (Some(file), true) => Ok(Some(Password::File(file))),
-            (None, false) => Ok(Some(Password::Text(text))),
-            (None, true) => Ok(None),
-        };
-        match (user.is_empty(), password.map_err(ConfigFailure::Invalid)?) {
-            (true, None) => Ok(None),
-            (false, Some(password)) => Ok(Some(Login { user, password })),
-            (true, Some(_)) => Err(ConfigFailure::Invalid(format!(
-                "there is a password, but no user: set --{user_flag}"
-            ))),
-            (false, None) => Err(ConfigFailure::Invalid(format!(
-                "--{user_flag} needs a password: put it in a file and set --{file_flag}, or set the variable {variable}"
-            ))),
+            _ if user.is_empty() => {
+                invalid(format!("there is a password, but no user: set --{user_flag}"))
+            }
+            (_, Some(path)) => Ok(ClientCredentials::PasswordFile { user, path }),
+            (password, None) => {
+                Ok(ClientCredentials::Password { user, password: password.to_owned().into() })
+            }
         }
     }
 

@@ -54,7 +54,8 @@ pub(super) fn build(
 mod tests {
     use std::path::PathBuf;
 
-    use urd_base::source::{Password, SourceCluster};
+    use urd_base::credentials::ClientCredentials;
+    use urd_base::source::SourceCluster;
 
     use crate::{Config, LoadedCommand};
 
@@ -86,8 +87,8 @@ mod tests {
         assert_eq!(urls, ["https://a:2379", "https://b:2379"]);
         assert_eq!(source.tls.trusted_ca_file, Some(PathBuf::from("ca.pem")));
         assert!(!format!("{source:?}").contains("sesame"));
-        let login = source.login.unwrap();
-        assert_eq!((&*login.user, login.password), ("root", Password::Text("sesame".into())));
+        let password = "sesame".to_owned().into();
+        assert_eq!(source.login, ClientCredentials::Password { user: "root".to_owned(), password });
         assert_eq!(warnings, Vec::<String>::new());
         assert_eq!(read(&[], &[]).unwrap().0, None);
     }

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use urd_base::source::Login;
+use urd_base::credentials::ClientCredentials;
 use urd_base::values;
 
 use super::failure::ConfigFailure;
@@ -36,7 +36,7 @@ pub struct Takeover {
     pub after: Option<Duration>,
     /// The certificates that the flags give for connections to the cluster's client URLs.
     pub tls: urd_base::tls::Settings,
-    pub login: Option<Login>,
+    pub login: ClientCredentials,
 }
 
 pub(super) fn build(settings: &FlagValues) -> Result<Takeover, ConfigFailure> {

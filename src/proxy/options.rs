@@ -373,7 +373,7 @@ impl ClusterOptions {
             skip_server_verification: self.insecure_skip_tls_verify,
             ..tls::Settings::default()
         };
-        Ok(SourceCluster { endpoints, tls, login: None, ca_flag: "--cacert" })
+        Ok(SourceCluster { endpoints, tls, login: Default::default(), ca_flag: "--cacert" })
     }
 }
 

@@ -8,7 +8,7 @@ use futures_lite::future::block_on;
 use urd_base::ids::Revision;
 use urd_base::url::Url;
 use urd_client::tls;
-use urd_client::{Client, Login, Password, SourceCluster};
+use urd_client::{Client, SourceCluster};
 use urd_formats::archive::catalogue::RestoreTarget;
 use urd_formats::archive::restore::restore;
 use urd_proto::etcdserverpb::{CompactionRequest, HashKvRequest, HashKvResponse};
@@ -140,26 +140,20 @@ impl Args {
         Client::start(&source).map(Some).map_err(Failure::unusable)
     }
 
-    fn login(&self) -> Result<Option<Login>, Failure> {
+    fn login(&self) -> Result<ClientCredentials, Failure> {
         let user = or_variable(self.user.as_ref(), "USER").unwrap_or_default();
         if user.is_empty() && (self.password.is_some() || self.password_file.is_some()) {
             return Err(Failure::Arguments("a password needs --user".to_owned()));
         }
         if let Some(file) = &self.password_file {
-            return Ok(Some(Login {
+            return Ok(ClientCredentials::PasswordFile {
                 user: user.reveal().to_owned(),
-                password: Password::File(file.clone()),
-            }));
+                path: file.clone(),
+            });
         }
         let password = or_variable(self.password.as_ref(), "PASSWORD").unwrap_or_default();
-        let credentials =
-            ClientCredentials::of_user(&user, &password, || ask_password("Password: "));
-        Ok(match credentials.map_err(Failure::unusable)? {
-            ClientCredentials::Password { user, password } => {
-                Some(Login { user, password: Password::Text(password.reveal().to_owned()) })
-            }
-            ClientCredentials::None | ClientCredentials::Token(_) => None,
-        })
+        ClientCredentials::of_user(&user, &password, || ask_password("Password: "))
+            .map_err(Failure::unusable)
     }
 }
 

@@ -38,7 +38,12 @@ pub(crate) fn ask_versions(endpoints: Vec<Url>, tls: tls::Settings) -> Result<Re
     if endpoints.is_empty() {
         return Err("there is no peer URL".to_owned());
     }
-    let source = SourceCluster { endpoints, tls, login: None, ca_flag: "--peer-trusted-ca-file" };
+    let source = SourceCluster {
+        endpoints,
+        tls,
+        login: Default::default(),
+        ca_flag: "--peer-trusted-ca-file",
+    };
     let timing = Timing { dial_timeout: PATIENCE, ..Timing::default() };
     let client = Client::start_timed(&source, timing).map_err(|error| error.to_string())?;
     let parse = |page: Bytes| serde_json::from_slice(&page).map_err(|error| error.to_string());

@@ -115,7 +115,7 @@ impl SharedLogin {
         credentials: ClientCredentials,
     ) -> Result<SharedLogin, UnaryError> {
         let text = match &credentials {
-            ClientCredentials::None => None,
+            ClientCredentials::None | ClientCredentials::PasswordFile { .. } => None,
             ClientCredentials::Token(token) => Some(Arc::new(token.clone())),
             ClientCredentials::Password { user, password } => {
                 authenticate(dial, user, password).await?

@@ -41,7 +41,7 @@ impl Client {
                 let pair = BASE64.encode(format!("{user}:{}", password.reveal()));
                 Some(Secret::from(format!("Basic {pair}")))
             }
-            ClientCredentials::None | ClientCredentials::Token(_) => None,
+            _ => None,
         };
         Ok(Client {
             endpoints: global.endpoints()?,

@@ -246,7 +246,7 @@ impl CommandPolicy {
     /// The token for later calls. `None` without a user, or if authentication is disabled.
     async fn token(&self, link: &Link) -> Result<Option<Bytes>, Failure> {
         let (name, password) = match &self.credentials {
-            ClientCredentials::None => return Ok(None),
+            ClientCredentials::None | ClientCredentials::PasswordFile { .. } => return Ok(None),
             ClientCredentials::Token(token) => return Ok(Some(token.reveal().to_owned().into())),
             ClientCredentials::Password { user, password } => {
                 (user.clone(), password.reveal().to_owned())

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use urd_base::url::Url;
 use urd_client::tls;
-use urd_client::{Client, Login, Password, SourceCluster};
+use urd_client::{Client, ClientCredentials, SourceCluster};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 
@@ -13,7 +13,7 @@ use crate::harness::{Cluster, Program, get_request, ports, put_request};
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";
 
-fn source(endpoints: &[String], login: Option<Login>) -> SourceCluster {
+fn source(endpoints: &[String], login: ClientCredentials) -> SourceCluster {
     let url = |endpoint: &String| Url::parse(&format!("http://{endpoint}")).expect("a URL");
     let endpoints = endpoints.iter().map(url).collect();
     SourceCluster { endpoints, tls: tls::Settings::default(), login, ca_flag: "--cacert" }
@@ -39,15 +39,19 @@ async fn calls_survive_new_tokens_and_lost_members() {
     // No process listens at the first endpoint.
     let mut endpoints = vec![format!("127.0.0.1:{}", ports::free())];
     endpoints.extend(etcd.endpoints());
-    let guest = Client::start(&source(&endpoints, None)).expect("start a client");
+    let guest =
+        Client::start(&source(&endpoints, ClientCredentials::None)).expect("start a client");
     // etcd 3.7 returns the members only to users.
     let leader = etcd.wait_for_leader().await;
     add_root(&guest).await;
     let refused = guest.unary::<_, pb::RangeResponse>(RANGE, get_request("a")).await;
     assert_eq!(refused.unwrap_err().message(), "etcdserver: user name is empty");
 
-    let login = Login { user: "root".to_owned(), password: Password::Text("sesame".to_owned()) };
-    let root = Client::start(&source(&endpoints, Some(login))).expect("start a client");
+    let login = ClientCredentials::Password {
+        user: "root".to_owned(),
+        password: "sesame".to_owned().into(),
+    };
+    let root = Client::start(&source(&endpoints, login)).expect("start a client");
     let put = |key: &str| root.unary::<_, pb::PutResponse>(PUT, put_request(key, b"1"));
     put("a").await.expect("put as root");
 
@@ -84,7 +88,8 @@ async fn calls_survive_new_tokens_and_lost_members() {
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_name_each_endpoint() {
     let endpoints = [ports::free(), ports::free()].map(|port| format!("127.0.0.1:{port}"));
-    let client = Client::start(&source(&endpoints, None)).expect("start a client");
+    let client =
+        Client::start(&source(&endpoints, ClientCredentials::None)).expect("start a client");
     let timeout = Duration::from_millis(300);
     let asked = client.unary_within::<_, pb::PutResponse>(timeout, PUT, put_request("a", b"1"));
     let status = asked.await.unwrap_err();
