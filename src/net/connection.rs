@@ -186,24 +186,13 @@ async fn linger(transport: &Transport, connections: &Connections, control: &Cont
         return;
     }
     control.enter(ConnectionPhase::Linger, connections.tick());
-    let mut sent = false;
-    poll_fn(|context| {
-        control.register(context);
-        transport.begin_poll();
-        if control.close.get() {
+    let mut is_shut_down = false;
+    let lingering = transport.drive(|context| {
+        if !is_shut_down && ready!(transport.poll_shutdown(context)).is_err() {
             return Poll::Ready(());
         }
-        if !sent && ready!(transport.poll_shutdown(context)).is_err() {
-            return Poll::Ready(());
-        }
-        sent = true;
-        if transport.poll_discard(context).is_ready() {
-            return Poll::Ready(());
-        }
-        if transport.needs_poll() {
-            context.waker().wake_by_ref();
-        }
-        Poll::Pending
-    })
-    .await;
+        is_shut_down = true;
+        transport.poll_discard(context).map(drop)
+    });
+    lingering.await;
 }

@@ -5,7 +5,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
@@ -317,21 +316,19 @@ impl Alarm {
         self.waker.borrow_mut().wake();
     }
 
+    /// Waits until the alarm rings, or for `wait` if that is given.
     async fn sleep(&self, wait: Option<Duration>) {
-        let mut timer = wait.map(Timer::new);
-        poll_fn(|context| {
+        let ringing = poll_fn(|context| {
             if self.rung.take() {
-                return Poll::Ready(());
-            }
-            if let Some(timer) = &mut timer
-                && Pin::new(timer).poll(context).is_ready()
-            {
                 return Poll::Ready(());
             }
             self.waker.borrow_mut().register(context.waker());
             Poll::Pending
-        })
-        .await;
+        });
+        match wait {
+            Some(wait) => runtime::within(wait, ringing).await.unwrap_or_default(),
+            None => ringing.await,
+        }
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use urd_rpc::status::too_large;
 use urd_rpc::{Code, Encoded, Status};
 
@@ -15,10 +15,6 @@ use super::gzip;
 
 /// Size of the head before each gRPC message: a compression flag and the message's length, big-endian.
 const HEAD_BYTES: usize = Encoded::HEAD_BYTES;
-
-/// The first allocation for a message that arrives in pieces. The buffer grows with the bytes that arrive, not with the
-/// length that the client claims.
-const ASSEMBLE_BYTES_MIN: usize = 32 * 1024;
 
 /// Accepted encodings, for `grpc-accept-encoding`.
 pub(super) const ENCODINGS: &[u8] = b"identity,gzip";
@@ -33,69 +29,40 @@ pub(super) enum Encoding {
 
 /// Collects the body of a request that has exactly one message.
 ///
-/// A message that arrives as one chunk is not copied. One that arrives in pieces is copied once.
+/// The buffer grows with the bytes that arrive, not with the length that the client claims. It becomes the message without
+/// another copy.
 #[derive(Debug)]
 pub(super) struct Assembler {
     bytes_max: usize,
     /// `Some`: the body is one gRPC frame. `None`: it is the message itself, as in a plain HTTP request.
     framed: Option<Encoding>,
-    state: Assembled,
-}
-
-#[derive(Debug)]
-enum Assembled {
-    Nothing,
-    Whole(Bytes),
-    Pieces(BytesMut),
+    body: Vec<u8>,
 }
 
 impl Assembler {
     /// An assembler for a body that is one gRPC frame.
     pub(super) fn framed(bytes_max: usize, encoding: Encoding) -> Self {
-        Self { bytes_max, framed: Some(encoding), state: Assembled::Nothing }
+        Self { bytes_max, framed: Some(encoding), body: Vec::new() }
     }
 
     /// Creates an assembler for the body of a plain HTTP request, which has no gRPC frame.
     pub(super) fn plain(bytes_max: usize) -> Self {
-        Self { bytes_max, framed: None, state: Assembled::Nothing }
+        Self { bytes_max, framed: None, body: Vec::new() }
     }
 
     /// Adds the next chunk of the body. After an error, the rest of the body is not needed.
-    pub(super) fn push(&mut self, chunk: Bytes) -> Result<(), Status> {
-        if chunk.is_empty() {
-            return Ok(());
+    pub(super) fn push(&mut self, chunk: &[u8]) -> Result<(), Status> {
+        if self.body.is_empty() {
+            // Most bodies have one chunk, and a vector without spare capacity becomes `Bytes` without an allocation.
+            self.body.reserve_exact(chunk.len());
         }
-        let pieces = match std::mem::replace(&mut self.state, Assembled::Nothing) {
-            Assembled::Nothing => {
-                self.check(&chunk, chunk.len())?;
-                self.state = Assembled::Whole(chunk);
-                return Ok(());
-            }
-            Assembled::Whole(first) => {
-                let mut pieces = BytesMut::with_capacity(
-                    ASSEMBLE_BYTES_MIN.min(HEAD_BYTES + self.bytes_max).max(first.len()),
-                );
-                pieces.extend_from_slice(&first);
-                pieces
-            }
-            Assembled::Pieces(pieces) => pieces,
-        };
-        self.push_piece(pieces, &chunk)
+        self.body.extend_from_slice(chunk);
+        self.check().inspect_err(|_| self.clear())
     }
 
-    fn push_piece(&mut self, mut pieces: BytesMut, chunk: &[u8]) -> Result<(), Status> {
-        // The frame head may be split between chunks: complete it first.
-        let head_missing = HEAD_BYTES.saturating_sub(pieces.len()).min(chunk.len());
-        let (head_rest, rest) = chunk.split_at_checked(head_missing).unwrap_or((chunk, &[]));
-        pieces.extend_from_slice(head_rest);
-        self.check(&pieces, pieces.len().saturating_add(rest.len()))?;
-        pieces.extend_from_slice(rest);
-        self.state = Assembled::Pieces(pieces);
-        Ok(())
-    }
-
-    /// Checks the size limit and the gRPC frame head of a partial body, which begins with `begin` and has `bytes` bytes so far.
-    fn check(&self, begin: &[u8], bytes: usize) -> Result<(), Status> {
+    /// Checks the size limit and the gRPC frame head of the body so far.
+    fn check(&self) -> Result<(), Status> {
+        let bytes = self.body.len();
         let Some(encoding) = self.framed else {
             return if bytes > self.bytes_max {
                 Err(too_large(bytes, self.bytes_max))
@@ -103,9 +70,9 @@ impl Assembler {
                 Ok(())
             };
         };
-        match check_head(begin, self.bytes_max, encoding)? {
+        match check_head(&self.body, self.bytes_max, encoding)? {
             Some((_, message_bytes)) if bytes > HEAD_BYTES + message_bytes => {
-                Err(more_than_one_message())
+                Err(Status::new(Code::Internal, "grpc: more than one request message in the call"))
             }
             _ => Ok(()),
         }
@@ -113,30 +80,26 @@ impl Assembler {
 
     /// Bytes of the request body that are buffered so far, including gRPC's 5-byte prefix.
     pub(super) fn len(&self) -> usize {
-        match &self.state {
-            Assembled::Nothing => 0,
-            Assembled::Whole(chunk) => chunk.len(),
-            Assembled::Pieces(pieces) => pieces.len(),
-        }
+        self.body.len()
     }
 
     pub(super) fn clear(&mut self) {
-        self.state = Assembled::Nothing;
+        self.body = Vec::new();
     }
 
     /// Returns the message, once the whole body has arrived.
     pub(super) fn finish(self) -> Result<Bytes, Status> {
-        let body = match self.state {
-            Assembled::Nothing if self.framed.is_some() => {
-                return Err(Status::new(Code::Internal, "grpc: no request message in the call"));
+        let mut body = Bytes::from(self.body);
+        let Some(encoding) = self.framed else { return Ok(body) };
+        match check_head(&body, self.bytes_max, encoding)? {
+            Some((is_compressed, message_bytes)) if body.len() == HEAD_BYTES + message_bytes => {
+                body.advance(HEAD_BYTES);
+                if is_compressed { gzip::decompress(&body, self.bytes_max) } else { Ok(body) }
             }
-            Assembled::Nothing => Bytes::new(),
-            Assembled::Whole(chunk) => chunk,
-            Assembled::Pieces(pieces) => pieces.freeze(),
-        };
-        match self.framed {
-            Some(encoding) => unframe(body, self.bytes_max, encoding),
-            None => Ok(body),
+            _ if body.is_empty() => {
+                Err(Status::new(Code::Internal, "grpc: no request message in the call"))
+            }
+            _ => Err(Status::new(Code::Internal, "unexpected EOF")),
         }
     }
 }
@@ -183,7 +146,7 @@ impl Deframer {
             Some((is_compressed, message_bytes))
                 if self.bytes.len() >= HEAD_BYTES + message_bytes =>
             {
-                bytes::Buf::advance(&mut self.bytes, HEAD_BYTES);
+                self.bytes.advance(HEAD_BYTES);
                 let message = self.bytes.split_to(message_bytes);
                 let message = match is_compressed {
                     true => gzip::decompress(&message, bytes_max)?,
@@ -197,21 +160,6 @@ impl Deframer {
             }
             _ => Ok(None),
         }
-    }
-}
-
-/// The message of a body that holds exactly one frame.
-fn unframe(frame: Bytes, bytes_max: usize, encoding: Encoding) -> Result<Bytes, Status> {
-    match check_head(&frame, bytes_max, encoding)? {
-        Some((is_compressed, message_bytes)) if frame.len() == HEAD_BYTES + message_bytes => {
-            let mut message = frame;
-            bytes::Buf::advance(&mut message, HEAD_BYTES);
-            if is_compressed { gzip::decompress(&message, bytes_max) } else { Ok(message) }
-        }
-        Some((_, message_bytes)) if frame.len() > HEAD_BYTES + message_bytes => {
-            Err(more_than_one_message())
-        }
-        _ => Err(Status::new(Code::Internal, "unexpected EOF")),
     }
 }
 
@@ -242,10 +190,6 @@ fn check_head(
         Ok(length) if length <= bytes_max => Ok(Some((flag == 1, length))),
         _ => Err(too_large(length, bytes_max)),
     }
-}
-
-fn more_than_one_message() -> Status {
-    Status::new(Code::Internal, "grpc: more than one request message in the call")
 }
 
 /// Whether a content type is gRPC's: `application/grpc`, alone or with a `+codec` or `;parameters`.
@@ -294,26 +238,14 @@ pub(super) fn parse_timeout(value: &[u8]) -> Result<Duration, Status> {
 
 /// Percent-encodes a status text for `grpc-message`. Printable ASCII stays, except for the percent sign.
 pub(super) fn encode_message(text: &str) -> Bytes {
-    let plain = |byte: u8| (b' '..=b'~').contains(&byte) && byte != b'%';
-    if text.bytes().all(plain) {
-        return Bytes::copy_from_slice(text.as_bytes());
-    }
-    let mut encoded = Vec::with_capacity(text.len() + 16);
+    let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
-        if plain(byte) {
-            encoded.push(byte);
-        } else {
-            encoded.extend_from_slice(&[b'%', hex_digit(byte >> 4), hex_digit(byte & 0xf)]);
+        match byte {
+            b' '..=b'~' if byte != b'%' => encoded.push(byte.into()),
+            _ => encoded += &format!("%{byte:02X}"),
         }
     }
-    Bytes::from(encoded)
-}
-
-fn hex_digit(nibble: u8) -> u8 {
-    match nibble {
-        0..=9 => b'0' + nibble,
-        _ => b'A' + (nibble - 10),
-    }
+    encoded.into()
 }
 
 /// The error for an unknown path. Like Go's gRPC, it distinguishes unknown services from unknown methods.

@@ -7,11 +7,13 @@
 //! full buffer cannot be sent, `hyper` has to wait.
 
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
+use bytes::{Buf, BytesMut};
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use urd_runtime::TcpStream;
 
@@ -33,15 +35,14 @@ pub(super) struct Transport {
     connections: Rc<Connections>,
     control: Rc<Control>,
     is_encrypted: bool,
+    /// Bytes received but not consumed yet: those peeked to detect the protocol, and those that did not fit into `hyper`'s
+    /// buffer.
+    unread: RefCell<BytesMut>,
     inner: RefCell<Inner>,
 }
 
 struct Inner {
     stream: ClientStream,
-    /// Bytes received but not consumed yet: those peeked to detect the protocol, and those that did not fit into `hyper`'s
-    /// buffer.
-    unread: Vec<u8>,
-    unread_taken: usize,
     /// Bytes that the connection's task may still read from the socket before it yields to other connections.
     receive_left: usize,
     /// The socket had no more bytes in the current poll of the connection's task. The executor wakes the task when some arrive.
@@ -63,10 +64,9 @@ impl Transport {
             connections,
             control,
             is_encrypted: stream.is_encrypted(),
+            unread: RefCell::default(),
             inner: RefCell::new(Inner {
                 stream,
-                unread: Vec::new(),
-                unread_taken: 0,
                 receive_left: POLL_RECEIVE_BYTES,
                 is_empty: false,
                 unsent: Vec::new(),
@@ -95,14 +95,30 @@ impl Transport {
             || (inner.writer_waits && inner.unsent.len() < SEND_BUFFER_BYTES_SHORT)
     }
 
+    /// Polls `step` until it is ready, or the connection is told to close. Each poll may read up to the limit of bytes.
+    pub(super) async fn drive(&self, mut step: impl FnMut(&mut Context<'_>) -> Poll<()>) {
+        poll_fn(|context| {
+            self.control.register(context);
+            self.begin_poll();
+            if self.control.close.get() || step(context).is_ready() {
+                return Poll::Ready(());
+            }
+            if self.needs_poll() {
+                context.waker().wake_by_ref();
+            }
+            Poll::Pending
+        })
+        .await;
+    }
+
     /// Waits for more bytes, and passes all received so far to `look`. They stay unread.
     pub(super) fn poll_peek<R>(
         &self,
         context: &mut Context<'_>,
         look: impl FnOnce(&[u8]) -> R,
     ) -> Poll<io::Result<R>> {
-        let inner = &mut *self.inner.borrow_mut();
-        let Inner { stream, unread, .. } = inner;
+        let stream = &mut self.inner.borrow_mut().stream;
+        let unread = &mut *self.unread.borrow_mut();
         let received = ready!(self.poll_receive(context, stream, RECEIVE_BYTES, |bytes| {
             unread.extend_from_slice(bytes);
         }))?;
@@ -114,7 +130,7 @@ impl Transport {
 
     /// Takes the bytes that [`Transport::poll_peek`] left unread.
     pub(super) fn take_unread(&self) -> Vec<u8> {
-        std::mem::take(&mut self.inner.borrow_mut().unread)
+        self.unread.take().into()
     }
 
     /// Reads from the socket once, within the byte limit per poll of the task. Passes the bytes to `look`; returns their number.
@@ -163,31 +179,23 @@ impl Transport {
         space: usize,
         take: impl FnOnce(&[u8]),
     ) -> Poll<io::Result<()>> {
-        let inner = &mut *self.inner.borrow_mut();
-        if inner.unread_taken < inner.unread.len() {
-            let rest = inner.unread.get(inner.unread_taken..).unwrap_or_default();
-            let taken = rest.len().min(space);
-            take(rest.get(..taken).unwrap_or_default());
-            inner.unread_taken += taken;
-            if inner.unread_taken == inner.unread.len() {
-                // Free the drained buffer: a connection rarely has unread bytes.
-                inner.unread = Vec::new();
-                inner.unread_taken = 0;
-            }
-            return Poll::Ready(Ok(()));
+        let unread = &mut *self.unread.borrow_mut();
+        if unread.is_empty() {
+            let received = self.poll_look(context, |bytes| {
+                let (taken, rest) = bytes.split_at(bytes.len().min(space));
+                take(taken);
+                unread.extend_from_slice(rest);
+            });
+            return received.map_ok(drop);
         }
-        if inner.is_empty || inner.receive_left == 0 {
-            return Poll::Pending;
+        let taken = unread.len().min(space);
+        take(unread.get(..taken).unwrap_or_default());
+        unread.advance(taken);
+        if unread.is_empty() {
+            // Free the drained buffer: a connection rarely has unread bytes.
+            *unread = BytesMut::new();
         }
-        let Inner { stream, unread, receive_left, .. } = inner;
-        let received = self.poll_receive(context, stream, *receive_left, |bytes| {
-            let taken = bytes.len().min(space);
-            take(bytes.get(..taken).unwrap_or_default());
-            unread.extend_from_slice(bytes.get(taken..).unwrap_or_default());
-            *receive_left -= bytes.len();
-        });
-        inner.is_empty = received.is_pending();
-        received.map_ok(|_| ())
+        Poll::Ready(Ok(()))
     }
 
     /// Appends as much of `bytes` as fits to the send buffer, and returns that length. A full buffer is sent first.
@@ -272,22 +280,15 @@ impl Transport {
 
     /// Sends all buffered bytes, and shuts down the socket's sending side.
     pub(super) fn poll_shutdown(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.inner.borrow_mut().writer_waits = false;
         ready!(self.poll_send(context))?;
         Pin::new(&mut self.inner.borrow_mut().stream).poll_close(context)
     }
 
     /// Discards received bytes until the client closes its side.
     pub(super) fn poll_discard(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let inner = &mut *self.inner.borrow_mut();
-        while inner.receive_left > 0 {
-            let stream = &mut inner.stream;
-            let received = ready!(self.poll_receive(context, stream, RECEIVE_BYTES, |_| ()))?;
-            if received == 0 {
-                return Poll::Ready(Ok(()));
-            }
-            inner.receive_left = inner.receive_left.saturating_sub(received);
-        }
-        Poll::Pending
+        while ready!(self.poll_look(context, |_| ()))? > 0 {}
+        Poll::Ready(Ok(()))
     }
 }
 

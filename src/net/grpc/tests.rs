@@ -21,7 +21,7 @@ fn assemble(body: &[u8], mut piece: impl FnMut() -> usize) -> Result<Bytes, Stat
     while !rest.is_empty() {
         let (chunk, tail) = rest.split_at(piece().clamp(1, rest.len()));
         rest = tail;
-        assembler.push(Bytes::copy_from_slice(chunk))?;
+        assembler.push(chunk)?;
         assert!(assembler.len() <= BYTES_MAX + HEAD_BYTES, "more stored than the limit allows");
     }
     assembler.finish()
@@ -45,11 +45,12 @@ fn one_message_is_assembled() {
 }
 
 #[test]
-fn a_message_in_one_chunk_is_not_copied() {
-    let body = Bytes::from(frame(0, b"a message"));
+fn a_message_in_one_chunk_is_copied_only_once() {
     let mut assembler = Assembler::framed(BYTES_MAX, Encoding::Identity);
-    assembler.push(body.clone()).unwrap();
-    assert_eq!(assembler.finish().unwrap().as_ptr(), body[HEAD_BYTES..].as_ptr());
+    assembler.push(&frame(0, b"a message")).unwrap();
+    assert_eq!(assembler.body.capacity(), assembler.body.len());
+    let message = assembler.body[HEAD_BYTES..].as_ptr();
+    assert_eq!(assembler.finish().unwrap().as_ptr(), message);
 }
 
 #[test]
@@ -86,9 +87,9 @@ fn malformed_bodies_get_a_status() {
 #[test]
 fn a_plain_body_is_its_message() {
     let mut assembler = Assembler::plain(4);
-    assembler.push(Bytes::from_static(b"ab")).unwrap();
-    assembler.push(Bytes::from_static(b"cd")).unwrap();
-    assert_eq!(assembler.push(Bytes::from_static(b"e")).unwrap_err().code, Code::ResourceExhausted);
+    assembler.push(b"ab").unwrap();
+    assembler.push(b"cd").unwrap();
+    assert_eq!(assembler.push(b"e").unwrap_err().code, Code::ResourceExhausted);
     assert_eq!(Assembler::plain(4).finish().unwrap(), Bytes::new());
 }
 
@@ -184,7 +185,7 @@ fn a_stream_may_mix_compressed_and_plain_messages() {
 
     let mut assembler = Assembler::framed(BYTES_MAX, Encoding::Gzip);
     for piece in compressed.chunks(7) {
-        assembler.push(Bytes::copy_from_slice(piece)).unwrap();
+        assembler.push(piece).unwrap();
     }
     assert_eq!(assembler.finish().unwrap(), [7; 900][..]);
 

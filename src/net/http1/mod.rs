@@ -14,7 +14,7 @@ mod websocket;
 
 use std::cell::Cell;
 use std::convert::Infallible;
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::io;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -69,26 +69,15 @@ pub(super) async fn serve<S: Service>(
     let mut connection = pin!(builder().serve_connection(transport_io, handler));
 
     let mut draining = false;
-    poll_fn(|context| {
-        control.register(context);
-        transport.begin_poll();
-        if control.close.get() {
-            return Poll::Ready(());
-        }
+    let serving = transport.drive(|context| {
         if control.drain.get() && !draining {
             draining = true;
             connection.as_mut().graceful_shutdown();
         }
         // Ignore the connection's error: it concerns only the client, and `hyper` has sent a response where possible.
-        if connection.as_mut().poll(context).is_ready() {
-            return Poll::Ready(());
-        }
-        if transport.needs_poll() {
-            context.waker().wake_by_ref();
-        }
-        Poll::Pending
-    })
-    .await;
+        connection.as_mut().poll(context).map(drop)
+    });
+    serving.await;
     if let Some(request) = shared.upgrade.take()
         && !control.close.get()
     {

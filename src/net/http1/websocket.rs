@@ -128,21 +128,13 @@ pub(super) async fn serve<S: Service>(
         memory,
         is_blocked: false,
     };
-    poll_fn(|context| {
-        shared.control.register(context);
-        transport.begin_poll();
+    let serving = transport.drive(|context| {
         // A graceful shutdown closes the websocket at once if no response has begun. Otherwise the service ends the response.
         let is_waiting = matches!(socket.response, Reading::Awaited(_));
-        let ends = shared.control.close.get() || (shared.control.drain.get() && is_waiting);
-        if ends || socket.poll(context).is_err() {
-            return Poll::Ready(());
-        }
-        if transport.needs_poll() {
-            context.waker().wake_by_ref();
-        }
-        Poll::Pending
-    })
-    .await;
+        let is_drained = shared.control.drain.get() && is_waiting;
+        if is_drained || socket.poll(context).is_err() { Poll::Ready(()) } else { Poll::Pending }
+    });
+    serving.await;
 }
 
 /// Passes the messages of a websocket to the gateway, as the body of one request.

@@ -28,6 +28,7 @@ use urd_rpc::{
 
 use super::head::Metadata;
 use super::session::Session;
+use super::stream::ResponseEnd;
 use crate::connections::{Connections, Expire};
 use crate::control::Control;
 use crate::options::Allowance;
@@ -151,13 +152,10 @@ impl Calls {
         if let Some(stream) = self.session.borrow_mut().streams.get_mut(key) {
             let statistics = self.connections.statistics();
             let client = stream.call.client;
-            stream.call.handed = true;
             stream.call.method = Some(method);
             stream.call.start = statistics.call_started(method, client, message.len());
-            stream.call.held = message.len();
         }
-        self.handed.set(self.handed.get() + 1);
-        self.held.set(self.held.get() + message.len());
+        self.hand_over(key, message.len());
         let reply = Box::new(Slot { calls: Rc::clone(self), key, code: None });
         let Metadata { needs_leader, token, is_from_gateway, parent } = metadata;
         let client = if is_from_gateway {
@@ -175,13 +173,13 @@ impl Calls {
         self.release(key, status.code);
     }
 
-    /// Records that the service gets a plain HTTP request with a body of `bytes`. [`Calls::respond_http`] must follow.
-    pub(super) fn start_http(&self, key: usize, bytes: usize) {
+    /// Counts the request in slot `key`, which has `bytes`, in the connection's limits until [`Calls::release`].
+    pub(super) fn hand_over(&self, key: usize, bytes: usize) {
         if let Some(stream) = self.session.borrow_mut().streams.get_mut(key) {
             stream.call.handed = true;
             stream.call.held = bytes;
-            self.held.set(self.held.get() + bytes);
         }
+        self.held.set(self.held.get() + bytes);
         self.handed.set(self.handed.get() + 1);
     }
 
@@ -212,7 +210,7 @@ impl Calls {
         if pieces.is_cut_off() {
             self.session().abort(key, ErrorCode::INTERNAL_ERROR);
         }
-        self.session().end_http(key);
+        self.session().end(key, ResponseEnd::Plain);
         self.release(key, Code::Ok);
         self.wake();
     }
@@ -273,6 +271,10 @@ impl Calls {
         let client = self.client.address;
         let call = SlowCall { method, took, client, request_bytes, response_bytes };
         self.connections.record_slow_call(call);
+    }
+
+    pub(super) fn stream_id(&self, key: usize) -> Option<u32> {
+        self.session.borrow().streams.get(key).map(|stream| stream.id)
     }
 
     /// Whether stream `id` is still in slot `key`, and waits for a response.
@@ -466,6 +468,6 @@ impl ReplyStream for Slot {
 
     fn finish(mut self: Box<Self>, status: Status) {
         self.code = Some(self.delivered(status.code));
-        self.calls.session().end_stream(self.key, status);
+        self.calls.session().end(self.key, ResponseEnd::Status(status));
     }
 }

@@ -76,9 +76,7 @@ impl Incoming {
 
     fn add_up_to(&mut self, bytes: usize, input: &mut &[u8]) {
         let missing = bytes.saturating_sub(self.frame.len()).min(input.len());
-        let (taken, rest) = input.split_at_checked(missing).unwrap_or((input, &[]));
-        self.frame.extend_from_slice(taken);
-        *input = rest;
+        self.frame.extend_from_slice(input.split_off(..missing).unwrap_or_default());
     }
 
     pub(super) fn reuse(&mut self, mut frame: Vec<u8>) {

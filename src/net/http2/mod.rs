@@ -285,64 +285,53 @@ impl<S: Service> Connection<S> {
         self.calls.refuse(key, StatusCode::OK, &status);
     }
 
+    /// Handles the head of a new request. `whole`: it has no body.
     fn open(&mut self, key: usize, timeout: Option<Duration>, whole: bool) {
         if self.welcome == Welcome::Withheld {
             self.welcome = Welcome::Forced;
         }
-        let mut session = self.calls.session();
-        let Some(stream) = session.streams.get_mut(key) else { return };
-        match &mut stream.request.target {
-            Some(RequestTarget::Call(..) | RequestTarget::Refused(..))
-                if !self.scope.has_grpc() =>
-            {
-                stream.request.target = None;
-                drop(session);
-                return self.refuse_grpc(key);
+        let has_grpc = self.scope.has_grpc();
+        let target = self.calls.session().take_early_target(key, has_grpc);
+        match target {
+            None => self.await_body(key, timeout, whole),
+            Some(RequestTarget::Call(..) | RequestTarget::Refused(..)) if !has_grpc => {
+                self.refuse_grpc(key)
             }
-            Some(RequestTarget::Refused(..)) => {
-                if let Some(RequestTarget::Refused(http, status)) = stream.request.target.take() {
-                    drop(session);
-                    self.calls.refuse(key, http, &status);
-                }
-                return;
-            }
+            Some(RequestTarget::Refused(http, status)) => self.calls.refuse(key, http, &status),
             Some(RequestTarget::Unsupported) => {
-                drop(session);
                 let text = "this path takes content-type application/grpc\n";
                 let response = plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, text);
                 self.calls.respond_http(key, response);
-                return;
             }
             // A call with a request stream goes to the service at once, before its messages arrive.
-            Some(RequestTarget::Call(method, metadata)) if method.streams_requests() => {
-                let method = *method;
-                let metadata = std::mem::take(metadata);
-                stream.request.target = None;
-                drop(session);
+            Some(RequestTarget::Call(method, metadata)) => {
                 if let Some(timeout) = timeout {
-                    let now = self.now();
-                    self.calls.set_deadline(key, Some(now + timeout), false);
+                    self.set_timeout(key, timeout);
                 }
                 self.requests += 1;
-                return self.start_call(key, method, metadata, Bytes::new());
+                self.start_call(key, method, metadata, Bytes::new());
             }
             // A request stream goes to the JSON gateway at once, before its body arrives.
-            Some(RequestTarget::Http(_)) if stream.request.messages.is_some() => {
-                let id = stream.id;
-                let Some(RequestTarget::Http(parts)) = stream.request.target.take() else { return };
-                drop(session);
+            Some(RequestTarget::Http(parts)) => {
+                let Some(id) = self.calls.stream_id(key) else { return };
                 self.requests += 1;
                 let body = IncomingPieces { calls: Rc::clone(&self.calls), key, id };
-                return self.start_http(key, *parts, Body::Pieces(Box::new(body)));
+                self.start_http(key, *parts, Body::Pieces(Box::new(body)));
             }
-            Some(RequestTarget::Call(..) | RequestTarget::Http(_)) | None => drop(session),
         }
+    }
+
+    /// Sets the deadline that the client has asked for with `grpc-timeout`.
+    fn set_timeout(&mut self, key: usize, timeout: Duration) {
+        let now = self.now();
+        self.calls.set_deadline(key, Some(now + timeout), false);
+    }
+
+    /// Limits the time of a request that the service gets only with its whole body. `whole`: it has no body.
+    fn await_body(&mut self, key: usize, timeout: Option<Duration>, whole: bool) {
         match timeout {
             Some(Duration::ZERO) => return self.calls.expire(key),
-            Some(timeout) => {
-                let now = self.now();
-                self.calls.set_deadline(key, Some(now + timeout), false);
-            }
+            Some(timeout) => self.set_timeout(key, timeout),
             None if !whole => self.opened.push(key),
             None => {}
         }
@@ -359,8 +348,8 @@ impl<S: Service> Connection<S> {
         if self.parked.is_empty() && self.calls.has_capacity() {
             self.start(key);
         } else {
-            let stream = self.calls.session().streams.get(key).map(|stream| stream.id);
-            self.parked.extend(stream.map(|stream| (key, stream)));
+            let id = self.calls.stream_id(key);
+            self.parked.extend(id.map(|id| (key, id)));
             self.calls.parked.set(true);
         }
     }
@@ -413,7 +402,7 @@ impl<S: Service> Connection<S> {
     /// Spawns a task for an HTTP request that is not gRPC. The task ends if the client resets the stream.
     fn start_http(&self, key: usize, parts: Parts, body: Body) {
         let bytes = if let Body::Whole(bytes) = &body { bytes.len() } else { 0 };
-        self.calls.start_http(key, bytes);
+        self.calls.hand_over(key, bytes);
         if !self.transport.is_encrypted()
             && let Some(refused) =
                 hosts::refuse(&*self.service, self.scope, &parts.uri, &parts.headers)

@@ -15,6 +15,7 @@ use super::failure::Http2Failure;
 use super::guard::{FloodLimits, Guard};
 use super::head::RequestTarget;
 use super::session::{Session, SessionEvent};
+use super::stream::ResponseEnd;
 use crate::grpc::{Assembler, Deframer, Encoding};
 use crate::options::{IDLE_FRAMES_PER_SECOND, RESETS_PER_SECOND};
 
@@ -25,7 +26,7 @@ pub fn unframe<'a>(
 ) -> Result<Bytes, Status> {
     let mut assembler = Assembler::framed(bytes_max, Encoding::Gzip);
     for piece in pieces {
-        assembler.push(Bytes::copy_from_slice(piece))?;
+        assembler.push(piece)?;
     }
     assembler.finish()
 }
@@ -132,34 +133,30 @@ impl Probe {
         whole: bool,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(stream) = self.session.streams.get_mut(key) else { return };
-        match &stream.request.target {
+        match self.session.take_early_target(key, true) {
             Some(RequestTarget::Refused(http, status)) => {
-                let http = *http;
-                let status = status.clone();
-                stream.request.target = None;
                 self.session.respond_status(key, http, &status);
                 self.session.release(key);
-                return effects.push(Effect::Refused(status.code));
+                effects.push(Effect::Refused(status.code));
             }
             Some(RequestTarget::Unsupported) => {
                 self.respond_http(key, 20);
-                return effects.push(Effect::Refused(Code::Unimplemented));
+                effects.push(Effect::Refused(Code::Unimplemented));
             }
-            Some(RequestTarget::Call(method, _)) if method.streams_requests() => {
-                let method = *method;
-                stream.request.target = None;
-                stream.call.handed = true;
-                return effects.push(Effect::Stream(key, method));
+            Some(RequestTarget::Call(method, _)) => {
+                self.hand_over(key);
+                effects.push(Effect::Stream(key, method));
             }
-            Some(RequestTarget::Call(..) | RequestTarget::Http(_)) | None => {}
-        }
-        if timeout == Some(Duration::ZERO) {
-            self.expire(key);
-            return effects.push(Effect::Refused(Code::DeadlineExceeded));
-        }
-        if whole {
-            self.whole(key, effects);
+            Some(RequestTarget::Http(_)) => {
+                self.hand_over(key);
+                effects.push(Effect::Http(key));
+            }
+            None if timeout == Some(Duration::ZERO) => {
+                self.expire(key);
+                effects.push(Effect::Refused(Code::DeadlineExceeded));
+            }
+            None if whole => self.whole(key, effects),
+            None => {}
         }
     }
 
@@ -241,7 +238,7 @@ impl Probe {
                 Poll::Ready(Some(Err(status))) => status,
                 Poll::Ready(None) => Status::OK,
             };
-            self.session.end_stream(key, status);
+            self.session.end(key, ResponseEnd::Status(status));
             self.session.release(key);
             return true;
         }

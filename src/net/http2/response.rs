@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use slab::Slab;
 use urd_proto::http2::frame::ErrorCode;
 use urd_rpc::status::DROPPED;
 use urd_rpc::{Cancelled, Code, Encoded, Status};
@@ -21,6 +22,11 @@ use super::stream::{Http2Stream, ResponseEnd};
 use crate::grpc::Encoding;
 use crate::gzip;
 
+/// The stream in slot `key`, if its client still waits for a response.
+fn responding(streams: &mut Slab<Http2Stream>, key: usize) -> Option<&mut Http2Stream> {
+    streams.get_mut(key).filter(|stream| !stream.is_answered())
+}
+
 impl Session {
     /// Responds to a unary call. Returns the message's size, or a gRPC error code if the message cannot be sent.
     pub(super) fn respond_unary(
@@ -29,10 +35,8 @@ impl Session {
         mut message: Encoded,
     ) -> Result<usize, Code> {
         let bytes = message.payload_len();
-        let Some(stream) = self.responding(key) else { return Err(Code::Cancelled) };
-        let id = stream.id;
-        let encoding = stream.response.encoding;
-        if encoding == Encoding::Gzip {
+        let Some(stream) = responding(&mut self.streams, key) else { return Err(Code::Cancelled) };
+        if stream.response.encoding == Encoding::Gzip {
             message = gzip::compress(message);
         }
         let Some(frame) = message.frame() else {
@@ -43,14 +47,9 @@ impl Session {
             return Err(status.code);
         };
         stream.response.begun = true;
-        let mut window = stream.response.window;
-        self.sender.grpc_head(id, encoding);
-        let frame_bytes = frame.len();
-        let written = self.sender.data(id, &mut window, frame);
-        if let Some(stream) = self.streams.get_mut(key) {
-            stream.response.window = window;
-        }
-        if written < frame_bytes {
+        self.sender.grpc_head(stream.id, stream.response.encoding);
+        let written = self.sender.data(stream.id, &mut stream.response.window, frame);
+        if written < frame.len() {
             self.queue(key, message.into_bytes().slice(written..));
         }
         self.end(key, ResponseEnd::Status(Status::OK));
@@ -59,20 +58,18 @@ impl Session {
 
     /// Responds with a status and no message.
     pub(super) fn respond_status(&mut self, key: usize, http: StatusCode, status: &Status) {
-        let Some(stream) = self.responding(key) else { return };
-        let id = stream.id;
+        let Some(stream) = responding(&mut self.streams, key) else { return };
         stream.response.ended = true;
-        self.sender.grpc_status_only(id, http, status);
+        self.sender.grpc_status_only(stream.id, http, status);
         self.close_if_done(key);
     }
 
     pub(super) fn respond_http(&mut self, key: usize, response: Response<Bytes>) {
-        let Some(stream) = self.responding(key) else { return };
-        let id = stream.id;
+        let Some(stream) = responding(&mut self.streams, key) else { return };
         let (parts, body) = response.into_parts();
         stream.response.begun = true;
         stream.response.ended = body.is_empty();
-        self.sender.http_head(id, parts.status, &parts.headers, body.is_empty());
+        self.sender.http_head(stream.id, parts.status, &parts.headers, body.is_empty());
         if body.is_empty() {
             self.close_if_done(key);
         } else {
@@ -83,31 +80,23 @@ impl Session {
 
     /// Begins the response to a non-gRPC request. Its body follows in parts ([`Session::send_part`]).
     pub(super) fn begin_http(&mut self, key: usize, head: &http::response::Parts) {
-        let Some(stream) = self.responding(key) else { return };
-        let id = stream.id;
-        stream.response.begun = true;
-        self.sender.http_head(id, head.status, &head.headers, false);
-    }
+        let Some(stream) = responding(&mut self.streams, key) else { return };
 
-    pub(super) fn end_http(&mut self, key: usize) {
-        if self.responding(key).is_some() {
-            self.end(key, ResponseEnd::Plain);
-        }
+        stream.response.begun = true;
+        self.sender.http_head(stream.id, head.status, &head.headers, false);
     }
 
     /// Writes the headers of a streamed gRPC response.
     pub(super) fn begin_stream(&mut self, key: usize) {
-        let Some(stream) = self.responding(key) else { return };
-        let id = stream.id;
+        let Some(stream) = responding(&mut self.streams, key) else { return };
         stream.response.begun = true;
-        let encoding = stream.response.encoding;
-        self.sender.grpc_head(id, encoding);
+        self.sender.grpc_head(stream.id, stream.response.encoding);
     }
 
     /// Sends one message of a streamed response, and returns its size. `None` if the stream has ended or the message is too big.
     pub(super) fn send(&mut self, key: usize, mut message: Encoded) -> Option<usize> {
         let bytes = message.payload_len();
-        let stream = self.responding(key)?;
+        let stream = responding(&mut self.streams, key)?;
         if stream.response.encoding == Encoding::Gzip {
             message = gzip::compress(message);
         }
@@ -127,7 +116,7 @@ impl Session {
 
     /// Begins a message of `bytes` bytes, which follows in parts.
     pub(super) fn begin_message(&mut self, key: usize, bytes: u32) {
-        if let Some(stream) = self.responding(key) {
+        if let Some(stream) = responding(&mut self.streams, key) {
             stream.response.missing = bytes as usize;
             self.queue(key, Bytes::copy_from_slice(&Encoded::head(bytes)));
         }
@@ -135,7 +124,7 @@ impl Session {
 
     /// Sends the next part of a message or body.
     pub(super) fn send_part(&mut self, key: usize, part: Bytes) {
-        if let Some(stream) = self.responding(key) {
+        if let Some(stream) = responding(&mut self.streams, key) {
             stream.response.missing = stream.response.missing.saturating_sub(part.len());
             self.queue(key, part);
         }
@@ -147,11 +136,10 @@ impl Session {
         key: usize,
         context: &Context<'_>,
     ) -> Poll<Result<usize, Cancelled>> {
-        if !self.awaits_response(key) {
-            return Poll::Ready(Err(Cancelled));
-        }
         let capacity = self.sender.capacity();
-        let Some(stream) = self.streams.get_mut(key) else { return Poll::Ready(Err(Cancelled)) };
+        let Some(stream) = responding(&mut self.streams, key) else {
+            return Poll::Ready(Err(Cancelled));
+        };
         let window = usize::try_from(stream.response.window).unwrap_or(0);
         if stream.response.pending.is_empty() && capacity.min(window) > 0 {
             return Poll::Ready(Ok(capacity.min(window)));
@@ -165,15 +153,9 @@ impl Session {
         Poll::Pending
     }
 
-    pub(super) fn end_stream(&mut self, key: usize, status: Status) {
-        if self.responding(key).is_some() {
-            self.end(key, ResponseEnd::Status(status));
-        }
-    }
-
     /// Ends a call whose deadline has passed. Pending data is dropped.
     pub(super) fn expire(&mut self, key: usize, status: &Status) {
-        let Some(stream) = self.responding(key) else { return };
+        let Some(stream) = responding(&mut self.streams, key) else { return };
         if !stream.response.begun {
             return self.respond_status(key, StatusCode::OK, status);
         }
@@ -225,7 +207,9 @@ impl Session {
         context: &Context<'_>,
     ) -> Poll<Result<(), Cancelled>> {
         let has_capacity = self.has_capacity();
-        let Some(stream) = self.responding(key) else { return Poll::Ready(Err(Cancelled)) };
+        let Some(stream) = responding(&mut self.streams, key) else {
+            return Poll::Ready(Err(Cancelled));
+        };
         // One byte of flow-control window is enough to accept a message: the bytes that do not fit are queued.
         if stream.response.pending.is_empty() && stream.response.window > 0 && has_capacity {
             return Poll::Ready(Ok(()));
@@ -240,14 +224,10 @@ impl Session {
         key: usize,
         context: &Context<'_>,
     ) -> Poll<Option<Result<Bytes, Status>>> {
-        let message_bytes_max = self.bounds.message_bytes_max;
-        let Some(stream) = self.streams.get_mut(key) else { return Poll::Ready(None) };
-        if stream.is_answered() {
-            return Poll::Ready(None);
-        }
+        let Some(stream) = responding(&mut self.streams, key) else { return Poll::Ready(None) };
         let Some(messages) = &mut stream.request.messages else { return Poll::Ready(None) };
         let before = messages.len();
-        let next = messages.next(message_bytes_max);
+        let next = messages.next(self.bounds.message_bytes_max);
         self.bodies_bytes -= before - messages.len();
         match next {
             Ok(Some(message)) => Poll::Ready(Some(Ok(message))),
@@ -262,19 +242,14 @@ impl Session {
 
     /// Ready when the client no longer waits for a response on the stream in slot `key`.
     pub(super) fn poll_cancelled(&mut self, key: usize, context: &Context<'_>) -> Poll<()> {
-        let Some(stream) = self.responding(key) else { return Poll::Ready(()) };
+        let Some(stream) = responding(&mut self.streams, key) else { return Poll::Ready(()) };
         stream.wait(context);
         Poll::Pending
     }
 
     /// Whether the client still waits for a response on the stream in slot `key`.
     pub(super) fn awaits_response(&mut self, key: usize) -> bool {
-        self.responding(key).is_some()
-    }
-
-    /// The stream in slot `key`, if its client still waits for a response.
-    fn responding(&mut self, key: usize) -> Option<&mut Http2Stream> {
-        self.streams.get_mut(key).filter(|stream| !stream.is_answered())
+        responding(&mut self.streams, key).is_some()
     }
 
     /// Queues `data` on the stream, and writes as much as the flow-control windows and the send buffer allow.
@@ -285,8 +260,9 @@ impl Session {
         self.write_pending(key);
     }
 
-    fn end(&mut self, key: usize, end: ResponseEnd) {
-        let Some(stream) = self.streams.get_mut(key) else { return };
+    /// Ends a response after its pending data. Does nothing if the client no longer waits for it.
+    pub(super) fn end(&mut self, key: usize, end: ResponseEnd) {
+        let Some(stream) = responding(&mut self.streams, key) else { return };
         if stream.response.missing > 0 {
             // Trailers cannot follow half a message, so reset the stream. etcd's clients resume a watch after INTERNAL_ERROR.
             return self.abort(key, ErrorCode::INTERNAL_ERROR);
@@ -297,9 +273,10 @@ impl Session {
 
     /// Writes a stream's pending data and its end, as far as windows and buffer allow. [`Session::pump`] writes the rest.
     pub(super) fn write_pending(&mut self, key: usize) {
-        let Some(Http2Stream { id, response, .. }) = self.streams.get_mut(key) else { return };
+        let Some(stream) = self.streams.get_mut(key) else { return };
+        let response = &mut stream.response;
         while let Some(data) = response.pending.front_mut() {
-            let written = self.sender.data(*id, &mut response.window, data);
+            let written = self.sender.data(stream.id, &mut response.window, data);
             self.queued -= written;
             if written < data.len() {
                 *data = data.slice(written..);
@@ -314,16 +291,10 @@ impl Session {
         }
         // Free the empty queue's allocation: streams such as watches are long-lived, and mostly idle.
         response.pending = VecDeque::new();
-        let id = *id;
         match response.end.take() {
-            Some(ResponseEnd::Status(status)) => self.sender.grpc_trailers(id, &status),
-            Some(ResponseEnd::Plain) => self.sender.end(id),
-            None => {
-                if let Some(stream) = self.streams.get_mut(key) {
-                    stream.wake();
-                }
-                return;
-            }
+            Some(ResponseEnd::Status(status)) => self.sender.grpc_trailers(stream.id, &status),
+            Some(ResponseEnd::Plain) => self.sender.end(stream.id),
+            None => return stream.wake(),
         }
         response.ended = true;
         self.close_if_done(key);

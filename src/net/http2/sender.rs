@@ -212,8 +212,7 @@ impl Sender {
             put_literal(&mut self.out, bits, prefix, CONTENT_TYPE_INDEX, b"", GRPC);
         }
         if encoding == Encoding::Gzip {
-            let (bits, prefix) = LITERAL;
-            put_literal(&mut self.out, bits, prefix, 0, b"grpc-encoding", b"gzip");
+            self.put_unindexed(0, b"grpc-encoding", b"gzip");
         }
         self.end_block(at, stream, flag::END_HEADERS);
     }
@@ -229,12 +228,11 @@ impl Sender {
     pub(super) fn grpc_status_only(&mut self, stream: u32, http: StatusCode, status: &Status) {
         let at = self.begin_block();
         self.put_http_status(http);
-        let (bits, prefix) = LITERAL;
-        put_literal(&mut self.out, bits, prefix, CONTENT_TYPE_INDEX, b"", GRPC);
+        self.put_unindexed(CONTENT_TYPE_INDEX, b"", GRPC);
         self.put_status(status);
         // gRPC requires `grpc-accept-encoding` if the request's encoding was refused.
         if status.code == Code::Unimplemented {
-            put_literal(&mut self.out, bits, prefix, 0, b"grpc-accept-encoding", grpc::ENCODINGS);
+            self.put_unindexed(0, b"grpc-accept-encoding", grpc::ENCODINGS);
         }
         self.end_block(at, stream, flag::END_HEADERS | flag::END_STREAM);
     }
@@ -249,20 +247,24 @@ impl Sender {
     ) {
         let at = self.begin_block();
         self.put_http_status(http);
-        let (bits, prefix) = LITERAL;
         for (name, value) in headers {
-            put_literal(&mut self.out, bits, prefix, 0, name.as_ref(), value.as_bytes());
+            self.put_unindexed(0, name.as_ref(), value.as_bytes());
         }
         let ends = if ends { flag::END_STREAM } else { 0 };
         self.end_block(at, stream, flag::END_HEADERS | ends);
+    }
+
+    /// Writes a field that does not enter the client's table. `name_index` is its name in HPACK's static table, or 0 for `name`.
+    fn put_unindexed(&mut self, name_index: usize, name: &[u8], value: &[u8]) {
+        let (bits, prefix) = LITERAL;
+        put_literal(&mut self.out, bits, prefix, name_index, name, value);
     }
 
     fn put_http_status(&mut self, http: StatusCode) {
         if http == StatusCode::OK {
             self.out.push(STATUS_200);
         } else {
-            let (bits, prefix) = LITERAL;
-            put_literal(&mut self.out, bits, prefix, STATUS_INDEX, b"", http.as_str().as_bytes());
+            self.put_unindexed(STATUS_INDEX, b"", http.as_str().as_bytes());
         }
     }
 
@@ -280,8 +282,7 @@ impl Sender {
         put_literal(&mut self.out, bits, prefix, 0, GRPC_STATUS.as_bytes(), code.as_bytes());
         if !status.message.is_empty() {
             let message = grpc::encode_message(&status.message);
-            let (bits, prefix) = LITERAL;
-            put_literal(&mut self.out, bits, prefix, 0, b"grpc-message", &message);
+            self.put_unindexed(0, b"grpc-message", &message);
         }
     }
 

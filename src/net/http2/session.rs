@@ -153,10 +153,7 @@ impl Session {
             } else {
                 let Some(head) = FrameHead::parse(input) else { break };
                 check_length(head)?;
-                let Some((frame, rest)) = input.split_at_checked(HEAD_BYTES + head.length) else {
-                    break;
-                };
-                *input = rest;
+                let Some(frame) = input.split_off(..HEAD_BYTES + head.length) else { break };
                 self.frame(head, frame.get(HEAD_BYTES..).unwrap_or_default())?
             };
             if event.is_some() {
@@ -244,7 +241,7 @@ impl Session {
             messages.push(body);
             Ok(())
         } else {
-            request.body.push(Bytes::copy_from_slice(body))
+            request.body.push(body)
         };
         // The connection's count of buffered body bytes may also shrink here, because a refused request drops its body.
         self.bodies_bytes = self.bodies_bytes + request.held() - before;
@@ -536,6 +533,21 @@ impl Session {
         }
         self.write_pending(key);
         Ok(None)
+    }
+
+    /// Takes the target of a new request if it need not wait for the body: the request is refused, or its body is a stream.
+    /// Without `has_grpc` every gRPC call is refused.
+    pub(super) fn take_early_target(
+        &mut self,
+        key: usize,
+        has_grpc: bool,
+    ) -> Option<RequestTarget> {
+        let IncomingRequest { target, messages, .. } = &mut self.streams.get_mut(key)?.request;
+        target.take_if(|target| match target {
+            RequestTarget::Call(..) => messages.is_some() || !has_grpc,
+            RequestTarget::Http(_) => messages.is_some(),
+            RequestTarget::Refused(..) | RequestTarget::Unsupported => true,
+        })
     }
 
     /// Takes a complete request from its stream: its parsed headers, its body, and whether its deadline is only the server's

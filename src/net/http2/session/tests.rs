@@ -5,6 +5,7 @@ use urd_rpc::Encoded;
 
 use super::super::guard::{FloodLimits, Guard};
 use super::super::incoming::KEPT_BYTES;
+use super::super::stream::ResponseEnd;
 use super::*;
 use crate::options::BODIES_BYTES_MAX;
 
@@ -308,7 +309,10 @@ fn a_status_never_follows_half_a_message() {
     type End = fn(&mut Session, usize, Status);
     let ends: [(End, ErrorCode); 3] = [
         (|session, key, status| session.expire(key, &status), ErrorCode::CANCEL),
-        (Session::end_stream, ErrorCode::INTERNAL_ERROR),
+        (
+            |session, key, status| session.end(key, ResponseEnd::Status(status)),
+            ErrorCode::INTERNAL_ERROR,
+        ),
         (|session, key, _| session.release(key), ErrorCode::INTERNAL_ERROR),
     ];
     for (end, code) in ends {
