@@ -36,17 +36,12 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, (usize, Strin
     let (pairs, rest) = bytes.as_chunks::<2>();
     let units = pairs.iter().map(|pair| unit(*pair));
     let mut text = String::with_capacity(bytes.len() / 2);
-    let mut is_whole = rest.is_empty();
+    let invalid_after = |text: &str| {
+        let line = 1 + text.matches('\n').count();
+        (line, "this is not valid UTF-16; save the file as UTF-8".to_owned())
+    };
     for character in char::decode_utf16(units) {
-        let Ok(character) = character else {
-            is_whole = false;
-            break;
-        };
-        text.push(character);
+        text.push(character.map_err(|_| invalid_after(&text))?);
     }
-    if is_whole {
-        return Ok(text);
-    }
-    let line = 1 + text.matches('\n').count();
-    Err((line, "this is not valid UTF-16; save the file as UTF-8".to_owned()))
+    if rest.is_empty() { Ok(text) } else { Err(invalid_after(&text)) }
 }

@@ -23,12 +23,11 @@ pub(super) fn is_on(settings: &FlagValues, gate: &str) -> Result<bool, ConfigFai
 /// Warns of each feature gate that is set to a value that Urd ignores, because its behaviour is fixed.
 pub(super) fn warn(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<(), ConfigFailure> {
     let gates = settings.read("feature-gates", parse)?;
-    let from = settings.origin("feature-gates");
+    let from = settings.origin("feature-gates").suffix();
     for (gate, _, effect) in GATES {
         if let (Fixed(fixed, why), Some(value)) = (effect, gates.get(gate))
             && value != fixed
         {
-            let from = from.suffix();
             warnings.push(format!("--feature-gates={gate}={value}{from} has no effect: {why}"));
         }
     }

@@ -18,7 +18,7 @@ pub(super) struct FlagValues {
     values: BTreeMap<&'static str, Setting>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Setting {
     value: String,
     origin: FlagOrigin,
@@ -115,61 +115,83 @@ impl FlagValues {
         }
     }
 
-    /// Moves the values of flags with old names to the current names, as etcd 3.6 does. An old name in a variable or a file is
-    /// ignored with a warning if its value is invalid or the current name is set: etcd 3.7 ignores those names altogether.
+    /// Moves the values of flags with old names to the flags and feature gates that replace them, as etcd 3.6 does.
     pub(super) fn apply_renames(
         &mut self,
         warnings: &mut Vec<String>,
     ) -> Result<(), ConfigFailure> {
         for flag in FLAGS {
-            let Some(setting) = self.values.get(flag.name).cloned() else { continue };
-            let name = flag.name;
-            let from = setting.origin.suffix();
-            let is_replaced = match flag.support {
-                Support::Renamed { to } => self.is_set(to),
-                Support::Gate { gate } => self.has_gate(gate),
-                _ => continue,
-            };
-            let why = match flag.kind.check(&setting.value) {
-                Ok(_) if is_replaced => Some("its new name is set too".to_owned()),
-                checked => checked.err(),
-            };
-            if let Some(why) = why
-                && setting.origin != FlagOrigin::CommandLine
-            {
-                warnings.push(format!("--{name}{from} is ignored: {why}"));
-                self.values.remove(name);
-                continue;
-            }
             match flag.support {
-                Support::Renamed { to } => {
-                    if is_replaced {
-                        return Err(ConfigFailure::Invalid(format!(
-                            "cannot set --{name} and --{to} at the same time, please use --{to} only"
-                        )));
-                    }
-                    warnings.push(format!("--{name}{from} is now called --{to}"));
-                    self.values.insert(to, setting);
-                }
-                Support::Gate { gate } => {
-                    let gates = self.text("feature-gates");
-                    let new = format!("{gate}={}", setting.value);
-                    if is_replaced {
-                        return Err(ConfigFailure::Invalid(format!(
-                            "cannot specify both flags: --{name} and --feature-gates={gates} at the \
-                             same time, please just use --feature-gates={new}"
-                        )));
-                    }
-                    warnings.push(format!("--{name}{from} is now called --feature-gates={new}"));
-                    let value = [gates, &new].join(",");
-                    let origin = setting.origin;
-                    self.values.insert("feature-gates", Setting { value, origin });
-                }
-                _ => continue,
+                Support::Renamed { to } => self.move_to_flag(flag, to, warnings)?,
+                Support::Gate { gate } => self.move_to_gate(flag, gate, warnings)?,
+                _ => {}
             }
-            self.values.remove(name);
         }
         Ok(())
+    }
+
+    /// Gives the value of the flag `old`, if it has one, to the flag `to`. Fails if both have one.
+    fn move_to_flag(
+        &mut self,
+        old: &Flag,
+        to: &'static str,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), ConfigFailure> {
+        let Some(setting) = self.take_old(old, self.is_set(to), warnings) else { return Ok(()) };
+        let name = old.name;
+        if self.is_set(to) {
+            return Err(ConfigFailure::Invalid(format!(
+                "cannot set --{name} and --{to} at the same time, please use --{to} only"
+            )));
+        }
+        warnings.push(format!("--{name}{} is now called --{to}", setting.origin.suffix()));
+        self.values.insert(to, setting);
+        Ok(())
+    }
+
+    /// Adds the value of the flag `old`, if it has one, to `--feature-gates` as `gate`. Fails if that list has the gate already.
+    fn move_to_gate(
+        &mut self,
+        old: &Flag,
+        gate: &str,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), ConfigFailure> {
+        let Some(Setting { value, origin }) = self.take_old(old, self.has_gate(gate), warnings)
+        else {
+            return Ok(());
+        };
+        let name = old.name;
+        let gates = self.text("feature-gates");
+        let new = format!("{gate}={value}");
+        if self.has_gate(gate) {
+            return Err(ConfigFailure::Invalid(format!(
+                "cannot specify both flags: --{name} and --feature-gates={gates} at the same time, please just use \
+                 --feature-gates={new}"
+            )));
+        }
+        warnings.push(format!("--{name}{} is now called --feature-gates={new}", origin.suffix()));
+        let value = [gates, &new].join(",");
+        self.values.insert("feature-gates", Setting { value, origin });
+        Ok(())
+    }
+
+    /// Removes and returns the value of the flag `old`. A value from a variable or a file is dropped with a warning if it is
+    /// invalid or the new name is set: etcd 3.7 ignores old names there altogether.
+    fn take_old(
+        &mut self,
+        old: &Flag,
+        is_new_name_set: bool,
+        warnings: &mut Vec<String>,
+    ) -> Option<Setting> {
+        let setting = self.values.remove(old.name)?;
+        let why = match old.kind.check(&setting.value) {
+            _ if setting.origin == FlagOrigin::CommandLine => return Some(setting),
+            Err(reason) => reason,
+            Ok(_) if is_new_name_set => "its new name is set too".to_owned(),
+            Ok(_) => return Some(setting),
+        };
+        warnings.push(format!("--{}{} is ignored: {why}", old.name, setting.origin.suffix()));
+        None
     }
 
     fn has_gate(&self, gate: &str) -> bool {
