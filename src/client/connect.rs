@@ -62,10 +62,9 @@ impl Encryption {
     }
 
     /// Disables session resumption, so that each connection has a full handshake.
-    pub fn without_resumption(self) -> Encryption {
-        let mut config = (*self.config).clone();
-        config.resumption = Resumption::disabled();
-        Encryption { config: Arc::new(config), ..self }
+    pub fn without_resumption(mut self) -> Encryption {
+        Arc::make_mut(&mut self.config).resumption = Resumption::disabled();
+        self
     }
 }
 
@@ -96,7 +95,7 @@ impl ServerAddress {
 #[derive(Debug, Clone)]
 pub struct Connector {
     server: ServerAddress,
-    encryption: Option<Encryption>,
+    pub(super) encryption: Option<Encryption>,
 }
 
 impl Connector {
@@ -279,15 +278,17 @@ pub fn verified(endpoints: Vec<String>, ca: Option<&Path>) -> Result<Vec<String>
     let config = tls::TlsIdentity::load(&settings).map_err(|error| error.to_string())?.client();
     let runtime = runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| format!("check certificates: {error}"))?;
+    let mut valid = Vec::new();
     let mut reasons = Vec::new();
-    let check = |endpoint: &String| {
-        let verifying = verify(endpoint, Arc::clone(&config));
+    for endpoint in endpoints {
+        let verifying = verify(&endpoint, Arc::clone(&config));
         // The timeout is created inside `block_on`, because it needs the runtime's clock.
-        let verified = runtime.block_on(async { timeout(VERIFY_TIMEOUT, verifying).await });
-        let verified = verified.unwrap_or_else(|_| Err("no response in time".to_owned()));
-        verified.map_err(|reason| reasons.push(format!("{endpoint}: {reason}"))).is_ok()
-    };
-    let valid: Vec<String> = endpoints.into_iter().filter(check).collect();
+        match runtime.block_on(async { timeout(VERIFY_TIMEOUT, verifying).await }) {
+            Ok(Ok(())) => valid.push(endpoint),
+            Ok(Err(reason)) => reasons.push(format!("{endpoint}: {reason}")),
+            Err(_) => reasons.push(format!("{endpoint}: no response in time")),
+        }
+    }
     if valid.is_empty() { Err(reasons.join("; ")) } else { Ok(valid) }
 }
 

@@ -79,8 +79,7 @@ pub(super) type TargetLink = call::EndpointConnection<Arc<Target>>;
 
 pub(super) struct Target {
     pub(super) url: Url,
-    server: ServerAddress,
-    encryption: Option<Encryption>,
+    connector: Connector,
 }
 
 pub(super) struct ServerPolicy {
@@ -134,15 +133,14 @@ impl ServerPolicy {
 
     /// Connects to an endpoint, logs in, and checks by `Status` that it is usable, such as having a leader. Has no timeout.
     async fn open(&self, target: &Arc<Target>) -> Result<TargetLink, Unusable<Status>> {
-        let connector = Connector::new(target.server.clone(), target.encryption.clone());
-        let endpoint = connector.endpoint(self.timing).map_err(unusable)?;
+        let endpoint = target.connector.endpoint(self.timing).map_err(unusable)?;
         let endpoint = match self.passes {
             true => endpoint
                 .initial_stream_window_size(STREAM_WINDOW_BYTES)
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES),
             false => endpoint.http2_adaptive_window(true),
         };
-        let channel = connector.channel(endpoint).await;
+        let channel = target.connector.clone().channel(endpoint).await;
         let channel = channel.map_err(|error| unusable(self.explain(innermost(&error))))?;
         let mut link = TargetLink::new(Arc::clone(target), channel, usize::MAX);
         link.metadata.token = self.token(&link).await?;
@@ -218,7 +216,8 @@ impl ServerPolicy {
             }
             let alike = new.iter().find(|it| it.url.is_encrypted() == url.is_encrypted());
             let Some(alike) = alike else { continue };
-            let target = Target::new(&url, alike.encryption.as_ref().map(|it| &it.config));
+            let target =
+                Target::new(&url, alike.connector.encryption.as_ref().map(|it| &it.config));
             new.extend(target.ok().map(Arc::new));
         }
         let before = urls_of(&std::mem::replace(&mut *targets, new));
@@ -379,13 +378,13 @@ impl Target {
         Status::unavailable(format!("etcd at {}: {reason}{doubt}", self.url))
     }
 
+    /// A connector to this endpoint that offers HTTP/1.1 instead of HTTP/2.
     pub(super) fn http1_connector(&self) -> Connector {
-        let encryption = self.encryption.clone().map(|Encryption { config, name }| {
-            let mut config = ClientConfig::clone(&config);
-            config.alpn_protocols = vec![b"http/1.1".to_vec()];
-            Encryption { config: Arc::new(config), name }
-        });
-        Connector::new(self.server.clone(), encryption)
+        let mut connector = self.connector.clone();
+        if let Some(encryption) = &mut connector.encryption {
+            Arc::make_mut(&mut encryption.config).alpn_protocols = vec![b"http/1.1".to_vec()];
+        }
+        connector
     }
 
     fn new(url: &Url, config: Option<&Arc<ClientConfig>>) -> Result<Target, StartError> {
@@ -405,7 +404,7 @@ impl Target {
             }
             _ => None,
         };
-        Ok(Target { url: url.clone(), server, encryption })
+        Ok(Target { url: url.clone(), connector: Connector::new(server, encryption) })
     }
 }
 

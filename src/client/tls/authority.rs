@@ -57,8 +57,9 @@ impl CertificateRequest {
         }
     }
 
-    fn params(&self) -> Result<CertificateParams, AuthorityError> {
+    fn params(&self, serial: &[u8]) -> Result<CertificateParams, AuthorityError> {
         let mut params = CertificateParams::new(self.hosts.clone())?;
+        params.serial_number = Some(SerialNumber::from_slice(serial));
         params.distinguished_name = DistinguishedName::new();
         if !self.common_name.is_empty() {
             params.distinguished_name.push(DnType::CommonName, self.common_name.as_str());
@@ -103,12 +104,11 @@ impl Authority {
 
     fn params(common_name: &str, serial: &[u8]) -> Result<CertificateParams, AuthorityError> {
         let request = CertificateRequest::new(common_name, &[]);
-        let mut params = request.params()?;
+        let mut params = request.params(serial)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.extended_key_usages = Vec::new();
         params.not_after = date(request.not_after + 9 * YEAR)?.to_datetime();
-        params.serial_number = Some(SerialNumber::from(serial.to_vec()));
         Ok(params)
     }
 
@@ -133,8 +133,7 @@ impl Authority {
     pub fn issue(&self, request: &CertificateRequest) -> Result<Issued, AuthorityError> {
         let key = KeyPair::generate_for(request.algorithm)?;
         let serial = random_serial()?;
-        let mut params = request.params()?;
-        params.serial_number = Some(SerialNumber::from(serial.clone()));
+        let mut params = request.params(&serial)?;
         params.use_authority_key_identifier_extension = true;
         let certificate = params.signed_by(&key, &self.issuer)?;
         Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), serial })
@@ -167,9 +166,8 @@ pub fn self_signed(hosts: &[&str], years: u32) -> Result<Issued, AuthorityError>
     let mut request = CertificateRequest::new("", hosts);
     request.not_after = SystemTime::now() + years * YEAR;
     let serial = random_serial()?;
-    let mut params = request.params()?;
+    let mut params = request.params(&serial)?;
     params.distinguished_name.push(DnType::OrganizationName, "urd");
-    params.serial_number = Some(SerialNumber::from(serial.clone()));
     let key = KeyPair::generate_for(request.algorithm)?;
     let certificate = params.self_signed(&key)?;
     Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), serial })

@@ -104,9 +104,12 @@ impl Loaded {
         let provider = Arc::new(provider(&settings.cipher_suites));
         let mut files = Vec::new();
         let own = pair(settings.cert_file.as_deref(), settings.key_file.as_deref(), &mut files)?;
-        let client_files =
-            (settings.client_cert_file.as_deref(), settings.client_key_file.as_deref());
-        let outgoing = pair(client_files.0, client_files.1, &mut files)?.or_else(|| own.clone());
+        let outgoing = pair(
+            settings.client_cert_file.as_deref(),
+            settings.client_key_file.as_deref(),
+            &mut files,
+        )?;
+        let outgoing = outgoing.or_else(|| own.clone());
         let ca_file = settings.trusted_ca_file.as_deref();
         let trusted = ca_file.map(|path| authorities(path, &mut files)).transpose()?;
         let revoked = settings.crl_file.as_deref().map_or(Ok(HashSet::new()), pem::revocations)?;

@@ -15,14 +15,12 @@ use urd_base::pem::{CERTIFICATE, PemBlock, PemFile};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use super::certificate::{Certificate, serial};
+use super::der::SEQUENCE as DER_SEQUENCE;
 use super::error::{Error, Flaw, TlsFileCause, TlsFileRole};
 
 /// Labels of PEM blocks.
 const PRIVATE_KEY: &str = "PRIVATE KEY";
 const CRL: &str = "X509 CRL";
-
-/// The tag with which a certificate or a revocation list in DER begins.
-const DER_SEQUENCE: u8 = 0x30;
 
 /// The local certificate chain, which is sent in handshakes.
 pub(super) struct Chain {

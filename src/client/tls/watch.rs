@@ -17,8 +17,15 @@ use super::period::{CertificateTime, OutOfDate};
 /// Interval between checks for changed TLS files.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// A file's device and inode combined, its size, and its mtime and ctime as seconds and nanoseconds. `None` if `stat` fails.
-type Stamp = Option<[u64; 6]>;
+/// The metadata that show whether a file has changed. Times are seconds and nanoseconds.
+#[derive(PartialEq)]
+struct Stamp {
+    device: u64,
+    inode: u64,
+    bytes: u64,
+    modified: [i64; 2],
+    changed: [i64; 2],
+}
 
 /// The TLS identities whose files this process watches, each with its purpose, such as "client".
 static WATCHED: Mutex<Vec<(&str, Weak<TlsIdentity>)>> = Mutex::new(Vec::new());
@@ -71,9 +78,9 @@ pub(super) struct WatchedIdentity {
     identity: Weak<TlsIdentity>,
     purpose: &'static str,
     /// Metadata of the TLS files when they were last loaded or refused. A change causes a reload.
-    settled: Vec<Stamp>,
+    settled: Vec<Option<Stamp>>,
     /// Metadata of the TLS files, if they failed to load at the last check.
-    failed: Option<Vec<Stamp>>,
+    failed: Option<Vec<Option<Stamp>>>,
     /// When to reload files that were refused because their certificate was not valid yet.
     retry_at: Option<CertificateTime>,
     /// The warnings that have been logged, so that they are not repeated.
@@ -130,15 +137,14 @@ impl WatchedIdentity {
     }
 }
 
-fn stamps(identity: &TlsIdentity) -> Vec<Stamp> {
-    let files = identity.settings().files();
-    files
-        .map(|path| {
-            let file = fs::metadata(path).ok()?;
-            let times = [file.mtime(), file.mtime_nsec(), file.ctime(), file.ctime_nsec()];
-            let [modified, modified_nanos, changed, changed_nanos] = times.map(i64::cast_unsigned);
-            let identity = file.dev().rotate_left(32) ^ file.ino();
-            Some([identity, file.size(), modified, modified_nanos, changed, changed_nanos])
-        })
-        .collect()
+/// The stamp of each TLS file. `None` if `stat` fails.
+fn stamps(identity: &TlsIdentity) -> Vec<Option<Stamp>> {
+    let stamp = |file: fs::Metadata| Stamp {
+        device: file.dev(),
+        inode: file.ino(),
+        bytes: file.size(),
+        modified: [file.mtime(), file.mtime_nsec()],
+        changed: [file.ctime(), file.ctime_nsec()],
+    };
+    identity.settings().files().map(|path| fs::metadata(path).ok().map(stamp)).collect()
 }
