@@ -13,3 +13,4 @@
 #[cfg_attr(not(feature = "buckets"), allow(dead_code, reason = "some items serve only buckets"))]
 pub mod archive;
 pub mod etcd;
+mod files;

@@ -2,7 +2,7 @@
 //! `owner.json` names it.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
@@ -15,9 +15,10 @@ use urd_wal::disk::make_directory;
 use super::catalogue::Catalogue;
 use super::file::{ArchiveOwner, Error};
 use super::output::DraftFile;
-use super::piece::{ArchiveFile, SeriesId};
+use super::piece::{ArchiveFile, NOT_ENCRYPTED, SeriesId};
 use super::uploader::{ArchiveStorage, FileTransfer, ListingScope};
 use super::{last, output};
+use crate::files;
 
 const LOCK: &str = "archive.lock";
 const OWNER: &str = "owner.json";
@@ -121,8 +122,9 @@ impl ArchiveStorage for ArchiveDirectory {
         false
     }
 
+    /// The checksum of the public keys that new files are encrypted for. A directory has none: only buckets are encrypted.
     fn keys(&self) -> u32 {
-        0
+        NOT_ENCRYPTED
     }
 
     fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, Error> {
@@ -141,10 +143,7 @@ impl ArchiveStorage for ArchiveDirectory {
 
     fn remove(&mut self, piece: &ArchiveFile) -> Result<(), Error> {
         let path = self.path.join(piece.name());
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(Error::io("remove", &path)),
-        }
+        files::remove_if_present(&path).map_err(Error::io("remove", &path))
     }
 
     /// Stores the name of `newest` in the file `last`, so that a restore notices missing files.
@@ -177,11 +176,9 @@ fn write_owner(directory: &Path, owner: ArchiveOwner) -> io::Result<()> {
     let member_id = owner.member.0;
     let record = Record { format: OWNER_FORMAT, cluster_id, member_id };
     let new = directory.join(OWNER_NEW);
-    let mut file = File::create(&new)?;
-    file.write_all(&serde_json::to_vec_pretty(&record)?)?;
-    file.sync_all()?;
+    files::write_and_sync(File::create(&new)?, &serde_json::to_vec_pretty(&record)?)?;
     fs::rename(&new, directory.join(OWNER))?;
-    File::open(directory)?.sync_all()
+    files::sync_directory(directory)
 }
 
 #[cfg(test)]

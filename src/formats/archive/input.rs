@@ -1,6 +1,6 @@
 //! Reads an archive's files. They may be damaged, so everything is checked before it is used.
 
-use std::io::{BufReader, Read, Seek, SeekFrom};
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::PathBuf;
 
 use urd_base::ids::{Index, Term};
@@ -86,6 +86,15 @@ impl ArchiveReader {
     }
 }
 
+/// Reads the trailer of a log file, and then goes back to its first record.
+fn read_trailer(file: &mut impl Input) -> io::Result<[u8; END_BYTES]> {
+    let mut trailer = [0; END_BYTES];
+    file.seek(SeekFrom::End(-(END_BYTES as i64)))?;
+    file.read_exact(&mut trailer)?;
+    file.seek(SeekFrom::Start(HEAD_BYTES as u64))?;
+    Ok(trailer)
+}
+
 /// Reads the raft entries of an archived log file, one by one.
 pub(super) struct LogReader {
     pub(super) source: ArchiveReader,
@@ -104,12 +113,7 @@ impl LogReader {
     ) -> Result<(Self, ArchiveOwner), Error> {
         let (mut source, owner) = ArchiveReader::open(path, file, piece)?;
         source.consume(END_BYTES as u64)?;
-        let mut end = [0; END_BYTES];
-        let place = SeekFrom::End(-(END_BYTES as i64));
-        source.file.seek(place).map_err(Error::io("read", &source.path))?;
-        source.file.read_exact(&mut end).map_err(Error::io("read", &source.path))?;
-        let begin = source.file.seek(SeekFrom::Start(HEAD_BYTES as u64));
-        begin.map_err(Error::io("read", &source.path))?;
+        let end = read_trailer(&mut source.file).map_err(Error::io("read", &source.path))?;
         let Some((records, end)) = decode_end(&end) else {
             return Err(source.damaged("it does not end as a log of an archive"));
         };

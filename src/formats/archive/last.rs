@@ -4,26 +4,23 @@
 //! after the copy began.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 
 use super::piece::ArchiveFile;
+use crate::files;
 
 const LAST: &str = "last";
 
 /// Durably records in the file `last` that `piece` is the archive's newest file. `piece` must be durable already.
 pub(super) fn write(directory: &Path, piece: &ArchiveFile) -> io::Result<()> {
-    let mut file = File::create(directory.join(LAST))?;
-    file.write_all(format!("{}\n", piece.name()).as_bytes())?;
-    file.sync_all()?;
-    File::open(directory)?.sync_all()
+    let line = piece.name() + "\n";
+    files::write_and_sync(File::create(directory.join(LAST))?, line.as_bytes())?;
+    files::sync_directory(directory)
 }
 
 pub(super) fn remove(directory: &Path) -> io::Result<()> {
-    match fs::remove_file(directory.join(LAST)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
+    files::remove_if_present(&directory.join(LAST))
 }
 
 /// The newest file of the archive, as the file `last` records it. `None` if `last` is missing or incomplete.

@@ -12,6 +12,7 @@ use urd_base::limits::MIB;
 use super::file::Error;
 use super::piece::{ArchiveFile, ArchiveFileKind};
 use super::uploader::{FileTransfer, TransferProgress};
+use crate::files::sync_directory;
 
 /// The suffix of incomplete files.
 const DRAFT: &str = ".new";
@@ -85,8 +86,7 @@ impl DraftFile {
         self.file.get_ref().sync_all().map_err(io("make durable"))?;
         fs::rename(&self.path, directory.join(self.piece.name())).map_err(io("rename"))?;
         self.is_named = true;
-        let synced = File::open(directory).and_then(|directory| directory.sync_all());
-        synced.map_err(Error::io("make durable the names in", directory))?;
+        sync_directory(directory).map_err(Error::io("make durable the names in", directory))?;
         Ok(self.bytes)
     }
 }

@@ -32,6 +32,9 @@ const LOG: &str = "log";
 /// The timeline of data that have no history, because an earlier release or etcd has formed their cluster.
 pub const UNNAMED: Timeline = Timeline(1);
 
+/// The value of [`ArchiveFile::keys`] for a file that is not encrypted.
+pub(super) const NOT_ENCRYPTED: u32 = 0;
+
 /// The kind of an archive file: a log of entries, or a base (a snapshot).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ArchiveFileKind {

@@ -122,6 +122,17 @@ impl ChangeKey {
     }
 }
 
+/// Decodes a key and its value in the bucket `key`.
+pub(super) fn decode_change<'a>(
+    key: &[u8],
+    value: &'a [u8],
+) -> Result<(ChangeKey, KeyValue<'a>), Error> {
+    let at = ChangeKey::decode(key).ok_or_else(|| refused(KEY, key, "not a revision"))?;
+    let record =
+        KeyValue::decode(value).ok_or_else(|| refused(KEY, key, "not a KeyValue message"))?;
+    Ok((at, record))
+}
+
 /// An `mvccpb.KeyValue` that borrows its key and value from the database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyValue<'a> {
@@ -156,9 +167,7 @@ impl<'a> KeyValue<'a> {
 
 fn take_bytes<'a>(message: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(decode_varint(message).ok()?).ok()?;
-    let (bytes, rest) = message.split_at_checked(length)?;
-    *message = rest;
-    Some(bytes)
+    message.split_off(..length)
 }
 
 fn take_number(message: &mut &[u8]) -> Option<i64> {

@@ -18,6 +18,7 @@ use super::snap::{self, Snapshot};
 use super::v2::{self, request::member_path};
 use super::wal::message::{ConfState, Entry, HardState, Owner, Position};
 use super::wal::write::{EtcdLogWriter, file_name};
+use crate::files::{sync_directory, write_and_sync};
 /// Length of the hash at the end of a snapshot. A member's database has none.
 const HASH_BYTES: u64 = 32;
 
@@ -73,7 +74,7 @@ pub fn write_with(
     }
     let written = files(view, raft, has_v2, &building)
         .and_then(|()| fs::rename(&building, directory))
-        .and_then(|()| sync(parent(directory)));
+        .and_then(|()| sync_directory(parent(directory)));
     if written.is_err() {
         fs::remove_dir_all(&building).ok();
     }
@@ -111,7 +112,7 @@ fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::R
     log.state(HardState { term: raft.term, vote: raft.vote, commit: position.index });
     create(&wal.join(file_name(0, 0)), &log.finish())?;
     let member = directory.join("member");
-    [&snap, &wal, &member, directory].into_iter().try_for_each(sync)
+    [&snap, &wal, &member, directory].into_iter().try_for_each(sync_directory)
 }
 
 fn database(view: &View, path: &Path) -> io::Result<()> {
@@ -158,9 +159,7 @@ fn cluster(view: &View) -> Vec<Node> {
 }
 
 fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = create_private(path)?;
-    file.write_all(bytes)?;
-    file.sync_all()
+    write_and_sync(create_private(path)?, bytes)
 }
 
 fn create_private(path: &Path) -> io::Result<File> {
@@ -169,10 +168,6 @@ fn create_private(path: &Path) -> io::Result<File> {
 
 fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
-}
-
-fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
 }
 
 #[cfg(test)]

@@ -121,14 +121,12 @@ fn decode<M: Message + Default>(message: &[u8]) -> Result<M, &'static str> {
 
 /// Decodes a record of etcd's bucket `key`. `None` for the keyless placeholder that a restore with `--bump-revision` writes.
 pub fn change<'a>(key: &[u8], value: &'a [u8]) -> Result<Option<ImportedChange<'a>>, Error> {
-    let refused = |reason| refused(buckets::KEY, key, reason);
-    let at = ChangeKey::decode(key).ok_or_else(|| refused("not a revision"))?;
-    let record = KeyValue::decode(value).ok_or_else(|| refused("not a KeyValue message"))?;
+    let (at, record) = buckets::decode_change(key, value)?;
     if record.key.is_empty() {
         return Ok(None);
     }
     if !at.is_deletion && Revision(record.mod_revision) != at.main {
-        return Err(refused("its value is of another revision"));
+        return Err(refused(buckets::KEY, key, "its value is of another revision"));
     }
     let KeyValue { key, create_revision, version, lease, value, .. } = record;
     let create_revision = Revision(create_revision);
@@ -170,9 +168,15 @@ pub fn position(database: &Database, bump: u64) -> Result<LoadPosition, Error> {
 /// The revision of the compaction that the bucket `meta` has under `key`, if any.
 pub(super) fn compaction(database: &Database, key: &[u8]) -> Result<Option<Revision>, Error> {
     let Some(value) = database.get(buckets::META, key)? else { return Ok(None) };
-    let at = ChangeKey::decode(value).filter(|at| at.main.0.cast_unsigned() <= RECEIVED_NUMBER_MAX);
-    let at = at.ok_or_else(|| refused(buckets::META, key, "not a revision in range"))?;
-    Ok(Some(at.main))
+    main_revision(value).map(Some).map_err(|reason| refused(buckets::META, key, reason))
+}
+
+/// The main revision in an encoded [`ChangeKey`].
+fn main_revision(change_key: &[u8]) -> Result<Revision, &'static str> {
+    match ChangeKey::decode(change_key) {
+        Some(at) if at.main.0.cast_unsigned() <= RECEIVED_NUMBER_MAX => Ok(at.main),
+        _ => Err("not a revision in range"),
+    }
 }
 
 /// The members in a database.
@@ -189,7 +193,5 @@ pub fn members(database: &Database) -> Result<Vec<buckets::Member>, Error> {
 fn newest(database: &Database) -> Result<Revision, Error> {
     let Some(bucket) = database.bucket(buckets::KEY.as_bytes())? else { return Ok(Revision(0)) };
     let Some((key, _)) = bucket.last()? else { return Ok(Revision(0)) };
-    let at = ChangeKey::decode(key).filter(|at| at.main.0.cast_unsigned() <= RECEIVED_NUMBER_MAX);
-    let at = at.ok_or_else(|| refused(buckets::KEY, key, "not a revision in range"))?;
-    Ok(at.main)
+    main_revision(key).map_err(|reason| refused(buckets::KEY, key, reason))
 }

@@ -10,7 +10,7 @@ use crc32c::crc32c_append;
 use serde::Serialize;
 
 use super::bolt::read::Database;
-use super::buckets::{self, ChangeKey, KeyValue, meta, refused};
+use super::buckets::{self, meta};
 use super::{Error, hex};
 
 /// Every database's length is a multiple of this.
@@ -70,10 +70,7 @@ impl Status {
                 let (key, value) = entry?;
                 status.hash = crc32c_append(crc32c_append(status.hash, key), value);
                 if is_changes {
-                    let refused = |reason| refused(buckets::KEY, key, reason);
-                    let at = ChangeKey::decode(key).ok_or_else(|| refused("not a revision"))?;
-                    let record = KeyValue::decode(value);
-                    let record = record.ok_or_else(|| refused("not a KeyValue message"))?;
+                    let (at, record) = buckets::decode_change(key, value)?;
                     status.revision = at.main.0;
                     if at.is_deletion {
                         live.remove(record.key);

@@ -78,22 +78,14 @@ struct Call<'a> {
     /// The verb for error messages, such as "upload".
     action: &'static str,
     name: &'a str,
+    /// The object's name with the archive's prefix.
+    key: String,
     method: &'static str,
     header: Option<(&'static str, String)>,
     body: &'a [u8],
 }
 
-impl<'a> Call<'a> {
-    fn new(action: &'static str, name: &'a str, method: &'static str) -> Self {
-        Self { action, name, method, header: None, body: &[] }
-    }
-
-    /// A PUT with `Content-MD5`, which the object store verifies. Buckets with object locks require it.
-    fn upload(name: &'a str, body: &'a [u8]) -> Self {
-        let header = Some(("content-md5", BASE64_STANDARD.encode(Md5::digest(body))));
-        Self { header, body, ..Self::new("upload", name, "PUT") }
-    }
-
+impl Call<'_> {
     fn sign<'b>(&self, mut action: impl S3Action<'b>) -> String {
         if let Some((name, value)) = &self.header {
             action.headers_mut().insert(*name, value.clone());
@@ -121,6 +113,17 @@ impl BucketClient {
         start().map_err(io::Error::other).map_err(Error::io("use", &address.object("")))
     }
 
+    /// A request for the object `name`, without a header and without a body.
+    fn call<'a>(&self, action: &'static str, name: &'a str, method: &'static str) -> Call<'a> {
+        Call { action, name, key: self.key(name), method, header: None, body: &[] }
+    }
+
+    /// A PUT with `Content-MD5`, which the object store verifies. Buckets with object locks require it.
+    fn upload_call<'a>(&self, name: &'a str, body: &'a [u8]) -> Call<'a> {
+        let header = Some(("content-md5", BASE64_STANDARD.encode(Md5::digest(body))));
+        Call { header, body, ..self.call("upload", name, "PUT") }
+    }
+
     fn key(&self, name: &str) -> String {
         format!("{}{name}", self.address.prefix)
     }
@@ -133,13 +136,13 @@ impl BucketClient {
 
     /// Lists the objects whose names begin with `beginning`, and have no slash after it.
     fn list_beginning(&self, beginning: &str, after: Option<&str>) -> Result<Vec<Listed>, Error> {
-        let call = Call::new("list", beginning, "GET");
+        let call = self.call("list", beginning, "GET");
         let mut all = Vec::new();
         let mut token = None::<String>;
         loop {
             let sign = |keys: &Credentials| {
                 let mut action = self.bucket.list_objects_v2(Some(keys));
-                action.with_prefix(self.key(beginning));
+                action.with_prefix(&call.key);
                 action.with_delimiter("/");
                 match (&token, after) {
                     (Some(token), _) => action.with_continuation_token(token),
@@ -191,9 +194,8 @@ impl BucketClient {
     /// Downloads a byte range of the object `name`, or less if the object ends earlier. `range` must not be empty.
     pub(super) fn get(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
         let header = Some(("range", format!("bytes={}-{}", range.start, range.end - 1)));
-        let call = Call { header, ..Call::new("read", name, "GET") };
-        let key = self.key(name);
-        let sign = |keys: &Credentials| call.sign(self.bucket.get_object(Some(keys), &key));
+        let call = Call { header, ..self.call("read", name, "GET") };
+        let sign = |keys: &Credentials| call.sign(self.bucket.get_object(Some(keys), &call.key));
         let response = self.send(&call, sign, Ok)?;
         if response.status != StatusCode::PARTIAL_CONTENT && range.start > 0 {
             return Err(self.unexpected(&call, "the store ignores ranges"));
@@ -202,9 +204,8 @@ impl BucketClient {
     }
 
     pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
-        let call = Call::upload(name, bytes);
-        let key = self.key(name);
-        let sign = |keys: &Credentials| call.sign(self.bucket.put_object(Some(keys), &key));
+        let call = self.upload_call(name, bytes);
+        let sign = |keys: &Credentials| call.sign(self.bucket.put_object(Some(keys), &call.key));
         let response = self.send(&call, sign, Ok)?;
         if stored_tag(&response).is_some() {
             return Ok(());
@@ -220,18 +221,17 @@ impl BucketClient {
     }
 
     pub(super) fn delete(&self, name: &str) -> Result<(), Error> {
-        let call = Call::new("remove", name, "DELETE");
-        let key = self.key(name);
-        let sign = |keys: &Credentials| call.sign(self.bucket.delete_object(Some(keys), &key));
+        let call = self.call("remove", name, "DELETE");
+        let sign = |keys: &Credentials| call.sign(self.bucket.delete_object(Some(keys), &call.key));
         self.send(&call, sign, |_| Ok(()))
     }
 
     /// Begins a multipart upload, and returns its id.
     pub(super) fn begin_parts(&self, name: &str) -> Result<String, Error> {
-        let call = Call::new("upload", name, "POST");
-        let key = self.key(name);
-        let sign =
-            |keys: &Credentials| call.sign(self.bucket.create_multipart_upload(Some(keys), &key));
+        let call = self.call("upload", name, "POST");
+        let sign = |keys: &Credentials| {
+            call.sign(self.bucket.create_multipart_upload(Some(keys), &call.key))
+        };
         self.send(&call, sign, |answer| {
             let result = Element::parse(&answer.body)?;
             Ok(result.value("UploadId").ok_or("it has no UploadId")?.to_owned())
@@ -246,10 +246,10 @@ impl BucketClient {
         number: u16,
         bytes: &[u8],
     ) -> Result<String, Error> {
-        let call = Call::upload(name, bytes);
-        let key = self.key(name);
-        let sign =
-            |keys: &Credentials| call.sign(self.bucket.upload_part(Some(keys), &key, number, id));
+        let call = self.upload_call(name, bytes);
+        let sign = |keys: &Credentials| {
+            call.sign(self.bucket.upload_part(Some(keys), &call.key, number, id))
+        };
         // The completion fails if the server lacks a part with this tag.
         self.send(&call, sign, |answer| {
             Ok(answer.header("etag").ok_or("it has no ETag")?.to_owned())
@@ -258,12 +258,11 @@ impl BucketClient {
 
     /// Completes a multipart upload. S3 sends the status 200 before it begins with that, so only the body has the outcome.
     pub(super) fn finish_parts(&self, name: &str, id: &str, tags: &[String]) -> Result<(), Error> {
-        let key = self.key(name);
         let parts = || tags.iter().map(String::as_str);
-        let body = self.bucket.complete_multipart_upload(None, &key, id, parts()).body();
-        let call = Call { body: body.as_bytes(), ..Call::new("upload", name, "POST") };
+        let body = self.bucket.complete_multipart_upload(None, &self.key(name), id, parts()).body();
+        let call = Call { body: body.as_bytes(), ..self.call("upload", name, "POST") };
         let sign = |keys: &Credentials| {
-            call.sign(self.bucket.complete_multipart_upload(Some(keys), &key, id, parts()))
+            call.sign(self.bucket.complete_multipart_upload(Some(keys), &call.key, id, parts()))
         };
         let sent = self.send(&call, sign, |answer| {
             let result = Element::parse(&answer.body)?;
@@ -287,10 +286,9 @@ impl BucketClient {
     }
 
     pub(super) fn abort_parts(&self, name: &str, id: &str) -> Result<(), Error> {
-        let call = Call::new("abort the upload of", name, "DELETE");
-        let key = self.key(name);
+        let call = self.call("abort the upload of", name, "DELETE");
         let sign = |keys: &Credentials| {
-            call.sign(self.bucket.abort_multipart_upload(Some(keys), &key, id))
+            call.sign(self.bucket.abort_multipart_upload(Some(keys), &call.key, id))
         };
         self.send(&call, sign, |_| Ok(()))
     }
@@ -314,15 +312,16 @@ impl BucketClient {
             // The body of an object is not S3's own, whatever it looks like.
             let is_object = call.header.as_ref().is_some_and(|header| header.0 == "range");
             if let Some(refusal) = self.server.refusal(&answer, is_object) {
-                return Err(self.judge(refusal, &answer));
+                return Err(self.classify_refusal(refusal, &answer));
             }
             read(answer).map_err(|what| FailedAttempt::for_now(self.server.unexpected(&what)))
         });
         sent.map_err(Error::io(call.action, &self.address.object(call.name)))
     }
 
-    /// Adds S3's own rules and advice to a refusal.
-    fn judge(&self, mut refusal: BucketRefusal, answer: &HttpAnswer) -> FailedAttempt {
+    /// Decides by S3's error code whether a refused request is retried, and adds advice to the error text. Discards temporary
+    /// keys that the server has refused.
+    fn classify_refusal(&self, mut refusal: BucketRefusal, answer: &HttpAnswer) -> FailedAttempt {
         if let Some(region) = answer.header("x-amz-bucket-region")
             && region != self.bucket.region()
         {

@@ -10,7 +10,7 @@ use super::client::BucketClient;
 use super::listing::{ENCRYPTED, piece_of};
 use super::upload::{Recipients, Upload};
 use crate::archive::file::Error;
-use crate::archive::piece::ArchiveFile;
+use crate::archive::piece::{ArchiveFile, NOT_ENCRYPTED};
 use crate::archive::uploader::{ArchiveStorage, FileTransfer, ListingScope, TransferProgress};
 
 /// How long the uploader waits for a part before it looks for new entries again.
@@ -47,6 +47,7 @@ impl ArchiveStorage for Bucket {
         true
     }
 
+    /// The checksum of the public keys of `--archive-recipient`.
     fn keys(&self) -> u32 {
         self.recipients.checksum()
     }
@@ -85,7 +86,7 @@ impl ArchiveStorage for Bucket {
     }
 
     fn remove(&mut self, piece: &ArchiveFile) -> Result<(), Error> {
-        let name = piece.name() + if piece.keys == 0 { "" } else { ENCRYPTED };
+        let name = piece.name() + if piece.keys == NOT_ENCRYPTED { "" } else { ENCRYPTED };
         match self.client()?.delete(&name) {
             Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,

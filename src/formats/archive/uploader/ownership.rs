@@ -38,6 +38,7 @@ pub(super) struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
+    /// Whether the member has applied the last entry of `piece`. The link of that entry decides, as long as it is known.
     fn judge(&self, piece: &ArchiveFile) -> Verdict {
         let is_proven = self.proven.is_some_and(|proven| proven.link == piece.link);
         match self.backlog.link(piece.end.index) {

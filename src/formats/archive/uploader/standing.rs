@@ -97,7 +97,7 @@ impl Writes {
 
 /// A member's evidence when it begins a series.
 pub(super) struct Beginning<'a> {
-    pub(super) evidence: &'a Evidence<'a>,
+    pub(super) evidence: Evidence<'a>,
     /// All files of the archive.
     pub(super) catalogue: &'a Catalogue,
     pub(super) writes: &'a Writes,

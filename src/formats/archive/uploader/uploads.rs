@@ -10,6 +10,7 @@ use super::base::Base;
 use super::inputs::UploaderInput;
 use super::standing::{self, Beginning};
 use super::steps::Uploader;
+use crate::archive::catalogue::Catalogue;
 use crate::archive::file::{self, ArchiveOwner, ArchivedEntry, Error};
 use crate::archive::link::EntryLink;
 use crate::archive::piece::{ArchiveFile, ArchiveFileKind, Descent, Moment, SeriesId};
@@ -95,16 +96,11 @@ impl Uploader {
         let number = (self.random.draw() as u32).max(1);
         let series = SeriesId::of(seen.view.members().history(), number);
         let mut piece = self.base_of(seen, series);
-        let evidence = self.evidence(&seen.view);
-        let beginning = Beginning {
-            evidence: &evidence,
-            catalogue: &self.inventory.catalogue,
-            writes: &self.writes,
-            follows_numbered: self.follows_numbered(&seen.view),
-        };
+        let beginning = self.beginning(seen, &self.inventory.catalogue);
         piece.descent = beginning.descent(seen.time);
         piece.standing = beginning.standing(&piece.descent)?;
-        let former = evidence.related(beginning.catalogue).last().map(|series| series.id());
+        let former =
+            beginning.evidence.related(beginning.catalogue).last().map(|series| series.id());
         self.begin_base(seen, piece)?;
         if let Some(former) = former {
             tracing::warn!(
@@ -120,13 +116,17 @@ impl Uploader {
     fn descent(&self, seen: &UploaderInput, series: SeriesId) -> Descent {
         let mut others = self.inventory.catalogue.clone();
         others.retain(series, |_| false);
-        let beginning = Beginning {
-            evidence: &self.evidence(&seen.view),
-            catalogue: &others,
+        self.beginning(seen, &others).descent(seen.time)
+    }
+
+    /// The evidence for a new series in an archive with the files of `catalogue`.
+    fn beginning<'a>(&'a self, seen: &'a UploaderInput, catalogue: &'a Catalogue) -> Beginning<'a> {
+        Beginning {
+            evidence: self.evidence(&seen.view),
+            catalogue,
             writes: &self.writes,
             follows_numbered: self.follows_numbered(&seen.view),
-        };
-        beginning.descent(seen.time)
+        }
     }
 
     /// Describes a base of the member's view, without its standing and descent.

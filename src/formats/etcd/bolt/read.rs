@@ -382,16 +382,14 @@ impl<'a> Iterator for Entries<'a> {
     type Item = Result<Entry<'a>, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let element = match self.0.next()? {
-            Ok(element) => element,
-            Err(error) => return Some(Err(error)),
-        };
-        if element.is_bucket {
-            self.0.path.clear();
-            let reason = "a bucket where a value is expected".to_owned();
-            return Some(Err(damaged(element.page, reason)));
-        }
-        Some(Ok((element.key, element.value)))
+        Some(match self.0.next()? {
+            Ok(element) if element.is_bucket => {
+                self.0.path.clear();
+                Err(damaged(element.page, "a bucket where a value is expected".to_owned()))
+            }
+            Ok(element) => Ok((element.key, element.value)),
+            Err(error) => Err(error),
+        })
     }
 }
 

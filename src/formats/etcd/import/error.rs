@@ -19,10 +19,10 @@ pub enum Error {
     /// The database is not readable, or a running etcd uses it.
     #[error("{}: {source}", path.display())]
     Database { path: PathBuf, source: etcd::Error },
-    /// etcd's write-ahead log cannot be read.
     /// A file of the store that is being built is damaged.
     #[error(transparent)]
     Damaged(#[from] Box<Damage>),
+    /// etcd's write-ahead log cannot be read.
     #[error(transparent)]
     Log(#[from] wal::Error),
     /// There is no log where etcd has it by default.

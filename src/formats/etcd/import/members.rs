@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 use urd_store::v2::Node;
 
-use super::request::MemberAttributesSet;
+use super::request::{Attributes, MemberAttributesSet};
 use crate::etcd::buckets::Member;
 use crate::etcd::wal::message::ConfChange;
 
@@ -63,25 +63,23 @@ impl EtcdMembers {
 
     /// Sets a member's name and client URLs from the JSON of a v2 request. Returns by how much etcd raises v2's index for that.
     pub(crate) fn publish_json(&mut self, id: u64, json: &[u8]) -> u64 {
-        let Some(member) = self.members.get_mut(&id) else { return 0 };
-        let read: Member = serde_json::from_slice(json).unwrap_or_default();
-        member.name = read.name;
-        member.client_urls = read.client_urls;
-        1
+        let Member { name, client_urls, .. } = serde_json::from_slice(json).unwrap_or_default();
+        self.publish(MemberAttributesSet {
+            member: id,
+            attributes: Some(Attributes { name, client_urls }),
+        })
     }
 
     /// Changes the members, unless etcd rejects the change. Returns by how much etcd raises v2's index: 0 if it rejects.
     pub fn change(&mut self, change: &ConfChange) -> Result<u64, serde_json::Error> {
         let id = change.member;
-        let is_known = self.members.contains_key(&id);
         if self.removed.contains(&id) {
             return Ok(0);
         }
         if change.kind == ConfChange::REMOVE {
-            if !is_known {
+            if self.members.remove(&id).is_none() {
                 return Ok(0);
             }
-            self.members.remove(&id);
             self.removed.insert(id);
             // A removal raises v2's index twice: etcd deletes the member's directory, and creates a node in `removed_members`.
             return Ok(2);

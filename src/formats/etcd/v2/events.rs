@@ -1,29 +1,40 @@
 //! The newest events of etcd's v2 store, for watchers that continue at an index.
 
+use std::ops::RangeInclusive;
+
 use serde::{Deserialize, Serialize};
 use urd_base::rfc3339::Rfc3339Time;
 use urd_store::v2::{EventAction, Node, V2Event};
 
 use super::fields::{CLUSTER, IsRefresh, NodeSpace, etcd_path, expiration, node};
 
-#[derive(Deserialize)]
+/// The field `WatcherHub` of etcd's v2 store. Its fields that follow from the others are written, but not read.
+#[derive(Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Hub {
     event_history: History,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct History {
     queue: Queue,
+    #[serde(skip_deserializing)]
+    start_index: u64,
+    #[serde(skip_deserializing)]
+    last_index: u64,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Queue {
     events: Vec<Option<Stored>>,
     size: usize,
     front: usize,
+    #[serde(skip_deserializing)]
+    back: usize,
+    #[serde(skip_deserializing)]
+    capacity: usize,
 }
 
 /// A v2 event, as in the JSON of a `.snap` file.
@@ -53,9 +64,27 @@ struct StoredNode {
 }
 
 impl Hub {
+    /// etcd's ring buffer of `capacity` events, with `events` from its front on. They have the v2 indexes `indexes`.
+    pub(super) fn new(
+        mut events: Vec<Option<Stored>>,
+        indexes: RangeInclusive<u64>,
+        capacity: usize,
+    ) -> Self {
+        let size = events.len();
+        events.resize_with(capacity, || None);
+        let queue = Queue { events, size, front: 0, back: size % capacity, capacity };
+        Self {
+            event_history: History {
+                queue,
+                start_index: *indexes.start(),
+                last_index: *indexes.end(),
+            },
+        }
+    }
+
     /// The v2 events, oldest first; `None` for one that clients do not see. Empty unless they reach index `last` without a gap.
     pub(super) fn events(self, last: u64) -> Vec<Option<(V2Event, IsRefresh)>> {
-        let Queue { mut events, size, front } = self.event_history.queue;
+        let Queue { mut events, size, front, .. } = self.event_history.queue;
         if front >= events.len() || size > events.len() {
             return Vec::new();
         }

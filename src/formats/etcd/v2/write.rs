@@ -7,7 +7,7 @@ use urd_base::rfc3339::Rfc3339Time;
 use urd_store::v2::{Counts, Ends, Node};
 use urd_store::{Checked, View};
 
-use super::events::Stored;
+use super::events::{Hub, Stored};
 use super::fields::{AUTH, CLIENTS, CLUSTER, NEVER, etcd_path};
 
 /// Encodes `view` as the JSON of etcd's v2 store. `cluster` has the v2 nodes for members and cluster version, with full paths
@@ -35,13 +35,14 @@ pub fn store(view: &View, cluster: &[Node], has_keys: bool) -> Checked<Vec<u8>> 
         nodes.add(&node);
     })?;
     let mut json = nodes.finish();
-    json.extend_from_slice(br#","WatcherHub":{"EventHistory":"#);
-    events(view, &mut json)?;
+    let hub = serde_json::to_string(&events(view)?).expect("invariant: numbers and texts");
     let index = view.v2_index();
     let stats = stats(&view.v2_statistics());
     write(
         &mut json,
-        format_args!(r#"}},"CurrentIndex":{index},"Stats":{stats},"CurrentVersion":2}}"#),
+        format_args!(
+            r#","WatcherHub":{hub},"CurrentIndex":{index},"Stats":{stats},"CurrentVersion":2}}"#
+        ),
     );
     Ok(json)
 }
@@ -105,35 +106,20 @@ impl Nodes {
     }
 }
 
-/// Appends the newest v2 events to `json`, as etcd's fixed-size event history. An empty history starts at the next v2 index, so
+/// The newest v2 events, as etcd's fixed-size event history. An empty history starts at the next v2 index, so
 /// etcd answers a watch from an earlier index with the error that its events are cleared.
-fn events(view: &View, json: &mut Vec<u8>) -> Checked<()> {
+fn events(view: &View) -> Checked<Hub> {
     let index = view.v2_index();
     let from = (index + 1).saturating_sub(CAPACITY).max(view.v2_first_event());
     let mut first = index + 1;
-    json.extend_from_slice(br#"{"Queue":{"Events":["#);
-    let mut size = 0;
+    let mut events = Vec::new();
     let shown = view.v2_for_each_event(from, usize::MAX, |seen| {
         first = first.min(seen.index());
-        let event = Stored::new(&seen.event(), seen.is_refresh());
-        serde_json::to_writer(&mut *json, &event).expect("invariant: a Vec grows as needed");
-        json.push(b',');
-        size += 1;
+        events.push(Some(Stored::new(&seen.event(), seen.is_refresh())));
         true
     })?;
     assert!(shown.is_ok(), "invariant: the events from the first one on are kept");
-    for _ in size..CAPACITY {
-        json.extend_from_slice(b"null,");
-    }
-    json.pop();
-    let back = size % CAPACITY;
-    write(
-        json,
-        format_args!(
-            r#"],"Size":{size},"Front":0,"Back":{back},"Capacity":{CAPACITY}}},"StartIndex":{first},"LastIndex":{index}}}"#
-        ),
-    );
-    Ok(())
+    Ok(Hub::new(events, first..=index, CAPACITY as usize))
 }
 
 fn stats(counts: &Counts) -> serde_json::Value {
