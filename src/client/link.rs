@@ -19,7 +19,8 @@ use prost::Message;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
 use tonic::{Code, Status, Streaming};
-use urd_base::source::{Login, Password, SourceCluster, Timing};
+use urd_base::credentials::ClientCredentials;
+use urd_base::source::{SourceCluster, Timing};
 use urd_base::url::{Scheme, Url};
 use urd_proto::etcdserverpb as pb;
 
@@ -78,8 +79,7 @@ pub(super) type TargetLink = call::EndpointConnection<Arc<Target>>;
 
 pub(super) struct Target {
     pub(super) url: Url,
-    server: ServerAddress,
-    encryption: Option<Encryption>,
+    connector: Connector,
 }
 
 pub(super) struct ServerPolicy {
@@ -87,7 +87,8 @@ pub(super) struct ServerPolicy {
     targets: RefCell<Vec<Arc<Target>>>,
     /// Number of the configured endpoints.
     configured: usize,
-    login: Option<pb::AuthenticateRequest>,
+    /// The credentials, with the content of a password file in place of its path.
+    login: ClientCredentials,
     /// The flag for the file with trusted CAs, which the error about an untrusted certificate names.
     ca_flag: &'static str,
     /// Whether this client forwards calls for a proxy. If so, all its streams share one connection.
@@ -119,15 +120,10 @@ impl ServerPolicy {
         let targets =
             source.endpoints.iter().map(|url| Target::new(url, config.as_ref()).map(Arc::new));
         let targets = targets.collect::<Result<_, _>>()?;
-        let login = source.login.as_ref().map(|Login { user, password }| {
-            let name = user.clone();
-            let password = read_password(password)?;
-            Ok::<_, StartError>(pb::AuthenticateRequest { name, password })
-        });
         Ok(ServerPolicy {
             targets: RefCell::new(targets),
             configured: source.endpoints.len(),
-            login: login.transpose()?,
+            login: read_password_file(&source.login)?,
             ca_flag: source.ca_flag,
             passes,
             cluster: Cell::new(None),
@@ -137,15 +133,14 @@ impl ServerPolicy {
 
     /// Connects to an endpoint, logs in, and checks by `Status` that it is usable, such as having a leader. Has no timeout.
     async fn open(&self, target: &Arc<Target>) -> Result<TargetLink, Unusable<Status>> {
-        let connector = Connector::new(target.server.clone(), target.encryption.clone());
-        let endpoint = connector.endpoint(self.timing).map_err(unusable)?;
+        let endpoint = target.connector.endpoint(self.timing).map_err(unusable)?;
         let endpoint = match self.passes {
             true => endpoint
                 .initial_stream_window_size(STREAM_WINDOW_BYTES)
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES),
             false => endpoint.http2_adaptive_window(true),
         };
-        let channel = connector.channel(endpoint).await;
+        let channel = target.connector.clone().channel(endpoint).await;
         let channel = channel.map_err(|error| unusable(self.explain(innermost(&error))))?;
         let mut link = TargetLink::new(Arc::clone(target), channel, usize::MAX);
         link.metadata.token = self.token(&link).await?;
@@ -175,8 +170,15 @@ impl ServerPolicy {
 
     /// Logs in, without a timeout, and returns the auth token. `None` if no user is configured, or authentication is disabled.
     async fn token(&self, link: &TargetLink) -> Result<Option<Bytes>, Unusable<Status>> {
-        let Some(login) = &self.login else { return Ok(None) };
-        link.authenticate(login.clone()).await.map_err(|status| match status {
+        let login = match &self.login {
+            ClientCredentials::Password { user, password } => pb::AuthenticateRequest {
+                name: user.clone(),
+                password: password.reveal().to_owned(),
+            },
+            ClientCredentials::Token(token) => return Ok(Some(token.reveal().to_owned().into())),
+            ClientCredentials::None | ClientCredentials::PasswordFile { .. } => return Ok(None),
+        };
+        link.authenticate(login).await.map_err(|status| match status {
             _ if self.is_of_learner(&status) => unusable(LEARNER),
             _ if is_broken(&status) || status.code() == Code::Unavailable => {
                 unusable(reason(&status))
@@ -214,7 +216,8 @@ impl ServerPolicy {
             }
             let alike = new.iter().find(|it| it.url.is_encrypted() == url.is_encrypted());
             let Some(alike) = alike else { continue };
-            let target = Target::new(&url, alike.encryption.as_ref().map(|it| &it.config));
+            let target =
+                Target::new(&url, alike.connector.encryption.as_ref().map(|it| &it.config));
             new.extend(target.ok().map(Arc::new));
         }
         let before = urls_of(&std::mem::replace(&mut *targets, new));
@@ -254,7 +257,7 @@ impl Policy for ServerPolicy {
     }
 
     fn has_password(&self) -> bool {
-        self.login.is_some()
+        matches!(self.login, ClientCredentials::Password { .. })
     }
 
     async fn log_in(&self, link: &TargetLink) -> Result<Option<Bytes>, Unusable<Status>> {
@@ -375,13 +378,13 @@ impl Target {
         Status::unavailable(format!("etcd at {}: {reason}{doubt}", self.url))
     }
 
+    /// A connector to this endpoint that offers HTTP/1.1 instead of HTTP/2.
     pub(super) fn http1_connector(&self) -> Connector {
-        let encryption = self.encryption.clone().map(|Encryption { config, name }| {
-            let mut config = ClientConfig::clone(&config);
-            config.alpn_protocols = vec![b"http/1.1".to_vec()];
-            Encryption { config: Arc::new(config), name }
-        });
-        Connector::new(self.server.clone(), encryption)
+        let mut connector = self.connector.clone();
+        if let Some(encryption) = &mut connector.encryption {
+            Arc::make_mut(&mut encryption.config).alpn_protocols = vec![b"http/1.1".to_vec()];
+        }
+        connector
     }
 
     fn new(url: &Url, config: Option<&Arc<ClientConfig>>) -> Result<Target, StartError> {
@@ -401,7 +404,7 @@ impl Target {
             }
             _ => None,
         };
-        Ok(Target { url: url.clone(), server, encryption })
+        Ok(Target { url: url.clone(), connector: Connector::new(server, encryption) })
     }
 }
 
@@ -436,14 +439,13 @@ fn innermost(error: &(dyn Error + 'static)) -> String {
     }
 }
 
-fn read_password(password: &Password) -> Result<String, StartError> {
-    match password {
-        Password::Text(text) => Ok(text.clone()),
-        Password::File(path) => match std::fs::read_to_string(path) {
-            Ok(text) => Ok(text.trim_end_matches(['\r', '\n']).to_owned()),
-            Err(error) => Err(StartError::Password { path: path.clone(), error }),
-        },
-    }
+/// Replaces the path of a password file by the password in it. Other credentials stay as they are.
+fn read_password_file(login: &ClientCredentials) -> Result<ClientCredentials, StartError> {
+    let ClientCredentials::PasswordFile { user, path } = login else { return Ok(login.clone()) };
+    let text = std::fs::read_to_string(path)
+        .map_err(|error| StartError::Password { path: path.clone(), error })?;
+    let password = text.trim_end_matches(['\r', '\n']).to_owned().into();
+    Ok(ClientCredentials::Password { user: user.clone(), password })
 }
 
 #[derive(Debug, thiserror::Error)]
