@@ -111,3 +111,19 @@ pub(crate) fn prefetch_lines(bytes: &[u8], lines: usize) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_is_cached_only_after_it_was_read() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        // Unlike a write, this puts nothing into the page cache.
+        file.as_file().set_len(4096).unwrap();
+        let map = MappedFile::open(file.path()).unwrap();
+        assert!(!map.is_cached(0));
+        assert_eq!(map.bytes()[0], 0);
+        assert!(map.is_cached(0));
+    }
+}

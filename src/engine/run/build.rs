@@ -152,3 +152,30 @@ impl RunBuilder {
         self.footer.encode(out);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `Run::check` builds a run again and compares the bytes. So any other encoding reports existing files as damaged.
+    #[test]
+    fn the_bytes_of_a_run_never_change() {
+        let mut builder = RunBuilder::new(1024, 0);
+        let mut bytes = Vec::new();
+        for number in 0..3000 {
+            let key = format!("{}{:04}", "long/".repeat(40), number / 3);
+            // Each key has a deletion, an update and a creation, the newest first.
+            let entry = IndexEntry {
+                key: key.as_bytes(),
+                id: ChangeId::first_of(3000 - number),
+                is_live: number % 3 != 0,
+                was_live: number % 3 != 2,
+                payload: &[7; 9][..number as usize % 10],
+            };
+            builder.push(&entry, None, &mut bytes);
+        }
+        builder.finish(&mut bytes);
+        assert_eq!(builder.footer.height, 2);
+        assert_eq!(crc32fast::hash(&bytes), 1_182_134_636);
+    }
+}

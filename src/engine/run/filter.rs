@@ -56,3 +56,22 @@ impl KeyHash {
 pub(crate) fn bytes_for(keys: u64) -> usize {
     ((keys * BITS_PER_KEY).div_ceil(8) as usize).next_multiple_of(BLOCK_BYTES)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filter_passes_all_its_keys_and_under_one_percent_of_the_others() {
+        let hash = |number: u64| KeyHash::of(&number.to_le_bytes());
+        let keys = 10_000;
+        let mut filter = vec![0; bytes_for(keys)];
+        for number in 0..keys {
+            hash(number).add_to(&mut filter);
+        }
+        let passes = |hash: KeyHash| hash.is_in(&filter[hash.block(filter.len())..]);
+        assert!((0..keys).map(hash).all(passes));
+        let false_positives = (keys..2 * keys).filter(|number| passes(hash(*number))).count();
+        assert!(false_positives < 100, "{false_positives}");
+    }
+}

@@ -304,6 +304,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_search_compares_only_the_keys_with_the_same_two_bytes_after_the_prefix() {
+        let mut builder = NodeBuilder::default();
+        let mut bytes = Vec::new();
+        let id = ChangeId::default();
+        for key in ["pod/a", "pod/ab1", "pod/ab2", "pod/ac", "pod/ba"].map(str::as_bytes) {
+            builder
+                .push(&IndexEntry { key, id, is_live: true, was_live: false, payload: b"" }, None);
+        }
+        builder.finish(false, &mut bytes);
+        let node = RunNode::parse(None, &bytes).unwrap();
+        assert_eq!(node.with_head_of(b"pod/a"), 0..1);
+        assert_eq!(node.with_head_of(b"pod/ab9"), 1..3);
+        assert_eq!(node.with_head_of(b"pod/ad"), 4..4);
+    }
+
+    #[test]
     fn a_cell_that_changes_after_its_checksum_was_verified_is_damage() {
         let mut builder = NodeBuilder::default();
         let mut bytes = vec![0; 3];

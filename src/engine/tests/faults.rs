@@ -1,13 +1,18 @@
 //! Power cuts, a full disk and damaged bytes.
 
+use std::io::Read;
+
 use fastrand::Rng;
 use futures_lite::future::{block_on, poll_once};
 use urd_wal::disk::memory::{MemoryDisk, Survival};
 
 use super::model::{Model, transfer};
 use super::{open_small, small_engine};
-use crate::blob::Sealer;
-use crate::{AllowedJobs, Engine, EngineError, EngineExport, EngineImport, JobKind};
+use crate::blob::{PAGE_BYTES, Sealer};
+use crate::{
+    AllowedJobs, Checked, Engine, EngineError, EngineExport, EngineImport, EngineSizes, JobKind,
+    Replacements, StoreSalvage, has_trailer, verify_file,
+};
 
 const KEYS: usize = 30;
 
@@ -184,6 +189,45 @@ fn a_flipped_bit_is_found_and_never_copied() {
             model.compare(&engine, random, KEYS);
         }
     }
+}
+
+/// Verifies `file` in pieces that are not whole pages, and returns its fingerprint.
+fn scrub(mut file: &[u8]) -> Checked<u32> {
+    let last = &file[file.len() - PAGE_BYTES..];
+    verify_file("file", last, |out| file.by_ref().take(5000).read_to_end(out))
+}
+
+#[test]
+fn a_scrub_accepts_a_sound_file_and_finds_a_flipped_bit_in_any_part() {
+    let body_bytes = 2 * PAGE_BYTES + 100;
+    let mut sealer = Sealer::default();
+    let file = sealer.finish(vec![7; body_bytes]);
+    assert_eq!(scrub(&file).unwrap(), sealer.fingerprint);
+    assert!(has_trailer(&file) && !has_trailer(&file[..PAGE_BYTES]));
+    let body = [0, PAGE_BYTES, body_bytes - 1];
+    let checksums_and_padding = body_bytes..body_bytes + 16;
+    let trailer = file.len() - 16..file.len();
+    for offset in body.into_iter().chain(checksums_and_padding).chain(trailer) {
+        let mut damaged = file.clone();
+        damaged[offset] ^= 1;
+        assert!(scrub(&damaged).is_err(), "offset {offset}");
+    }
+}
+
+#[test]
+fn a_salvage_needs_no_file_of_keys_and_can_be_read_before_it_is_installed() {
+    let disk = MemoryDisk::new(512);
+    let random = &mut Rng::with_seed(5);
+    let ([model, _], _) = until_crash(&disk, 5);
+    for name in disk.names().iter().filter(|name| name.ends_with(".keys")) {
+        disk.put(name, Vec::new());
+    }
+    let salvage = block_on(StoreSalvage::open(&disk)).unwrap();
+    assert_eq!(salvage.missing().unwrap(), []);
+    let staged = block_on(salvage.rebuild(&disk, Replacements::new(), EngineSizes::SMALL)).unwrap();
+    model.compare(&block_on(staged.open_staged()).unwrap(), random, KEYS);
+    assert!(block_on(crate::read(&disk)).is_err(), "the damaged checkpoint is still in place");
+    model.compare(&block_on(staged.install()).unwrap(), random, KEYS);
 }
 
 #[test]

@@ -4,6 +4,8 @@ use futures_lite::future::block_on;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::{open_small, small_engine};
+use crate::blob::PAGE_BYTES;
+use crate::run::filter::KeyHash;
 use crate::{AllowedJobs, ChangeId, CountProgress, Engine, EngineSizes, Residence};
 
 fn key(number: u64) -> Vec<u8> {
@@ -111,6 +113,45 @@ fn a_hundred_keys_with_a_long_common_prefix_make_three_levels_of_branches() {
 }
 
 #[test]
+fn every_file_of_keys_but_the_oldest_has_a_filter() {
+    let disk = MemoryDisk::new(512);
+    let mut engine = small_engine();
+    let mut revision = 0;
+    let wanted = AllowedJobs { checkpoint: true, ..AllowedJobs::default() };
+    for number in 0..3 {
+        write(&mut engine, &mut revision, &key(number), Some(b""));
+        block_on(engine.run_all_jobs(&disk, wanted)).unwrap();
+    }
+    let missing = KeyHash::of(b"missing");
+    let is_searched: Vec<_> =
+        engine.keys.runs.iter().map(|run| run.may_have(missing).unwrap()).collect();
+    assert_eq!(is_searched, [true, false, false]);
+}
+
+#[test]
+fn a_range_of_records_includes_its_start_and_excludes_its_end() {
+    let mut engine = small_engine();
+    for number in 0..5 {
+        engine.insert(&key(number), b"").unwrap();
+    }
+    engine.remove_range(&key(1), &key(3)).unwrap();
+    let left: Vec<_> = engine.cursor_at(&[]).unwrap().map(|(key, _)| key).collect();
+    assert_eq!(left, [0, 3, 4].map(key));
+}
+
+#[test]
+fn a_known_record_is_inserted_replaced_and_removed() {
+    let mut engine = small_engine();
+    let mut before = None;
+    for value in [Some(&b"1"[..]), Some(b"longer"), Some(b"longer"), None, None, Some(b"")] {
+        engine.set_known(b"a", before, value);
+        assert_eq!(engine.get(b"a").unwrap(), value);
+        engine.publish().check().unwrap();
+        before = value;
+    }
+}
+
+#[test]
 #[should_panic(expected = "invariant: a write has whole pages")]
 fn sizes_out_of_bounds_are_refused() {
     Engine::new().set_sizes(EngineSizes { write_bytes: 5000, ..EngineSizes::SMALL });
@@ -164,8 +205,15 @@ fn a_checkpoint_whose_keys_are_all_gone_opens_again_and_again() {
     assert!(!has_keys() && open_small(&disk).unwrap().live_keys() == 0);
 }
 
+/// The pages of the oldest run of keys that are not in the page cache. 0 if the file system has no direct reads.
+fn uncached_pages(engine: &Engine) -> usize {
+    let blob = &engine.keys.runs[0].blob;
+    let pages = (0..blob.len()).step_by(PAGE_BYTES).map(|begin| begin..begin + PAGE_BYTES);
+    pages.filter_map(|page| blob.read_if_missing(&page)).count()
+}
+
 #[test]
-fn leaves_that_are_not_cached_give_the_same_entries() {
+fn leaves_that_are_not_cached_give_the_same_entries_and_mostly_stay_uncached() {
     // The usual directory for temporary files may have no direct reads.
     let directory = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap());
     let directory = directory.unwrap();
@@ -185,16 +233,24 @@ fn leaves_that_are_not_cached_give_the_same_entries() {
     for first in [0, 1, 998] {
         let mut engine = open_small(&disk).unwrap();
         for file in std::fs::read_dir(directory.path()).unwrap() {
-            let file = std::fs::File::open(file.unwrap().path()).unwrap();
+            let mut file = std::fs::File::open(file.unwrap().path()).unwrap();
+            // Wait for the kernel's read-ahead: pages that are being read cannot be dropped.
+            std::io::copy(&mut file, &mut std::io::sink()).unwrap();
             rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
         }
         engine.expect_scattered_reads(true);
         let numbers = (first..30_000).step_by(333);
         let keys: Vec<_> = numbers.clone().map(key).collect();
         urd_wal::disk::ring::enable();
+        let uncached = uncached_pages(&engine);
         engine.cache_look_ups(
             engine.look_up(keys.iter().map(Vec::as_slice), Residence::DiskUncached).unwrap(),
         );
+        if urd_wal::disk::ring::is_available() {
+            // Branches, long leaves and one in 32 of the other leaves are read through the page cache.
+            let newly_cached = uncached.saturating_sub(uncached_pages(&engine));
+            assert!(newly_cached < keys.len(), "{newly_cached} pages");
+        }
         for (number, key) in numbers.zip(&keys) {
             let found = engine.look_up_for_write(key).unwrap().1.map(|entry| entry.id.revision);
             let expected = if number % 2 == 0 { Some(number / 2 + 1) } else { None };
