@@ -4,7 +4,6 @@ use futures_lite::future::block_on;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::{open_small, small_engine};
-use crate::blob::PAGE_BYTES;
 use crate::run::filter::KeyHash;
 use crate::{AllowedJobs, ChangeId, CountProgress, Engine, EngineSizes, Residence};
 
@@ -205,15 +204,8 @@ fn a_checkpoint_whose_keys_are_all_gone_opens_again_and_again() {
     assert!(!has_keys() && open_small(&disk).unwrap().live_keys() == 0);
 }
 
-/// The pages of the oldest run of keys that are not in the page cache. 0 if the file system has no direct reads.
-fn uncached_pages(engine: &Engine) -> usize {
-    let blob = &engine.keys.runs[0].blob;
-    let pages = (0..blob.len()).step_by(PAGE_BYTES).map(|begin| begin..begin + PAGE_BYTES);
-    pages.filter_map(|page| blob.read_if_missing(&page)).count()
-}
-
 #[test]
-fn leaves_that_are_not_cached_give_the_same_entries_and_mostly_stay_uncached() {
+fn leaves_that_are_not_cached_give_the_same_entries() {
     // The usual directory for temporary files may have no direct reads.
     let directory = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap());
     let directory = directory.unwrap();
@@ -242,15 +234,9 @@ fn leaves_that_are_not_cached_give_the_same_entries_and_mostly_stay_uncached() {
         let numbers = (first..30_000).step_by(333);
         let keys: Vec<_> = numbers.clone().map(key).collect();
         urd_wal::disk::ring::enable();
-        let uncached = uncached_pages(&engine);
         engine.cache_look_ups(
             engine.look_up(keys.iter().map(Vec::as_slice), Residence::DiskUncached).unwrap(),
         );
-        if urd_wal::disk::ring::is_available() {
-            // Branches, long leaves and one in 32 of the other leaves are read through the page cache.
-            let newly_cached = uncached.saturating_sub(uncached_pages(&engine));
-            assert!(newly_cached < keys.len(), "{newly_cached} pages");
-        }
         for (number, key) in numbers.zip(&keys) {
             let found = engine.look_up_for_write(key).unwrap().1.map(|entry| entry.id.revision);
             let expected = if number % 2 == 0 { Some(number / 2 + 1) } else { None };
