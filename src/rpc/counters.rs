@@ -57,9 +57,7 @@ pub struct Moment(pub Duration);
 
 impl Moment {
     fn now() -> Self {
-        let time = clock_gettime(ClockId::Monotonic);
-        let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
-        Self(Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or_default()))
+        Self(Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default())
     }
 }
 

@@ -5,7 +5,7 @@
 //! - `layer` wraps a reply, to follow the call or to add its user. `observed` is the layer of the audit log and of traces.
 //! - [`gateway`] translates JSON requests to calls. [`cors`] and `hosts` check the origin and host of HTTP requests.
 //! - [`fair`] has the turns of connections, and the budget of memory.
-//! - [`slow`] logs slow calls, and `counters` counts all calls.
+//! - [`slow`] logs slow calls, and `counters` counts all calls. `line_limit` bounds the log lines that clients can cause.
 //!
 //! # What it may know
 //!
@@ -27,6 +27,7 @@ pub mod fair;
 pub mod gateway;
 pub mod hosts;
 pub mod layer;
+pub mod line_limit;
 pub mod method;
 pub mod observed;
 pub mod reply;

@@ -10,8 +10,8 @@ mod content;
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 
 use chrono::{DateTime, Utc};
@@ -19,10 +19,8 @@ use urd_base::go::GoDuration;
 use urd_proto::etcdserverpb::{RangeRequest, TxnRequest};
 use urd_store::command::Command;
 
+use super::line_limit::LineLimit;
 use super::method::{Method, Streaming};
-
-/// Limit of warnings per second, for slow applies and for slow calls each. The next warning reports how many were left out.
-const LINES_PER_SECOND: u64 = 10;
 
 /// The thresholds and rate limits of the warnings about slow requests.
 #[derive(Debug)]
@@ -31,13 +29,21 @@ pub struct SlowLog {
     pub apply: Duration,
     /// `--warning-unary-request-duration`: a slower call is logged.
     pub request: Duration,
-    applies: Budget,
-    requests: Budget,
+    /// The rate limits count seconds from this time on. A warning reports how many were left out before it.
+    begun: Instant,
+    applies: LineLimit,
+    requests: LineLimit,
 }
 
 impl SlowLog {
     pub fn new(apply: Duration, request: Duration) -> Self {
-        Self { apply, request, applies: Budget::new(), requests: Budget::new() }
+        Self {
+            apply,
+            request,
+            begun: Instant::now(),
+            applies: LineLimit::default(),
+            requests: LineLimit::default(),
+        }
     }
 
     /// Warns that a write or a read took long to apply. `prefix` is the log field of that name in etcd: empty for writes.
@@ -47,7 +53,7 @@ impl SlowLog {
         prefix: &str,
         details: impl FnOnce() -> SlowCallDetails,
     ) {
-        let LineVerdict::Write { left_out } = self.applies.take() else { return };
+        let Some(left_out) = self.applies.admit(self.begun.elapsed().as_secs()) else { return };
         let SlowCallDetails { content, requests, response_bytes, response_count, .. } = details();
         let size = response_bytes.map_or_else(String::new, |bytes| format!("size:{bytes}"));
         let response = match response_count {
@@ -62,14 +68,14 @@ impl SlowLog {
                 request = content,
                 response,
                 requests,
-                "lines left out" = left_out,
+                "lines left out" = NonZeroU64::new(left_out),
             },
             "apply request took too long"
         );
     }
 
     fn warn_of_request(&self, call: &SlowCall, details: impl FnOnce() -> SlowCallDetails) {
-        let LineVerdict::Write { left_out } = self.requests.take() else { return };
+        let Some(left_out) = self.requests.admit(self.begun.elapsed().as_secs()) else { return };
         let SlowCallDetails { content, request_count, response_count, stages, .. } = details();
         let start = DateTime::<Utc>::from(SystemTime::now() - call.took);
         let remote = call.client.map_or_else(|| "unix socket".to_owned(), |it| it.to_string());
@@ -91,54 +97,10 @@ impl SlowLog {
                 "log write" = stage(|stages| stages.log_write),
                 replication = stage(|stages| stages.replication),
                 apply = stage(|stages| stages.apply),
-                "lines left out" = left_out,
+                "lines left out" = NonZeroU64::new(left_out),
             },
             "request stats"
         );
-    }
-}
-
-/// A rate limit for log lines. Shards that log at the same time may exceed it by a few.
-#[derive(Debug)]
-struct Budget {
-    begun: Instant,
-    /// The one-second window of the rate limit in which the last warning was logged, in seconds since `begun`.
-    second: AtomicU64,
-    lines: AtomicU64,
-    left_out: AtomicU64,
-}
-
-/// The rate limit's decision about a log line.
-#[derive(Debug, PartialEq, Eq)]
-enum LineVerdict {
-    /// `left_out` is the number of lines that were left out before this one, if any.
-    Write {
-        left_out: Option<u64>,
-    },
-    LeaveOut,
-}
-
-impl Budget {
-    fn new() -> Self {
-        let zero = AtomicU64::default;
-        Self { begun: Instant::now(), second: zero(), lines: zero(), left_out: zero() }
-    }
-
-    /// Counts a log line, and decides whether it is written.
-    fn take(&self) -> LineVerdict {
-        self.take_in(self.begun.elapsed().as_secs())
-    }
-
-    fn take_in(&self, second: u64) -> LineVerdict {
-        if self.second.swap(second, Relaxed) != second {
-            self.lines.store(0, Relaxed);
-        }
-        if self.lines.fetch_add(1, Relaxed) >= LINES_PER_SECOND {
-            self.left_out.fetch_add(1, Relaxed);
-            return LineVerdict::LeaveOut;
-        }
-        let left_out = self.left_out.swap(0, Relaxed);
-        LineVerdict::Write { left_out: if left_out > 0 { Some(left_out) } else { None } }
     }
 }
 
@@ -283,19 +245,5 @@ impl SlowCalls {
         if call.took > self.log.request {
             self.log.warn_of_request(call, details);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn limits_the_lines_of_a_second() {
-        let budget = Budget::new();
-        let verdicts = (0..1000).map(|_| budget.take_in(7));
-        assert_eq!(verdicts.filter(|verdict| *verdict != LineVerdict::LeaveOut).count(), 10);
-        assert_eq!(budget.take_in(8), LineVerdict::Write { left_out: Some(990) });
-        assert_eq!(budget.take_in(8), LineVerdict::Write { left_out: None });
     }
 }

@@ -16,7 +16,6 @@ const CHANGE_BYTES_MIN: usize = 8 * 1024;
 pub struct MemoryBudget {
     /// The memory limit of the whole process, in bytes.
     limit: AtomicU64,
-    budget: AtomicUsize,
     used: AtomicUsize,
     /// Bytes reserved for the decoded form of requests: the sum of all [`Decoded`] reservations.
     decoded: AtomicUsize,
@@ -50,22 +49,18 @@ impl MemoryBudget {
 
     /// The budget of a process that may use `limit` bytes in all.
     pub fn new(limit: u64) -> Self {
-        let memory = Self {
-            limit: AtomicU64::new(0),
-            budget: AtomicUsize::new(0),
+        Self {
+            limit: AtomicU64::new(limit),
             used: AtomicUsize::new(0),
             decoded: AtomicUsize::new(0),
             in_calls: AtomicUsize::new(0),
             waiting: AtomicUsize::new(0),
             refused: AtomicU64::new(0),
-        };
-        memory.set_limit(limit);
-        memory
+        }
     }
 
     pub fn set_limit(&self, limit: u64) {
         self.limit.store(limit, Relaxed);
-        self.budget.store(usize::try_from(limit / Self::PART).unwrap_or(usize::MAX), Relaxed);
     }
 
     pub fn limit(&self) -> u64 {
@@ -73,7 +68,7 @@ impl MemoryBudget {
     }
 
     pub fn budget(&self) -> usize {
-        self.budget.load(Relaxed)
+        usize::try_from(self.limit() / Self::PART).unwrap_or(usize::MAX)
     }
 
     pub fn used(&self) -> usize {

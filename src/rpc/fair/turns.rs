@@ -1,14 +1,13 @@
 //! Tasks that wait for their turn.
 
 use std::cell::RefCell;
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
 
 use tokio::sync::oneshot;
 
 use super::memory::MemoryBudget;
 use super::rounds::{Rounds, Share};
+use crate::signal::Signal;
 
 /// Most large reads that one connection may have queued. etcd refuses requests if 5,000 wait in the whole member.
 const WAITING_PER_CONNECTION_MAX: usize = 5_000;
@@ -30,7 +29,7 @@ pub struct Turns {
     memory: Arc<MemoryBudget>,
     waiting: RefCell<Rounds<Waiting>>,
     /// Wakes the task that grants turns to large reads. It sleeps while none is queued.
-    granter: RefCell<Option<Waker>>,
+    queued: Signal,
 }
 
 struct Waiting {
@@ -54,7 +53,7 @@ impl Drop for Waiting {
 
 impl Turns {
     pub fn new(memory: Arc<MemoryBudget>) -> Self {
-        Self { memory, waiting: RefCell::default(), granter: RefCell::default() }
+        Self { memory, waiting: RefCell::default(), queued: Signal::default() }
     }
 
     /// The memory budget. No large read gets a turn while the budget is exhausted.
@@ -79,9 +78,7 @@ impl Turns {
         self.memory.add_waiting();
         let waiting = Waiting { grant: Some(grant), memory: Arc::clone(&self.memory) };
         self.waiting.borrow_mut().push(share, waiting);
-        if let Some(granter) = self.granter.borrow_mut().take() {
-            granter.wake();
-        }
+        self.queued.set();
         // Waiting for a turn fails only when the shard ends, so the error is ignored.
         granted.await.ok();
     }
@@ -116,21 +113,16 @@ impl Turns {
 
     /// Waits until a large read is queued for a turn. Only one task may call this, since only one waker is stored.
     pub async fn wanted(&self) {
-        poll_fn(|context| {
-            if !self.waiting.borrow().is_empty() {
-                return Poll::Ready(());
-            }
-            self.granter.replace(Some(context.waker().clone()));
-            Poll::Pending
-        })
-        .await;
+        while self.waiting.borrow().is_empty() {
+            self.queued.wait().await;
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
-    use std::task::Context;
+    use std::task::{Context, Poll, Waker};
 
     use super::super::memory::HeldMemory;
     use super::*;

@@ -9,7 +9,7 @@ use http::{HeaderValue, Response, StatusCode, header};
 use serde::Serialize;
 
 use crate::body::Body;
-use crate::responses::JSON;
+use crate::responses::{JSON, with_type};
 use crate::status::{Code, Status};
 
 /// The JSON body of a failed unary call.
@@ -75,7 +75,7 @@ fn write(error: &impl Serialize) -> Bytes {
 }
 
 fn with_challenge(status: &Status, body: Bytes) -> Response<Bytes> {
-    let mut response = response(http_status(status.code), body);
+    let mut response = with_type(http_status(status.code), JSON, body);
     if status.code == Code::Unauthenticated
         && let Ok(challenge) = HeaderValue::from_str(&status.message)
     {
@@ -100,12 +100,4 @@ fn http_status(code: Code) -> StatusCode {
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
     }
-}
-
-/// A response with a JSON body.
-pub(super) fn response<B>(status: StatusCode, body: B) -> Response<B> {
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
-    response
 }

@@ -17,7 +17,7 @@ use bytes::{Bytes, BytesMut};
 use http::{Response, StatusCode};
 
 use super::connection::{Backlog, GatewayConnection};
-use super::errors::{self, response};
+use super::errors;
 use super::large::JsonWriter;
 use super::messages::describe;
 use super::requests::JsonRequests;
@@ -27,6 +27,7 @@ use crate::encoded::Encoded;
 use crate::fair::{HeldMemory, MemoryBudget, MemoryPressure, counted};
 use crate::method::Streaming;
 use crate::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond};
+use crate::responses::{JSON, with_type};
 use crate::status::{Code, DROPPED, Status};
 use crate::waker::WakerSlot;
 
@@ -380,15 +381,14 @@ impl ClientEnd {
         let first = poll_fn(|context| self.poll_next(context)).await;
         let is_stream = self.exchange.is_stream();
         let is_in_parts = self.is_in_message();
+        let ok = |json| with_type(StatusCode::OK, JSON, json);
         match first {
             Ok(first) if is_stream || is_in_parts => {
                 let rest = Rest { first: Some(first), client: Some(self), is_cut_off: false };
-                response(StatusCode::OK, Body::Pieces(Box::new(rest)))
+                ok(Bytes::new()).map(|_| Body::Pieces(Box::new(rest)))
             }
-            Ok(json) => response(StatusCode::OK, Body::Whole(json)),
-            Err(status) if status.code == Code::Ok => {
-                response(StatusCode::OK, Body::Whole(Bytes::new()))
-            }
+            Ok(json) => ok(json).map(Body::Whole),
+            Err(status) if status.code == Code::Ok => ok(Bytes::new()).map(Body::Whole),
             Err(status) if is_stream => errors::refuse_stream(&status),
             Err(status) => errors::refuse(&status),
         }

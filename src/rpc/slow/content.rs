@@ -68,14 +68,10 @@ impl Fields {
     }
 }
 
-fn size(value: &Bytes) -> i64 {
-    i64::try_from(value.len()).unwrap_or(i64::MAX)
-}
-
 fn put(request: &PutRequest) -> String {
     let fields = Fields::default()
         .bytes("key", &request.key)
-        .number("value_size", size(&request.value))
+        .add("value_size", request.value.len(), request.value.is_empty())
         .number("lease", request.lease)
         .flag("prev_kv", request.prev_kv)
         .flag("ignore_value", request.ignore_value)
