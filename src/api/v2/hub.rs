@@ -8,10 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::AtomicU64;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use slab::Slab;
+use urd_rpc::waker::WakerSlot;
 use urd_store::v2::{FoundEvent, Interest};
 use urd_store::{Checked, View};
 
@@ -49,7 +50,7 @@ struct Watch {
     events: VecDeque<(u64, Bytes)>,
     events_max: usize,
     missed: Option<Missed>,
-    waker: Option<Waker>,
+    waker: WakerSlot,
 }
 
 /// A member's counters of v2 reads and watches, for `/v2/stats/store` and the metrics.
@@ -101,7 +102,7 @@ impl V2WatchHub {
             events: VecDeque::new(),
             events_max: if is_stream { EVENTS_PER_WATCH_MAX } else { 1 },
             missed: None,
-            waker: None,
+            waker: WakerSlot::default(),
         });
         self.by_path.entry(path).or_default().insert(key);
         key
@@ -135,21 +136,41 @@ impl V2WatchHub {
         if let Some(missed) = watch.missed {
             return Poll::Ready(Err(missed));
         }
-        if !watch.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
-            watch.waker = Some(context.waker().clone());
-        }
+        watch.waker.register(context.waker());
         Poll::Pending
     }
 
     /// Wakes all watches, so that they end if the member stops or their user has lost access.
     pub fn wake_all(&mut self) {
         for (_, watch) in &mut self.watches {
-            watch.wake();
+            watch.waker.wake();
         }
     }
 
-    /// Queues a bounded number of new v2 events for their watches. Returns whether `view` has more events to deliver.
+    /// Queues up to [`EVENTS_PER_SLICE`] new events of `view` for their watches. Returns whether `view` has more events.
     pub(super) fn deliver(&mut self, view: &View) -> Checked<bool> {
+        self.wake_if_auth_changed(view);
+        let read = view.v2_for_each_event(self.next, EVENTS_PER_SLICE, |event| {
+            self.queue(&event);
+            // If damage ends this read, the watches must continue after the events that they already have.
+            self.next = event.index() + 1;
+            // Go on with the next event.
+            true
+        });
+        match read {
+            Ok(Ok(next)) => self.next = next,
+            // The history is bounded, and no longer has the event `self.next`.
+            Ok(Err(_evicted)) => self.skip_evicted_events(view.v2_index() + 1),
+            Err(damage) => {
+                self.send_watches_to_history();
+                return Err(damage);
+            }
+        }
+        Ok(self.next <= view.v2_index())
+    }
+
+    /// Wakes all watches if authentication has changed since the last call, so that each checks whether it still has access.
+    fn wake_if_auth_changed(&mut self, view: &View) {
         let auth = V2AuthStamp {
             is_v3_enabled: view.auth().is_enabled(),
             v3_revision: view.auth().revision(),
@@ -159,24 +180,10 @@ impl V2WatchHub {
             self.checked_auth = auth;
             self.wake_all();
         }
-        let read = view.v2_for_each_event(self.next, EVENTS_PER_SLICE, |seen| {
-            self.send(&seen);
-            self.next = seen.index() + 1;
-            true
-        });
-        Ok(match read.inspect_err(|_| self.miss_unread())? {
-            Ok(next) => {
-                self.next = next;
-                next <= view.v2_index()
-            }
-            Err(_) => {
-                self.miss_all(view.v2_index() + 1);
-                false
-            }
-        })
     }
 
-    fn send(&mut self, seen: &FoundEvent<'_>) {
+    /// Encodes an event once, and queues it for all its watches. The refresh of a TTL is not reported.
+    fn queue(&mut self, seen: &FoundEvent<'_>) {
         if seen.is_refresh() {
             return;
         }
@@ -209,19 +216,19 @@ impl V2WatchHub {
     }
 
     /// Marks all watches as having missed events that the history no longer has, and continues at index `next`.
-    fn miss_all(&mut self, next: u64) {
+    fn skip_evicted_events(&mut self, next: u64) {
         self.next = next;
         for (_, watch) in &mut self.watches {
             watch.missed.get_or_insert(Missed::All);
-            watch.wake();
+            watch.waker.wake();
         }
     }
 
     /// Makes each watch read the history itself, from the first event that the hub has not read. So it meets the same damage.
-    fn miss_unread(&mut self) {
+    fn send_watches_to_history(&mut self) {
         for (_, watch) in &mut self.watches {
             watch.missed.get_or_insert(Missed::Since(watch.since.max(self.next)));
-            watch.wake();
+            watch.waker.wake();
         }
     }
 }
@@ -240,18 +247,14 @@ impl Watch {
         } else {
             self.missed = Some(Missed::Since(index));
         }
-        self.wake();
-    }
-
-    fn wake(&mut self) {
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
+        self.waker.wake();
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::task::Waker;
+
     use urd_store::Store;
     use urd_store::command::{Batch, BatchBuilder};
     use urd_store::v2::{Action, V2Path, V2Request};
@@ -366,7 +369,7 @@ mod tests {
         assert_eq!((paths.len(), missed), (1, Some(Missed::Since(first + 1))));
 
         let second = scene.enter("/k", false, true);
-        scene.hub.miss_all(1000);
+        scene.hub.skip_evicted_events(1000);
         assert_eq!(scene.received(second), (Vec::new(), Some(Missed::All)));
     }
 
