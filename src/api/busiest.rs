@@ -67,8 +67,8 @@ impl Period {
 fn sum<'a>(tables: impl Iterator<Item = (f64, &'a Counts)>) -> Rates {
     let mut rates = BTreeMap::<&[u8], f64>::new();
     for (seconds, counts) in tables {
-        for (name, count, excess) in &counts.0 {
-            *rates.entry(name).or_default() += (count - excess) as f64 / seconds;
+        for NameCount { name, count, inherited } in &counts.0 {
+            *rates.entry(name).or_default() += (count - inherited) as f64 / seconds;
         }
     }
     let mut rates: Rates = rates.into_iter().map(|(name, rate)| (name.to_vec(), rate)).collect();
@@ -77,20 +77,31 @@ fn sum<'a>(tables: impl Iterator<Item = (f64, &'a Counts)>) -> Rates {
     rates
 }
 
-/// Call counts of the most frequent key prefixes or clients, as `(name, count, inherited part of the count)`. When the table is
-/// full, a new name replaces the rarest one and inherits its count (the Space-Saving algorithm).
+/// Call counts of the most frequent key prefixes or clients. When the table is full, a new name replaces the rarest one and
+/// inherits its count (the Space-Saving algorithm).
 #[derive(Debug, Default)]
-struct Counts(Vec<(Vec<u8>, u64, u64)>);
+struct Counts(Vec<NameCount>);
+
+#[derive(Debug)]
+struct NameCount {
+    name: Vec<u8>,
+    count: u64,
+    /// The part of `count` that is from the name that this one has replaced.
+    inherited: u64,
+}
 
 impl Counts {
     fn add(&mut self, name: &[u8], amount: u64) {
-        if let Some((_, count, _)) = self.0.iter_mut().find(|(known, ..)| known == name) {
-            *count += amount;
+        if let Some(known) = self.0.iter_mut().find(|known| known.name == name) {
+            known.count += amount;
         } else if self.0.len() < NAMES_MAX {
-            self.0.push((name.to_vec(), amount, 0));
-        } else if let Some(rarest) = self.0.iter_mut().min_by_key(|(_, count, _)| *count) {
-            let before = rarest.1;
-            *rarest = (name.to_vec(), before + amount, before);
+            self.0.push(NameCount { name: name.to_vec(), count: amount, inherited: 0 });
+        } else if let Some(rarest) = self.0.iter_mut().min_by_key(|known| known.count) {
+            *rarest = NameCount {
+                name: name.to_vec(),
+                count: rarest.count + amount,
+                inherited: rarest.count,
+            };
         }
     }
 }
@@ -171,8 +182,13 @@ impl Sampler {
 
 impl Open {
     fn new(every: u32) -> Self {
-        let (prefixes, clients) = Default::default();
-        Self { begun: Instant::now(), every, samples: 0, prefixes, clients }
+        Self {
+            begun: Instant::now(),
+            every,
+            samples: 0,
+            prefixes: Counts::default(),
+            clients: Counts::default(),
+        }
     }
 }
 

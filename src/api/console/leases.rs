@@ -20,7 +20,7 @@ use urd_rpc::responses;
 use urd_rpc::status::Code;
 use urd_store::{Checked, View};
 
-use super::requests::number;
+use crate::http::paths::query_number;
 use crate::http::user::{CallerRank, rank_of};
 use crate::node::{LogAccess, intact};
 use crate::v3::migration;
@@ -50,8 +50,8 @@ pub(super) async fn serve<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) 
             return refuse(StatusCode::UNAUTHORIZED, Code::Unauthenticated, "invalid auth token");
         }
     }
-    let id = number(request, "id");
-    let from = number(request, "from");
+    let id = query_number(request.uri().query(), "id");
+    let from = query_number(request.uri().query(), "from");
     let view = node.published().view.clone();
     let read = move || match id {
         Some(id) => keys(&view, LeaseId(id)).map(|keys| keys.to_string()),

@@ -7,7 +7,7 @@
 //! values cannot run scripts.
 
 mod leases;
-mod requests;
+
 mod status;
 
 use std::rc::Rc;

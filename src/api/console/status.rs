@@ -16,8 +16,8 @@ use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use urd_rpc::responses;
 
-use super::requests::number;
 use crate::busiest::Sampler;
+use crate::http::paths::query_number;
 use crate::http::user::{CallerRank, rank_of};
 use crate::member_report::{MemberReport, UpkeepReport};
 use crate::node::{LogAccess, StateAccess, Upkeep};
@@ -30,7 +30,9 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
     let rank = rank_of(node, request).await;
-    let samples = number(request, "samples").map(|after| node.samples(after)).unwrap_or_default();
+    let samples = query_number(request.uri().query(), "samples")
+        .map(|after| node.samples(after))
+        .unwrap_or_default();
     // Without a leader, do not check whether this member can catch up with a migration's source: that needs a linearizable read.
     // The console reports a missing leader separately.
     let refusal = match node.is_leaderless() {

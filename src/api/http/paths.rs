@@ -1,4 +1,6 @@
-//! Paths of requests: cleaning them, and redirects to the clean form.
+//! URLs of requests: cleaning their paths, redirects to the clean form, and numbers in their queries.
+
+use std::str::FromStr;
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
@@ -63,6 +65,12 @@ fn escape(path: &str) -> String {
 /// The rest of `path` after `root`: empty, or beginning with a slash. `None` unless `path` is `root` or below it.
 pub fn below<'a>(path: &'a str, root: &str) -> Option<&'a str> {
     path.strip_prefix(root).filter(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// The parameter `name` of a URL's query. `None` if it is missing or not a number.
+pub fn query_number<T: FromStr>(query: Option<&str>, name: &str) -> Option<T> {
+    let mut pairs = query?.split('&').filter_map(|pair| pair.split_once('='));
+    pairs.find(|(known, _)| *known == name)?.1.parse().ok()
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use http::{Request, Response, StatusCode, header};
 use urd_rpc::responses::{text, with_type};
 
 use super::command_line;
-use super::paths::below;
+use super::paths::{below, query_number};
 use crate::profile;
 
 const ROOT: &str = "/debug/pprof";
@@ -61,11 +61,7 @@ async fn record(query: &str) -> Response<Bytes> {
 
 /// The duration of a profile that a query asks for. As in Go, anything but a positive number means the default.
 fn seconds(query: &str) -> u64 {
-    let value = query.split('&').find_map(|pair| pair.strip_prefix("seconds="));
-    value
-        .and_then(|value| value.parse().ok())
-        .filter(|seconds| *seconds > 0)
-        .unwrap_or(SECONDS_DEFAULT)
+    query_number(Some(query), "seconds").filter(|seconds| *seconds > 0).unwrap_or(SECONDS_DEFAULT)
 }
 
 #[cfg(test)]

@@ -101,9 +101,7 @@ async fn read<N: LogAccess>(
     }
     let index = read.index;
     let json = node.compute(move || json::event(&read, false)).await;
-    let mut response = Response::new(Body::Whole(json.into()));
-    add_indexes(&mut response, &published, index);
-    Ok(response)
+    Ok(with_indexes(Body::Whole(json.into()), &published, index))
 }
 
 /// Reads a v2 key or directory in steps, between which the shard does other work. Returns the result and its size in bytes.
@@ -146,9 +144,7 @@ fn wait<N: Tasks + WatchAccess>(
     let published = node.published();
     let KeyParameters { recursive, stream, wait_index, .. } = *parameters;
     let watch = V2WatchBody::new(node, path, recursive, stream, wait_index, admission)?;
-    let mut response = Response::new(Body::Pieces(Box::new(watch)));
-    add_indexes(&mut response, &published, published.view.v2_index());
-    Ok(response)
+    Ok(with_indexes(Body::Pieces(Box::new(watch)), &published, published.view.v2_index()))
 }
 
 async fn write<N: LogAccess>(
@@ -217,20 +213,23 @@ fn expiration(now: i64, ttl: u64) -> Option<i64> {
 }
 
 fn event(published: &Published, event: &V2Event, bare: bool) -> Response<Body> {
-    let mut response = Response::new(Body::Whole(Bytes::from(json::event(event, bare))));
+    let mut response =
+        with_indexes(Body::Whole(json::event(event, bare).into()), published, event.index);
     if event.is_created() {
         *response.status_mut() = StatusCode::CREATED;
     }
-    add_indexes(&mut response, published, event.index);
     response
 }
 
-fn add_indexes(response: &mut Response<Body>, published: &Published, index: u64) {
+/// A response with a JSON `body`, and with v2's `index` and raft's index and term in its headers.
+fn with_indexes(body: Body, published: &Published, index: u64) -> Response<Body> {
+    let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(http::header::CONTENT_TYPE, HeaderValue::from_static(JSON));
     headers.insert("x-etcd-index", index.into());
     headers.insert("x-raft-index", published.committed.0.into());
     headers.insert("x-raft-term", published.term.0.into());
+    response
 }
 
 fn refusal(error: &Error) -> Response<Bytes> {

@@ -1,5 +1,7 @@
 //! The fields of a request for a key. They are checked in etcd's order, since the error names the first invalid one.
 
+use std::fmt::Display;
+
 use bytes::Bytes;
 use http::{Method, Request};
 use urd_base::values;
@@ -57,10 +59,7 @@ impl KeyParameters {
         read.no_value_on_success = flag(&form, "noValueOnSuccess")?;
         read.ttl = match form.get("ttl").unwrap_or_default() {
             b"" => None,
-            text => Some(
-                unsigned(text)
-                    .ok_or_else(|| error_of(ErrorCode::TtlNaN, invalid_value("\"ttl\"")))?,
-            ),
+            _ => field(&form, "ttl", unsigned, ErrorCode::TtlNaN, "\"ttl\"")?,
         };
         read.prev_exist = optional_flag(&form, "prevExist")?;
         read.refresh = optional_flag(&form, "refresh")?.unwrap_or_default();
@@ -89,14 +88,20 @@ pub(super) fn error_of(code: ErrorCode, cause: impl Into<String>) -> Error {
     Error { code, cause: cause.into(), index: 0 }
 }
 
-fn invalid_value(name: &str) -> String {
-    format!("invalid value for {name}")
+/// Reads a field with `parse`; `None` if it is missing. The error has `code`, and names the field as `shown`.
+fn field<T>(
+    form: &Form,
+    name: &str,
+    parse: fn(&[u8]) -> Option<T>,
+    code: ErrorCode,
+    shown: impl Display,
+) -> Result<Option<T>, Error> {
+    let Some(text) = form.get(name) else { return Ok(None) };
+    parse(text).map(Some).ok_or_else(|| error_of(code, format!("invalid value for {shown}")))
 }
 
 fn number(form: &Form, name: &str) -> Result<u64, Error> {
-    let Some(text) = form.get(name) else { return Ok(0) };
-    let error = || error_of(ErrorCode::IndexNaN, invalid_value(&format!("{name:?}")));
-    unsigned(text).ok_or_else(error)
+    Ok(field(form, name, unsigned, ErrorCode::IndexNaN, format_args!("{name:?}"))?.unwrap_or(0))
 }
 
 /// Parses a decimal `u64`. `None` on overflow or for anything but digits: unlike Rust, Go rejects a plus sign.
@@ -108,16 +113,13 @@ fn unsigned(text: &[u8]) -> Option<u64> {
 }
 
 fn flag(form: &Form, name: &str) -> Result<bool, Error> {
-    let Some(text) = form.get(name) else { return Ok(false) };
-    let error = || error_of(ErrorCode::InvalidField, invalid_value(&format!("{name:?}")));
-    boolean(text).ok_or_else(error)
+    Ok(field(form, name, boolean, ErrorCode::InvalidField, format_args!("{name:?}"))?
+        .unwrap_or(false))
 }
 
 /// Reads a boolean field; `None` if it is missing. As in etcd, the error names the field without quotes.
 fn optional_flag(form: &Form, name: &str) -> Result<Option<bool>, Error> {
-    let Some(text) = form.get(name) else { return Ok(None) };
-    let error = || error_of(ErrorCode::InvalidField, invalid_value(name));
-    boolean(text).map(Some).ok_or_else(error)
+    field(form, name, boolean, ErrorCode::InvalidField, name)
 }
 
 /// Parses a boolean as Go's `strconv.ParseBool` does. `None` if the text is invalid.

@@ -15,10 +15,10 @@ use urd_formats::etcd::buckets::{self, ChangeKey, refused};
 use urd_formats::etcd::{Error, restore, snapshot};
 use urd_proto::etcdserverpb as pb;
 use urd_store::KeyRecord;
-use urd_store::mirror::{Change, Clear, Copied, Lease, Leases, Mirror, Snapshot, Step, Users};
+use urd_store::mirror::{Change, Clear, Copied, Lease, Mirror, Snapshot, Step, Users};
 use urd_store::watch::for_each_change;
 
-use super::entries::ChangeEntries;
+use super::entries::{ChangeEntries, lease_steps};
 use super::{Follower, Interruption, MigratingMember, Proposals};
 
 const FILE: &str = "etcd-snapshot.part";
@@ -26,7 +26,6 @@ const FILE: &str = "etcd-snapshot.part";
 const CLEARED_PER_ENTRY: usize = 10_000;
 /// Fixed cost of one change in the byte budget of `for_each_change`. Converts a number of changes into such a budget.
 const CHANGE_COST_BYTES: usize = 256;
-const LEASES_PER_ENTRY: usize = 10_000;
 
 /// A downloaded and verified snapshot of etcd. Dropping it removes its file.
 pub(super) struct Download {
@@ -103,11 +102,7 @@ impl<M: MigratingMember> Follower<M> {
         let mut proposals = Proposals::new(&self.member);
         proposals.add(Step::Snapshot(snapshot)).await?;
         let leases = leases(database)?;
-        for set in leases.chunks(LEASES_PER_ENTRY) {
-            let set = set.to_vec();
-            let gone = Vec::new();
-            proposals.add(Step::Leases(Leases { set, gone })).await?;
-        }
+        proposals.add_all(lease_steps(&leases, &[])).await?;
         if let Some(changes) = database.bucket(buckets::KEY.as_bytes())? {
             let mut entries = ChangeEntries::new(Revision(after));
             entries.raise_source_revision(position.revision);
@@ -117,14 +112,10 @@ impl<M: MigratingMember> Follower<M> {
                 let (key, value) = record?;
                 let Some(change) = change(key, value)? else { continue };
                 entries.add(change);
-                while let Some(entry) = entries.next() {
-                    proposals.add(Step::Changes(entry)).await?;
-                }
+                proposals.add_all(entries.by_ref().map(Step::Changes)).await?;
             }
             entries.end();
-            while let Some(entry) = entries.next() {
-                proposals.add(Step::Changes(entry)).await?;
-            }
+            proposals.add_all(entries.by_ref().map(Step::Changes)).await?;
         }
         proposals.add(Step::Copied(Copied {})).await?;
         proposals.end().await?;

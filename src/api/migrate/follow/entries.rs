@@ -1,5 +1,5 @@
-//! Groups changes into entries of bounded size. All changes of a revision are in one entry, unless they are too large for it.
-//! A change that does not fit into any entry is cut into [pieces](Changes::piece).
+//! Groups changes and leases into entries of bounded size. All changes of a revision are in one entry, unless they are too large
+//! for it. A change that does not fit into any entry is cut into [pieces](Changes::piece).
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 use urd_base::ids::Revision;
 use urd_base::limits::REQUEST_BYTES_MAX;
-use urd_store::mirror::{Change, Changes};
+use urd_store::mirror::{Change, Changes, Lease, Leases, Step};
 
 /// Most bytes of copied changes in one raft entry, unless a single revision is larger.
 const ENTRY_BYTES: usize = 1 << 20;
@@ -17,6 +17,7 @@ const PART_BYTES: usize = 8 << 20;
 const CHANGE_BYTES: usize = 48;
 /// A copied key change above this size is split over raft entries. 256 bytes are left for the other fields of [`Changes`].
 const CHANGE_BYTES_MAX: usize = REQUEST_BYTES_MAX - 256;
+const LEASES_PER_ENTRY: usize = 10_000;
 
 #[derive(Debug, Default)]
 pub struct ChangeEntries {
@@ -94,10 +95,6 @@ impl ChangeEntries {
         }
     }
 
-    pub fn next(&mut self) -> Option<Changes> {
-        self.ready.pop_front()
-    }
-
     fn make(&mut self, has_more: bool) {
         let changes = std::mem::take(&mut self.changes);
         self.bytes = 0;
@@ -116,6 +113,24 @@ impl ChangeEntries {
             self.part = 0;
         }
     }
+}
+
+/// Takes the finished entries, the oldest first. More may follow after [`ChangeEntries::add`] or [`ChangeEntries::end`].
+impl Iterator for ChangeEntries {
+    type Item = Changes;
+
+    fn next(&mut self) -> Option<Changes> {
+        self.ready.pop_front()
+    }
+}
+
+/// The steps that create or update the leases `set`, and remove those with the ids `gone`.
+pub(super) fn lease_steps(set: &[Lease], gone: &[i64]) -> impl Iterator<Item = Step> {
+    let updates =
+        set.chunks(LEASES_PER_ENTRY).map(|set| Leases { set: set.to_vec(), gone: Vec::new() });
+    let removals =
+        gone.chunks(LEASES_PER_ENTRY).map(|gone| Leases { set: Vec::new(), gone: gone.to_vec() });
+    updates.chain(removals).map(Step::Leases)
 }
 
 #[cfg(test)]

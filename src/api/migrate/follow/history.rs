@@ -6,7 +6,6 @@
 use urd_base::history::ClusterHistory;
 use urd_base::ids::{Index, Revision};
 use urd_base::version::Feature;
-use urd_proto::etcdserverpb as pb;
 use urd_store::mirror::{Source, Step};
 
 use super::{Follower, Interruption, MigratingMember, Position};
@@ -17,8 +16,7 @@ impl<M: MigratingMember> Follower<M> {
         if !self.member.view().members().version().has(Feature::Histories) {
             return Ok(());
         }
-        let status: pb::StatusResponse =
-            self.client.unary("/etcdserverpb.Maintenance/Status", pb::StatusRequest {}).await?;
+        let status = self.status().await?;
         // A source that is a standby changes its history when it takes over, although its data go on.
         if status.urd_is_standby {
             return Ok(());

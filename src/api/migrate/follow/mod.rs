@@ -50,7 +50,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// A migration that waits for a higher cluster version logs a warning after this many polls (30 s in all).
 const VERSION_WAITS: u32 = 300;
 /// The pause before a migration retries after an error: its first length, and the limit up to which it doubles.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 pub trait MigratingMember: Send + Sync + 'static {
     fn view(&self) -> View;
@@ -135,7 +136,7 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
         uncopied: Cell::new(None),
     };
     follower.remove_leftover();
-    let mut pause = PAUSES.0;
+    let mut pause = PAUSE_MIN;
     let mut failures = 0_u32;
     while !follower.member.is_stopping() {
         if is_finished(&follower.member.view()) {
@@ -152,8 +153,8 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
             Interruption::Ended => return,
             Interruption::NotLeading | Interruption::Phase => {}
             _ => {
-                if begun.elapsed() > 2 * PAUSES.1 {
-                    pause = PAUSES.0;
+                if begun.elapsed() > 2 * PAUSE_MAX {
+                    pause = PAUSE_MIN;
                     failures = 0;
                 }
                 failures += 1;
@@ -163,7 +164,7 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
                     _ => tracing::debug!(%interruption, failures, "cannot follow etcd"),
                 }
                 tokio::time::sleep(pause).await;
-                pause = (2 * pause).min(PAUSES.1);
+                pause = (2 * pause).min(PAUSE_MAX);
             }
         }
     }
@@ -248,8 +249,7 @@ impl<M: MigratingMember> Follower<M> {
             }
             return Ok(());
         }
-        let status: pb::StatusResponse =
-            self.client.unary("/etcdserverpb.Maintenance/Status", pb::StatusRequest {}).await?;
+        let status = self.status().await?;
         let cluster_id = status.header.map_or(0, |header| header.cluster_id);
         tracing::info!(
             cluster = format!("{cluster_id:x}"),
@@ -260,12 +260,14 @@ impl<M: MigratingMember> Follower<M> {
         self.propose_all([Step::Begin(Begin { cluster_id })]).await
     }
 
+    async fn status(&self) -> Result<pb::StatusResponse, Status> {
+        self.client.unary("/etcdserverpb.Maintenance/Status", pb::StatusRequest {}).await
+    }
+
     /// Proposes migration steps to raft in order, and waits until all are applied.
     async fn propose_all(&self, steps: impl IntoIterator<Item = Step>) -> Result<(), Interruption> {
         let mut proposals = Proposals::new(&self.member);
-        for step in steps {
-            proposals.add(step).await?;
-        }
+        proposals.add_all(steps).await?;
         proposals.end().await
     }
 }
@@ -303,6 +305,13 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
             }
         }
         self.under_way.push_back(self.member.propose(step));
+        Ok(())
+    }
+
+    async fn add_all(&mut self, steps: impl IntoIterator<Item = Step>) -> Result<(), Interruption> {
+        for step in steps {
+            self.add(step).await?;
+        }
         Ok(())
     }
 

@@ -19,9 +19,10 @@ use urd_base::ids::{LeaseId, Revision};
 use urd_base::limits::LEASE_TTL_MAX;
 use urd_proto::etcdserverpb as pb;
 use urd_store::auth::ROOT;
-use urd_store::mirror::{Compaction, Lease, Leases, Phase, Settled, Step};
+use urd_store::mirror::{Compaction, Lease, Phase, Settled, Step};
 use urd_store::{Checked, View};
 
+use super::entries::lease_steps;
 use super::{Endless, Follower, Interruption, LOOK_INTERVAL, MigratingMember};
 
 /// Shortest interval at which a migration polls the source etcd for changed compactions, leases and users.
@@ -37,7 +38,6 @@ const PASSWORDS_DB_BYTES_MAX: i64 = 64 << 20;
 const TTLS_COMPARED: usize = 64;
 /// How many copied leases have their TTL checked against etcd's in the migration's final poll.
 const TTLS_COMPARED_LAST: usize = 512;
-const LEASES_PER_ENTRY: usize = 10_000;
 
 impl<M: MigratingMember> Follower<M> {
     /// Regularly compares compactions, leases and users with etcd's, and copies the differences. The last comparison is made
@@ -146,10 +146,7 @@ impl<M: MigratingMember> Follower<M> {
                 None => {}
             }
         }
-        let steps = set.chunks(LEASES_PER_ENTRY).map(|set| (set.to_vec(), Vec::new()));
-        let removals = gone.chunks(LEASES_PER_ENTRY).map(|gone| (Vec::new(), gone.to_vec()));
-        let steps = steps.chain(removals).map(|(set, gone)| Step::Leases(Leases { set, gone }));
-        self.propose_all(steps).await?;
+        self.propose_all(lease_steps(&set, &gone)).await?;
         let now = self.intact(ttls(&self.member.view()))?;
         Ok(gone.iter().all(|&id| !now.contains_key(&LeaseId(id))))
     }
@@ -183,9 +180,7 @@ impl<M: MigratingMember> Follower<M> {
         if view.auth().users().next().is_none() {
             return Ok(false);
         }
-        let status: pb::StatusResponse =
-            self.client.unary("/etcdserverpb.Maintenance/Status", pb::StatusRequest {}).await?;
-        Ok(status.db_size <= PASSWORDS_DB_BYTES_MAX)
+        Ok(self.status().await?.db_size <= PASSWORDS_DB_BYTES_MAX)
     }
 
     /// Whether etcd and the view have the same users, roles and permissions.

@@ -76,9 +76,7 @@ impl<M: MigratingMember> Follower<M> {
                 self.check_readable(gathering.proposed).await?;
             }
             self.wait_for_users().await?;
-            for entry in gathering.entries() {
-                proposals.add(Step::Changes(entry)).await?;
-            }
+            proposals.add_all(gathering.entries().map(Step::Changes)).await?;
         }
     }
 
@@ -235,7 +233,7 @@ impl Gathering {
         self.bytes = 0;
         // If etcd has newer revisions than the watch has delivered, a compaction there may remove changes before they are sent.
         self.may_lack_changes = self.source > self.last.0;
-        std::iter::from_fn(|| self.entries.next())
+        &mut self.entries
     }
 }
 
