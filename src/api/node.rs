@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::FutureExt;
+use futures_lite::future::or;
 use tokio::sync::oneshot;
 use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision};
@@ -36,13 +36,9 @@ pub trait StateAccess: Sized + 'static {
     /// Reports that a read of the store has met damage. The member restarts for a repair, but this call returns.
     fn report_damage(&self, damage: &Damage);
     /// Whether the member does not accept clients yet. Until then only probes and other members reach it.
-    fn is_starting(&self) -> bool {
-        false
-    }
+    fn is_starting(&self) -> bool;
     /// The longest time for which one of the member's shards has not run.
-    fn longest_stop(&self) -> Duration {
-        Duration::ZERO
-    }
+    fn longest_stop(&self) -> Duration;
     fn is_learner(&self) -> bool;
     /// Whether v3's authentication is enabled.
     fn is_auth_enabled(&self) -> bool;
@@ -50,9 +46,7 @@ pub trait StateAccess: Sized + 'static {
     /// Bytes of the store that are in use: the size that counts against the quota.
     fn bytes_in_use(&self) -> u64;
     /// Whether requests that add data are refused, because the disks of too many voters are full.
-    fn refuses_growth(&self) -> bool {
-        self.published().refuses_growth
-    }
+    fn refuses_growth(&self) -> bool;
     /// The header of a response, with the newest revision of `published`.
     fn header(&self, published: &Published) -> ResponseHeader {
         self.header_at(published, published.view.revision())
@@ -72,6 +66,14 @@ pub trait StateAccess: Sized + 'static {
 pub trait Tasks: StateAccess {
     /// Starts a task on this shard.
     fn spawn(&self, task: impl Future<Output = ()> + 'static);
+
+    /// Starts a task on this shard, and gives it its own handle of the node.
+    fn spawn_with<F: Future<Output = ()> + 'static>(
+        self: &Rc<Self>,
+        task: impl FnOnce(Rc<Self>) -> F,
+    ) {
+        self.spawn(task(Rc::clone(self)));
+    }
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static;
     fn unix_nanoseconds(&self) -> i64;
     fn unix_seconds(&self) -> u64 {
@@ -213,9 +215,9 @@ pub fn accepted<N: StateAccess, T>(
 /// its whole response holds memory while it waits.
 pub async fn next_turn<N: Tasks>(node: &N, share: &Share) -> Result<(), Unavailable> {
     let state = node.state();
-    let timeout =
-        after(node.sleep(state.limits.request_timeout()), Err(Unavailable::TooManyRequests));
-    after(state.turns.next(share), Ok(())).or(timeout).await
+    let turn = after(state.turns.next(share), Ok(()));
+    with_timeout(node, state.limits.request_timeout(), turn, || Err(Unavailable::TooManyRequests))
+        .await
 }
 
 /// Waits until this member has applied all writes that the cluster acknowledged before this call.
@@ -225,10 +227,28 @@ pub async fn linearizable<N: LogAccess>(node: &Rc<N>) -> Result<(), Unavailable>
     receiver.await.unwrap_or(Err(Unavailable::Stopped))
 }
 
+/// Sends a request about a lease to the leader at once, not when the returned future is polled.
+pub fn ask_leader<N: LeaderAccess>(
+    node: &N,
+    request: LeaseRequest,
+) -> impl Future<Output = LeaseResponse> + use<N> {
+    let response = node.request_lease(request);
+    async { response.await.unwrap_or(Err(Unavailable::Stopped)) }
+}
+
 /// Waits for `event`, and returns `value`. With it, a timeout or a stop has the same output type as the work that it races with.
 pub async fn after<T>(event: impl Future<Output = ()>, value: T) -> T {
     event.await;
     value
+}
+
+/// Runs the `work` of a stream, which returns the stream's final status, or `None` if the client has gone. Ends with `Stopped`
+/// as soon as `drained` is ready.
+pub fn until_stopped(
+    drained: impl Future<Output = ()>,
+    work: impl Future<Output = Option<Status>>,
+) -> impl Future<Output = Option<Status>> {
+    or(after(drained, Some(Unavailable::Stopped.into())), work)
 }
 
 /// Makes a closure that owns `state`, so that it can run on another thread. It calls `work`, and returns `state` and the result.
@@ -237,4 +257,17 @@ pub fn lend<S, T>(mut state: S, work: impl FnOnce(&mut S) -> T) -> impl FnOnce()
         let result = work(&mut state);
         (state, result)
     }
+}
+
+/// Runs `work` for at most `timeout`. After that, returns the result of `late`. Work that is ready at once sets no timer.
+pub fn with_timeout<N: Tasks, T>(
+    node: &N,
+    timeout: Duration,
+    work: impl Future<Output = T>,
+    late: impl FnOnce() -> T,
+) -> impl Future<Output = T> {
+    or(work, async move {
+        node.sleep(timeout).await;
+        late()
+    })
 }

@@ -6,6 +6,7 @@
 //! The gateway does not read the data. TLS is between clients and members.
 
 use std::cell::Cell;
+use std::fmt;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::rc::Rc;
@@ -49,6 +50,12 @@ impl Endpoint {
     }
 }
 
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.host, self.port)
+    }
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub struct Gateway {
     pub listen: SocketAddr,
@@ -63,9 +70,9 @@ pub enum GatewayError {
     #[error("failed to resolve endpoint host {host}: {source}")]
     Resolve { host: String, source: io::Error },
     #[error(
-        "the endpoint {host}:{port} is the address that the gateway listens at ({listen}): name members with --endpoints"
+        "the endpoint {endpoint} is the address that the gateway listens at ({listen}): name members with --endpoints"
     )]
-    OwnAddress { host: String, port: u16, listen: SocketAddr },
+    OwnAddress { endpoint: Endpoint, listen: SocketAddr },
     #[error("cannot listen on {listen}: {source}; --listen-addr names the address")]
     Listen { listen: SocketAddr, source: io::Error },
     #[error("start the gateway: {0}")]
@@ -86,11 +93,7 @@ impl Gateway {
                 TcpListener::from_std(listener)
             });
             let listener = listener.map_err(|source| GatewayError::Listen { listen, source })?;
-            let endpoints: Vec<String> = self
-                .endpoints
-                .iter()
-                .map(|Endpoint { host, port }| format!("{host}:{port}"))
-                .collect();
+            let endpoints: Vec<String> = self.endpoints.iter().map(Endpoint::to_string).collect();
             tracing::info!(%listen, ?endpoints, "ready to proxy client requests");
             ServiceManager::of_environment().ready("forwarding connections");
             serve(listener, Rc::new(Members::new(self.endpoints, self.retry_delay))).await
@@ -98,15 +101,15 @@ impl Gateway {
     }
 
     fn check_endpoints(&self) -> Result<(), GatewayError> {
-        for Endpoint { host, port } in &self.endpoints {
+        for endpoint @ Endpoint { host, port } in &self.endpoints {
             let found = (&**host, *port).to_socket_addrs();
             let mut found =
                 found.map_err(|source| GatewayError::Resolve { host: host.clone(), source })?;
             if found.any(|address| address == self.listen) {
-                let host = host.clone();
-                let port = *port;
-                let listen = self.listen;
-                return Err(GatewayError::OwnAddress { host, port, listen });
+                return Err(GatewayError::OwnAddress {
+                    endpoint: endpoint.clone(),
+                    listen: self.listen,
+                });
             }
         }
         Ok(())
@@ -192,9 +195,8 @@ impl Members {
         if member.is_skipped.replace(true) {
             return;
         }
-        let Endpoint { host, port } = &member.endpoint;
         let retry_delay = self.retry_delay;
-        tracing::warn!(endpoint = format!("{host}:{port}"), ?retry_delay, %error, "deactivated endpoint");
+        tracing::warn!(endpoint = member.endpoint.to_string(), ?retry_delay, %error, "deactivated endpoint");
         let member = Rc::clone(member);
         tokio::task::spawn_local(async move {
             while member.is_skipped.get() {
@@ -203,8 +205,7 @@ impl Members {
                     member.is_skipped.set(false);
                 }
             }
-            let Endpoint { host, port } = &member.endpoint;
-            tracing::info!(endpoint = format!("{host}:{port}"), "activated");
+            tracing::info!(endpoint = member.endpoint.to_string(), "activated");
         });
     }
 }

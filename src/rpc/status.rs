@@ -77,8 +77,8 @@ pub const fn fixed(code: Code, message: &'static str) -> Status {
 }
 
 /// Converts the error of a call that this process has made as a gRPC client.
-impl From<&tonic::Status> for Status {
-    fn from(status: &tonic::Status) -> Self {
+impl From<tonic::Status> for Status {
+    fn from(status: tonic::Status) -> Self {
         let code = match status.code() {
             tonic::Code::Cancelled => Code::Cancelled,
             tonic::Code::InvalidArgument => Code::InvalidArgument,

@@ -1,17 +1,15 @@
 //! Finds the user that makes a request. Each shard has an authenticator.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use urd_rpc::line_limit::LineLimit;
 
 use super::jwt::Verified;
 use super::simple::SimpleTokens;
 use super::{Passwords, SimpleToken, Tokens};
-
-/// Most rejected requests that a shard logs in a second. Further ones are only counted.
-const REFUSALS_PER_SECOND: u32 = 10;
 
 /// Finds the user of each request on one shard.
 #[derive(Debug)]
@@ -22,7 +20,8 @@ pub struct Authenticator {
     pub passwords: Passwords,
     /// The bcrypt cost of new password hashes, from `--bcrypt-cost`.
     pub bcrypt_cost: u32,
-    refusals: Refusals,
+    /// Limits the log lines about rejected requests.
+    pub refusals: LineLimit,
 }
 
 /// The user that a request's credentials prove.
@@ -62,7 +61,7 @@ impl Authenticator {
             verified: RefCell::default(),
             passwords: Passwords::default(),
             bcrypt_cost,
-            refusals: Refusals::default(),
+            refusals: LineLimit::default(),
         }
     }
 
@@ -113,34 +112,6 @@ impl Authenticator {
             }
         }
     }
-
-    /// Rate limit for logging rejected requests. `None` if too many were logged in the second `now`; otherwise the number of
-    /// rejections that were suppressed since the last logged one.
-    pub fn may_log_refusal(&self, now: u64) -> Option<u64> {
-        self.refusals.admit(now)
-    }
-}
-
-/// Limits the log lines about rejected requests.
-#[derive(Debug, Default)]
-struct Refusals {
-    second: Cell<u64>,
-    logged: Cell<u32>,
-    left_out: Cell<u64>,
-}
-
-impl Refusals {
-    fn admit(&self, now: u64) -> Option<u64> {
-        if self.second.replace(now) != now {
-            self.logged.set(0);
-        }
-        if self.logged.get() >= REFUSALS_PER_SECOND {
-            self.left_out.set(self.left_out.get() + 1);
-            return None;
-        }
-        self.logged.set(self.logged.get() + 1);
-        Some(self.left_out.take())
-    }
 }
 
 #[cfg(test)]
@@ -189,7 +160,7 @@ mod tests {
 
     #[test]
     fn limits_the_log_lines_of_rejected_requests() {
-        let refusals = Refusals::default();
+        let refusals = LineLimit::default();
         let logged = |now| (0..15).filter_map(|_| refusals.admit(now)).collect::<Vec<_>>();
         assert_eq!(logged(1), [0; 10]);
         assert_eq!(logged(2), [5, 0, 0, 0, 0, 0, 0, 0, 0, 0]);

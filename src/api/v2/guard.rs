@@ -131,7 +131,7 @@ async fn check<N: LogAccess>(
 
 /// Logs a denied v2 request, at a limited rate.
 fn log_denial<N: Tasks>(node: &N, client: &ClientInfo, user: &str) {
-    if let Some(left_out) = node.state().authenticator.may_log_refusal(node.unix_seconds()) {
+    if let Some(left_out) = node.state().authenticator.refusals.admit(node.unix_seconds()) {
         let address = client.address.map(|address| address.to_string()).unwrap_or_default();
         tracing::warn!(user, address, reason = NEEDS_ROOT, left_out, "refused a request of v2");
     }

@@ -22,22 +22,19 @@ pub(super) fn event(event: &V2Event, bare: bool) -> String {
 }
 
 pub(super) fn error(error: &Error) -> String {
-    let mut text = format!(r#"{{"errorCode":{},"message":"#, error.code.number());
-    string(&mut text, error.code.message().as_bytes());
-    if !error.cause.is_empty() {
-        text.push_str(r#","cause":"#);
-        string(&mut text, error.cause.as_bytes());
-    }
-    write(&mut text, format_args!(",\"index\":{}}}\n", error.index));
-    text
+    let code = error.code.number();
+    let message = quoted(error.code.message());
+    let cause = if error.cause.is_empty() {
+        String::new()
+    } else {
+        format!(r#","cause":{}"#, quoted(&error.cause))
+    };
+    format!("{{\"errorCode\":{code},\"message\":{message}{cause},\"index\":{}}}\n", error.index)
 }
 
 /// The JSON body `{"message":...}`, for errors that are not about a key.
 pub(super) fn message(text: &str) -> String {
-    let mut body = r#"{"message":"#.to_owned();
-    string(&mut body, text.as_bytes());
-    body.push('}');
-    body
+    format!(r#"{{"message":{}}}"#, quoted(text))
 }
 
 fn write(text: &mut String, arguments: std::fmt::Arguments<'_>) {
@@ -96,7 +93,7 @@ fn is_plain(byte: &u8) -> bool {
 
 /// Appends a string in quotes. Bytes that are not UTF-8 are replaced one by one. Characters with a meaning in HTML or
 /// JavaScript are escaped.
-pub(super) fn string(text: &mut String, bytes: &[u8]) {
+fn string(text: &mut String, bytes: &[u8]) {
     text.push('"');
     for chunk in bytes.utf8_chunks() {
         let mut rest = chunk.valid();
@@ -119,16 +116,17 @@ pub(super) fn string(text: &mut String, bytes: &[u8]) {
     text.push('"');
 }
 
-/// Appends a list of strings.
-pub(super) fn strings(text: &mut String, list: &[String]) {
-    text.push('[');
-    for (nth, item) in list.iter().enumerate() {
-        if nth > 0 {
-            text.push(',');
-        }
-        string(text, item.as_bytes());
-    }
-    text.push(']');
+/// A text as a JSON string, with the escapes of [`string`].
+pub(super) fn quoted(text: &str) -> String {
+    let mut json = String::with_capacity(text.len() + 2);
+    string(&mut json, text.as_bytes());
+    json
+}
+
+/// A JSON list of strings.
+pub(super) fn strings(list: &[String]) -> String {
+    let items: Vec<String> = list.iter().map(|item| quoted(item)).collect();
+    format!("[{}]", items.join(","))
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
 use prost::Message;
 use urd_base::error::Rejected;
-use urd_base::identity::added_member_id;
 use urd_base::ids::MemberId;
 use urd_base::url;
 use urd_proto::etcdserverpb::{
@@ -16,13 +15,14 @@ use urd_rpc::encoded::Encoded;
 use urd_rpc::reply::response_to;
 use urd_rpc::responses;
 use urd_rpc::status::{REQUEST_TOO_LARGE, Status};
-use urd_store::command::{BatchBuilder, Command, CommandKind, MemberAdd};
+use urd_store::command::{Command, CommandKind};
 
 use super::auth::access;
 use super::guard::Admission;
 use super::refusal::{V2Refusal, V2Result, finish, refusal};
 use super::{form, json};
 use crate::node::{LogAccess, StateAccess};
+use crate::v3::cluster;
 
 /// Answers a request to `/v2/members`. `rest` is the path after that prefix.
 pub(super) async fn serve<N: LogAccess>(
@@ -89,15 +89,8 @@ async fn add<N: LogAccess>(
 ) -> V2Result {
     let peer_urls = peer_urls(request)?;
     check_permission(&**node, admission)?;
-    let change = Command::MemberAdd(MemberAdd {
-        id: added_member_id(&peer_urls, node.unix_seconds()).0,
-        peer_urls,
-        is_learner: false,
-        learners_max: node.state().limits.roles.learners_max,
-        auto_promotes: false,
-        ..MemberAdd::default()
-    });
-    let added = reconfigure(node, &change).await.map_err(|status| failure(&status, ""))?;
+    let change = Command::MemberAdd(cluster::new_voter(&**node, peer_urls));
+    let added = reconfigure(node, change).await.map_err(|status| failure(&status, ""))?;
     let added = MemberAddResponse::decode(added).ok().and_then(|added| added.member);
     let added = added.expect("invariant: the response has the new member");
     Ok(responses::json(StatusCode::CREATED, member(&added) + "\n"))
@@ -108,7 +101,7 @@ async fn remove<N: LogAccess>(node: &Rc<N>, rest: &str, admission: &Admission) -
     check_permission(&**node, admission)?;
     check_known(&**node, id, text)?;
     let change = Command::MemberRemove(MemberRemoveRequest { id: id.0 });
-    reconfigure(node, &change).await.map_err(|status| failure(&status, text))?;
+    reconfigure(node, change).await.map_err(|status| failure(&status, text))?;
     Ok(responses::with_status(StatusCode::NO_CONTENT))
 }
 
@@ -197,10 +190,10 @@ fn listed(body: &[u8]) -> Result<Vec<String>, String> {
     }
 }
 
-async fn reconfigure<N: LogAccess>(node: &Rc<N>, change: &Command) -> Result<Bytes, Status> {
-    let mut batch = BatchBuilder::default();
-    batch.append_command(change);
-    response_to(|reply| node.reconfigure(batch.finish(), reply)).await.map(Encoded::into_payload)
+async fn reconfigure<N: LogAccess>(node: &Rc<N>, change: Command) -> Result<Bytes, Status> {
+    response_to(|reply| cluster::reconfigure(node, Ok(change), reply))
+        .await
+        .map(Encoded::into_payload)
 }
 
 /// The v2 error for a failed membership change: a conflict, an unknown member, a request too large, or else an internal error.
@@ -220,14 +213,13 @@ fn failure(status: &Status, member: &str) -> V2Refusal {
 }
 
 fn member(member: &Member) -> String {
-    let mut text = format!("{{\"id\":\"{:x}\",\"name\":", member.id);
-    json::string(&mut text, member.name.as_bytes());
-    for (name, urls) in [("peerURLs", &member.peer_ur_ls), ("clientURLs", &member.client_ur_ls)] {
-        text.push_str(&format!(",\"{name}\":"));
-        json::strings(&mut text, urls);
-    }
-    text.push('}');
-    text
+    format!(
+        r#"{{"id":"{:x}","name":{},"peerURLs":{},"clientURLs":{}}}"#,
+        member.id,
+        json::quoted(&member.name),
+        json::strings(&member.peer_ur_ls),
+        json::strings(&member.client_ur_ls)
+    )
 }
 
 #[cfg(test)]

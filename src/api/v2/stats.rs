@@ -31,11 +31,10 @@ pub(super) fn own<N: LeaderAccess + Upkeep>(node: &N) -> Response<Bytes> {
     let traffic = node.peer_traffic();
     let received: u64 = traffic.iter().map(|peer| peer.received_appends).sum();
     let sent: u64 = traffic.iter().map(|peer| peer.sent_appends).sum();
-    let mut text = "{\"name\":".to_owned();
-    json::string(&mut text, name.as_bytes());
-    text += &format!(
-        ",\"id\":\"{own}\",\"state\":\"{state}\",\"startTime\":\"{}\",\"leaderInfo\":{{\"leader\":\"{}\",\
+    let text = format!(
+        "{{\"name\":{},\"id\":\"{own}\",\"state\":\"{state}\",\"startTime\":\"{}\",\"leaderInfo\":{{\"leader\":\"{}\",\
          \"uptime\":\"{}\",\"startTime\":\"{}\"}},\"recvAppendRequestCnt\":{received},\"sendAppendRequestCnt\":{sent}}}",
+        json::quoted(name),
         Rfc3339Time(node.state().started),
         leader.map_or(String::new(), |(id, _)| id.to_string()),
         GoDuration(uptime),

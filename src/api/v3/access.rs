@@ -128,14 +128,13 @@ pub(super) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) 
     if proof != Proof::Unknown {
         return go_on(node, call, need, proof, serve);
     }
-    let waiting = Rc::clone(node);
-    node.spawn(async move {
+    node.spawn_with(|node| async move {
         // An unknown auth token may be too new for this shard. Retry after a linearizable read, by which time it has arrived.
-        if let Err(unavailable) = linearizable(&waiting).await {
+        if let Err(unavailable) = linearizable(&node).await {
             return call.reply.fail(unavailable.into());
         }
-        let proof = prove(&*waiting, waiting.published().view.auth(), &call.credentials, true);
-        go_on(&waiting, call, need, proof, serve);
+        let proof = prove(&*node, node.published().view.auth(), &call.credentials, true);
+        go_on(&node, call, need, proof, serve);
     });
 }
 
@@ -254,7 +253,7 @@ pub(super) fn log_refusal<N: Tasks>(
     if !is_refusal {
         return;
     }
-    let Some(left_out) = node.state().authenticator.may_log_refusal(node.unix_seconds()) else {
+    let Some(left_out) = node.state().authenticator.refusals.admit(node.unix_seconds()) else {
         return;
     };
     let user = user.unwrap_or_default();

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -20,6 +20,7 @@ use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
 use urd_rpc::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond, unless_cancelled};
 use urd_rpc::status::{Code, Status};
+use urd_rpc::waker::WakerSlot;
 use urd_store::auth::Caller;
 
 use super::access;
@@ -60,8 +61,7 @@ impl<N: ApiNode> QueueAgent<N> {
         method: Method,
         request: &impl Message,
     ) -> Result<A, Status> {
-        let (reply, mut answers) = self.pipe(None, None);
-        (self.routes.dispatch)(&self.node, self.new_call(method, request, reply));
+        let mut answers = self.start(self.routes.dispatch, method, request, None);
         let answer = answers.next().await.map_err(without_code)?;
         if self.node.is_auth_enabled() && self.user.borrow().is_none() {
             let published = self.node.published();
@@ -73,9 +73,7 @@ impl<N: ApiNode> QueueAgent<N> {
 
     pub(super) fn watch(&self, request: WatchCreateRequest) -> AgentWatch {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
-        let (reply, answers) = self.pipe(Some(request.encode_to_vec().into()), None);
-        (self.routes.dispatch)(&self.node, self.new_call(Method::Watch, &(), reply));
-        AgentWatch(answers)
+        AgentWatch(self.start(self.routes.dispatch, Method::Watch, &request, None))
     }
 
     /// Removes a key or a lease that a lock or election call has left, even if the client's token has expired. Retries while the
@@ -87,8 +85,7 @@ impl<N: ApiNode> QueueAgent<N> {
         for _ in 0..REMOVALS_MAX {
             let revision = self.node.published().view.auth().revision();
             let user = self.user.borrow().clone().map(|user| Caller { revision, ..user });
-            let (reply, mut answers) = self.pipe(None, user);
-            (self.routes.serve)(&self.node, self.new_call(method, request, reply));
+            let mut answers = self.start(self.routes.serve, method, request, user);
             match answers.next().await {
                 // Retry the removal of the leftover key or lease after a temporary error, unless the member is stopping.
                 Err(status) if is_passing(&status) && !self.node.is_draining() => {
@@ -111,22 +108,26 @@ impl<N: ApiNode> QueueAgent<N> {
         unless_cancelled(reply, or(stopped, work)).await
     }
 
-    fn pipe(&self, request: Option<Bytes>, caller: Option<Caller>) -> (Answering, Answers) {
-        let pipe = Rc::new(RefCell::new(Pipe { request, ..Pipe::default() }));
+    /// Starts a call through `route`, and returns the reader of its responses. `caller` is a user that is already authenticated.
+    fn start(
+        &self,
+        route: fn(&Rc<N>, Call),
+        method: Method,
+        request: &impl Message,
+        caller: Option<Caller>,
+    ) -> Answers {
+        let mut message = Bytes::from(request.encode_to_vec());
+        let pipe = Rc::new(RefCell::new(Pipe::default()));
+        if method.streams_requests() {
+            pipe.borrow_mut().request = Some(std::mem::take(&mut message));
+        }
         let connection = self.credentials.client.connection;
         let user = caller.map(|caller| Proven { caller, is_at_revision: true });
-        (Answering { pipe: Rc::clone(&pipe), user, connection }, Answers(pipe))
-    }
-
-    fn new_call(&self, method: Method, request: &impl Message, reply: Answering) -> Call {
-        Call {
-            method,
-            needs_leader: false,
-            credentials: self.credentials.clone(),
-            parent: None,
-            message: request.encode_to_vec().into(),
-            reply: Box::new(reply),
-        }
+        let reply = Box::new(Answering { pipe: Rc::clone(&pipe), user, connection });
+        let credentials = self.credentials.clone();
+        let call = Call { method, needs_leader: false, credentials, parent: None, message, reply };
+        route(&self.node, call);
+        Answers(pipe)
     }
 }
 
@@ -165,23 +166,19 @@ struct Pipe {
     end: Option<Status>,
     /// Whether the lock or election has dropped its reader of responses, which cancels its KV, Lease or Watch call.
     is_abandoned: bool,
-    reader: Option<Waker>,
-    writer: Option<Waker>,
+    reader: WakerSlot,
+    writer: WakerSlot,
 }
 
 impl Pipe {
     fn push(&mut self, message: Bytes) {
         self.messages.push_back(message);
-        self.reader.take().into_iter().for_each(Waker::wake);
+        self.reader.wake();
     }
 
     fn end(&mut self, status: Status) {
         self.end.get_or_insert(status);
-        self.reader.take().into_iter().for_each(Waker::wake);
-    }
-
-    fn wait(&mut self, context: &Context<'_>) {
-        self.writer = Some(context.waker().clone());
+        self.reader.wake();
     }
 }
 
@@ -194,13 +191,13 @@ impl Answers {
         poll_fn(|context| {
             let mut pipe = self.0.borrow_mut();
             if let Some(message) = pipe.messages.pop_front() {
-                pipe.writer.take().into_iter().for_each(Waker::wake);
+                pipe.writer.wake();
                 return Poll::Ready(Ok(message));
             }
             if let Some(status) = &pipe.end {
                 return Poll::Ready(Err(status.clone()));
             }
-            pipe.reader = Some(context.waker().clone());
+            pipe.reader.register(context.waker());
             Poll::Pending
         })
         .await
@@ -211,7 +208,7 @@ impl Drop for Answers {
     fn drop(&mut self) {
         let mut pipe = self.0.borrow_mut();
         pipe.is_abandoned = true;
-        pipe.writer.take().into_iter().for_each(Waker::wake);
+        pipe.writer.wake();
     }
 }
 
@@ -270,7 +267,7 @@ impl Reply for Answering {
         if pipe.is_abandoned {
             return Poll::Ready(());
         }
-        pipe.wait(context);
+        pipe.writer.register(context.waker());
         Poll::Pending
     }
 
@@ -288,7 +285,7 @@ impl ReplyStream for Answering {
         if pipe.messages.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        pipe.wait(context);
+        pipe.writer.register(context.waker());
         Poll::Pending
     }
 
@@ -302,7 +299,7 @@ impl ReplyStream for Answering {
             Some(request) => Poll::Ready(Some(Ok(request))),
             None if pipe.is_abandoned => Poll::Ready(None),
             None => {
-                pipe.wait(context);
+                pipe.writer.register(context.waker());
                 Poll::Pending
             }
         }

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use urd_base::ids::Revision;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::ResponseHeader;
 use urd_rpc::encoded::Encoded;
@@ -19,12 +20,9 @@ pub fn answer<N: StateAccess>(
     reply: Box<dyn Respond>,
     outcome: CommandOutcome,
 ) {
-    let identity = node.state().identity;
     let fill = |header: &mut Option<ResponseHeader>| {
-        let header = header.get_or_insert_default();
-        header.cluster_id = identity.cluster.0;
-        header.member_id = identity.member.0;
-        header.raft_term = published.term.0;
+        let revision = Revision(header.map_or(0, |header| header.revision));
+        *header = Some(node.header_at(published, revision));
     };
     macro_rules! filled {
         ($response:ident) => {{
@@ -77,16 +75,15 @@ pub(super) fn answer_later<N: Tasks>(
     reply: Box<dyn Reply>,
     answer: impl FnOnce(&Rc<N>, Box<dyn Reply>) + 'static,
 ) {
-    let working = Rc::clone(node);
-    node.spawn(async move {
+    node.spawn_with(|node| async move {
         let (mut pause, pause_max) = CONGESTED_PAUSES;
         while reply.congested() {
             if reply.cancelled() {
                 return reply.fail(CANCELLED);
             }
-            working.sleep(pause).await;
+            node.sleep(pause).await;
             pause = pause_max.min(2 * pause);
         }
-        answer(&working, reply);
+        answer(&node, reply);
     });
 }

@@ -45,14 +45,13 @@ pub fn call<N: LogAccess>(
     credentials: Credentials,
     reply: Box<dyn Reply>,
 ) {
-    let working = Rc::clone(node);
-    node.spawn(async move {
+    node.spawn_with(|node| async move {
         if method == Method::Authenticate {
-            return reply.respond(authenticate(&working, &message, &credentials).await);
+            return reply.respond(authenticate(&node, &message, &credentials).await);
         }
-        match answer(&working, method, &message, &*reply).await {
+        match answer(&node, method, &message, &*reply).await {
             Ok(Answer::Message(message)) => reply.unary(message),
-            Ok(Answer::Change(change)) => working.propose(CommandKind::Auth, &change, reply),
+            Ok(Answer::Change(change)) => node.propose(CommandKind::Auth, &change, reply),
             Err(status) => reply.fail(status),
         }
     });
@@ -278,15 +277,24 @@ pub(crate) async fn is_password<N: Tasks>(
     password: &Secret<Bytes>,
 ) -> Result<bool, Status> {
     let known = &node.state().authenticator.passwords;
-    let hash = user.password_hash().clone();
-    let given = password.0.clone();
+    let verified = verify(&**node, known, user.name(), user.password_hash(), &password.0).await;
+    Ok(verified.ok_or(Unavailable::TooManyRequests)?)
+}
+
+/// Compares `password` with the bcrypt `hash` of a v2 or v3 user, unless it is among the `known` ones. `None` if the queue for
+/// bcrypt is full.
+pub(crate) async fn verify<N: Tasks>(
+    node: &N,
+    known: &Passwords,
+    user: &str,
+    hash: &Bytes,
+    password: &Bytes,
+) -> Option<bool> {
+    let given = password.clone();
     let expected = hash.clone();
     let compare = move || {
         let expected = std::str::from_utf8(&expected).unwrap_or_default();
         bcrypt::verify(&given, expected).unwrap_or(false)
     };
-    let now = node.unix_seconds();
-    let verified =
-        known.verify(user.name(), &hash, &password.0, now, || node.compute(compare)).await;
-    Ok(verified.ok_or(Unavailable::TooManyRequests)?)
+    known.verify(user, hash, password, node.unix_seconds(), || node.compute(compare)).await
 }

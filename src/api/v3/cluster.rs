@@ -17,7 +17,7 @@ use urd_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberUpdateRequest,
 };
 use urd_rpc::encoded::Encoded;
-use urd_rpc::reply::Reply;
+use urd_rpc::reply::{Reply, Respond};
 use urd_rpc::status::{Code, Status};
 use urd_store::command::{BatchBuilder, Command, CommandKind, MemberAdd};
 use urd_store::members::Members;
@@ -25,7 +25,7 @@ use urd_store::members::Members;
 use super::kv::check_size;
 use super::requests::decode;
 use super::waits::await_feature;
-use crate::node::{LogAccess, StateAccess};
+use crate::node::{LogAccess, StateAccess, Tasks};
 use crate::read::WaitingRead;
 
 /// The error for a request that asks for automatic promotion, but adds the member as a voter.
@@ -43,23 +43,29 @@ pub fn member_add<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Re
             return Err(NO_LEARNER);
         }
         Ok(Command::MemberAdd(MemberAdd {
-            id: added_member_id(&peer_urls, node.unix_seconds()).0,
-            peer_urls,
             is_learner: request.is_learner,
-            learners_max: node.state().limits.roles.learners_max,
             auto_promotes: request.urd_auto_promote,
-            ..MemberAdd::default()
+            ..new_voter(&**node, peer_urls)
         }))
     });
     if !matches!(&checked, Ok(Command::MemberAdd(add)) if add.auto_promotes) {
         return reconfigure(node, checked, reply);
     }
-    let working = Rc::clone(node);
-    node.spawn(async move {
+    node.spawn_with(|node| async move {
         let feature = Feature::AutoPromotion;
-        let awaited = await_feature(&working, feature, "learners that promote themselves").await;
-        reconfigure(&working, awaited.and(checked), reply);
+        let awaited = await_feature(&node, feature, "learners that promote themselves").await;
+        reconfigure(&node, awaited.and(checked), reply);
     });
+}
+
+/// The change that adds a voter with these sorted peer URLs, under a new id.
+pub(crate) fn new_voter<N: Tasks>(node: &N, peer_urls: Vec<String>) -> MemberAdd {
+    MemberAdd {
+        id: added_member_id(&peer_urls, node.unix_seconds()).0,
+        peer_urls,
+        learners_max: node.state().limits.roles.learners_max,
+        ..MemberAdd::default()
+    }
 }
 
 pub fn member_remove<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
@@ -70,10 +76,11 @@ pub fn member_promote<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dy
     reconfigure(node, decode(message).map(Command::MemberPromote), reply);
 }
 
-fn reconfigure<N: LogAccess>(
+/// Proposes a change of the members on behalf of the user of `reply`, or sends the error in `checked`.
+pub(crate) fn reconfigure<N: LogAccess>(
     node: &Rc<N>,
     checked: Result<Command, Status>,
-    reply: Box<dyn Reply>,
+    reply: Box<dyn Respond>,
 ) {
     match checked {
         Ok(change) => {

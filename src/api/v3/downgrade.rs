@@ -22,15 +22,14 @@ use super::waits::await_feature;
 use crate::node::{LogAccess, linearizable};
 
 pub fn downgrade<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let working = Rc::clone(node);
     let message = message.clone();
-    node.spawn(async move {
-        match judge(&working, &message).await {
+    node.spawn_with(|node| async move {
+        match judge(&node, &message).await {
             Ok(Next::Propose(change)) => {
-                working.propose(CommandKind::Downgrade, &change.encode_to_vec().into(), reply);
+                node.propose(CommandKind::Downgrade, &change.encode_to_vec().into(), reply);
             }
             Ok(Next::Answer(version)) => {
-                let header = Some(working.header(&working.published()));
+                let header = Some(node.header(&node.published()));
                 reply.unary(Encoded::new(&DowngradeResponse { header, version }));
             }
             Err(status) => reply.fail(status),

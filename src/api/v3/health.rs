@@ -62,21 +62,20 @@ pub fn watch<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
     let mut stream = reply.stream();
     stream.send(Encoded::new(&if is_known { response(is_refusing) } else { unknown }));
-    let working = Rc::clone(node);
-    node.spawn(async move {
+    node.spawn_with(|node| async move {
         loop {
             let changed = async {
-                if working.state().limits.requires_auth {
-                    while !is_known || refuses_reads(&*working) == is_refusing {
-                        working.sleep(AUTH_INTERVAL).await;
+                if node.state().limits.requires_auth {
+                    while !is_known || refuses_reads(&*node) == is_refusing {
+                        node.sleep(AUTH_INTERVAL).await;
                     }
                 } else {
-                    let migration = &working.state().migration;
+                    let migration = &node.state().migration;
                     migration.wait_for(|now| is_known && now.is_incomplete() != is_refusing).await;
                 }
                 Event::Changed
             };
-            let stopped = after(working.drained(), Event::Stopped);
+            let stopped = after(node.drained(), Event::Stopped);
             let cancelled =
                 after(poll_fn(|context| stream.poll_cancelled(context)), Event::Cancelled);
             match or(cancelled, or(stopped, changed)).await {

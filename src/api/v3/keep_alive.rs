@@ -27,7 +27,7 @@ use super::access;
 use super::migration::renewal;
 use super::requests::decode;
 use super::waits::end_without_leader;
-use crate::node::{LeaderAccess, after, intact};
+use crate::node::{LeaderAccess, intact, until_stopped};
 use crate::required_auth;
 
 /// Keep-alives that a stream handles before other tasks run.
@@ -49,9 +49,8 @@ pub fn keep_alive<N: LeaderAccess>(
     };
     let drained = node.drained();
     node.spawn(async move {
-        let stop = after(drained, Some(Unavailable::Stopped.into()));
         let passes = or(leaderless, poll_fn(|context| stream.pass(context)));
-        let end = or(stop, passes).await;
+        let end = until_stopped(drained, passes).await;
         if let Some(status) = end {
             stream.stream.finish(status);
         }

@@ -15,7 +15,7 @@ use urd_base::ids::Revision;
 use urd_base::limits;
 use urd_base::version::Feature;
 use urd_member::published::Published;
-use urd_proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse};
+use urd_proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse, TxnRequest};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::fair::{Credit, HeldMemory, MemoryPressure};
 use urd_rpc::method::Method;
@@ -52,9 +52,16 @@ pub(super) fn check<N: StateAccess>(
         Method::RangeStream => Ok(validate::range_stream(&decode(message)?)?),
         Method::Put => Ok(validate::put(&decode(message)?)?),
         Method::DeleteRange => Ok(validate::delete_range(&decode(message)?)?),
-        Method::Txn => Ok(validate::txn(&decode_txn(message)?, node.state().limits.txn_ops)?),
+        Method::Txn => decode_valid_txn(node, message).map(drop),
         _ => Ok(()),
     }
+}
+
+#[inline]
+fn decode_valid_txn<N: StateAccess>(node: &N, message: &Bytes) -> Result<TxnRequest, Status> {
+    let request = decode_txn(message)?;
+    validate::txn(&request, node.state().limits.txn_ops)?;
+    Ok(request)
 }
 
 /// Checks that the users and roles of `view` allow the caller to read the requested range.
@@ -91,11 +98,7 @@ pub fn delete_range<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
 
 /// `Txn`. Without writes, it is a linearizable read, unless all its ranges are serializable.
 pub fn txn<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let checked = decode_txn(message).and_then(|request| {
-        validate::txn(&request, node.state().limits.txn_ops)?;
-        Ok(request)
-    });
-    match checked {
+    match decode_valid_txn(&**node, message) {
         Err(status) => reply.fail(status),
         Ok(request) if !store::has_writes(&request) => {
             if store::is_serializable(&request) {
@@ -141,14 +144,13 @@ pub fn compact<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply
         Ok(request) if request.physical => {
             let working = Rc::clone(node);
             let removed = callback_for(reply, move |reply, response| {
-                let waiting = Rc::clone(&working);
-                working.spawn(async move {
+                working.spawn_with(|node| async move {
                     let revision = Revision(request.revision);
                     while response.is_ok()
-                        && waiting.published().view.finished_compaction() < revision
+                        && node.published().view.finished_compaction() < revision
                         && !reply.cancelled()
                     {
-                        waiting.sleep(REMOVAL_INTERVAL).await;
+                        node.sleep(REMOVAL_INTERVAL).await;
                     }
                     reply.respond(response);
                 });
@@ -189,12 +191,11 @@ pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<d
     }
     let start = Instant::now();
     if node.reads_aside() {
-        let working = Rc::clone(node);
         let view = published.view.clone();
-        return node.spawn(async move {
+        return node.spawn_with(|node| async move {
             let begin = move || (begin_range(&view, &request), request);
-            let (begun, request) = working.aside(begin).await;
-            go_on_with_range(&working, published, &request, begun, start, reply);
+            let (begun, request) = node.aside(begin).await;
+            go_on_with_range(&node, published, &request, begun, start, reply);
         });
     }
     let begun = begin_range(&published.view, &request);
@@ -227,17 +228,30 @@ fn go_on_with_range<N: Upkeep>(
             node.measure(MeasuredRead::Range { is_success: false }, start.elapsed());
             reply.fail(status);
         }
-        Ok((RangeStart::Done(tail), mut encoded)) => {
+        Ok((RangeStart::Done(tail), encoded)) => {
             node.measure(MeasuredRead::Range { is_success: true }, start.elapsed());
-            encoded.append(&range_tail(&**node, &published, &tail));
-            let details = || SlowCallDetails::of_range(request, Some(tail.count));
-            node.state().slow_calls.answer(|| reply.unary(encoded), details);
+            finish_range(&**node, &published, request, &tail, encoded, reply);
         }
         Ok((RangeStart::More(scan), encoded)) => {
             let reply = LargeRange { node: Rc::clone(node), start }.attach(reply);
             read_on_in_turn(node, published, request.clone(), *scan, encoded, reply);
         }
     }
+}
+
+/// Sends the response to a range whose key-values are all in `encoded`.
+#[inline]
+fn finish_range<N: StateAccess>(
+    node: &N,
+    published: &Published,
+    request: &RangeRequest,
+    tail: &RangeTail,
+    mut encoded: Encoded,
+    reply: Box<dyn Reply>,
+) {
+    encoded.append(&range_tail(node, published, tail));
+    let details = || SlowCallDetails::of_range(request, Some(tail.count));
+    node.state().slow_calls.answer(|| reply.unary(encoded), details);
 }
 
 /// Records a large range's duration in the metrics when its call ends. The time includes waits for the client.
@@ -276,23 +290,20 @@ fn read_on_in_turn<N: Tasks>(
     }
     let mut held = HeldMemory::until_the_end(Arc::clone(memory));
     held.set(encoded.payload_len() + scan.held_bytes());
-    let working = Rc::clone(node);
-    node.spawn(async move {
-        working.state().turns.next(&share).await;
+    node.spawn_with(|node| async move {
+        node.state().turns.next(&share).await;
         drop(held);
         let slice = lend((scan, encoded), |(scan, encoded)| {
             scan.step(limits::RANGE_SLICE_BYTES, encoded.buffer())
         });
-        let ((scan, mut encoded), step) = working.aside(slice).await;
-        let Ok(step) = intact(&*working, step) else { return reply.fail(DAMAGED) };
+        let ((scan, encoded), step) = node.aside(slice).await;
+        let Ok(step) = intact(&*node, step) else { return reply.fail(DAMAGED) };
         if let RangeStep::Done(tail) = &step {
-            encoded.append(&range_tail(&*working, &published, tail));
-            let details = || SlowCallDetails::of_range(&request, Some(tail.count));
-            return working.state().slow_calls.answer(|| reply.unary(encoded), details);
+            return finish_range(&*node, &published, &request, tail, encoded, reply);
         }
-        let has_memory = working.state().turns.memory().level() == MemoryPressure::Plenty;
+        let has_memory = node.state().turns.memory().level() == MemoryPressure::Plenty;
         let begun = if has_memory { Some((scan, encoded)) } else { None };
-        read_in_parts(&working, &published, request, begun, reply);
+        read_in_parts(&node, &published, request, begun, reply);
     });
 }
 
@@ -329,10 +340,9 @@ pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<
         return reply.fail(Unavailable::TooManyRequests.into());
     }
     let view = published.view.clone();
-    let working = Rc::clone(node);
-    node.spawn(async move {
-        let scan = working.aside(move || RangeScan::new(view, &request)).await;
-        let mut scan = match accepted(&*working, scan) {
+    node.spawn_with(|node| async move {
+        let scan = node.aside(move || RangeScan::new(view, &request)).await;
+        let mut scan = match accepted(&*node, scan) {
             Ok(scan) => scan,
             Err(status) => return reply.fail(status),
         };
@@ -340,9 +350,9 @@ pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<
         let mut credit = Credit::default();
         while poll_fn(|context| stream.poll_ready(context)).await.is_ok() {
             let slice = limits::RANGE_SLICE_BYTES;
-            working.state().turns.next_part(&share, &mut credit, slice).await;
+            node.state().turns.next_part(&share, &mut credit, slice).await;
             let (mut piece, step);
-            (scan, piece, step) = working
+            (scan, piece, step) = node
                 .aside(move || {
                     let mut piece = BytesMut::with_capacity(PIECE_BYTES);
                     piece.put_bytes(0, Encoded::FIELD_HEAD_BYTES);
@@ -350,9 +360,9 @@ pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<
                     (scan, piece, step)
                 })
                 .await;
-            let Ok(step) = intact(&*working, step) else { return stream.finish(DAMAGED) };
+            let Ok(step) = intact(&*node, step) else { return stream.finish(DAMAGED) };
             if let RangeStep::Done(tail) = &step {
-                let tail = range_tail(&*working, &published, tail);
+                let tail = range_tail(&*node, &published, tail);
                 tail.encode(&mut piece).expect("invariant: a BytesMut grows as needed");
             }
             // A `RangeStreamResponse` has one field, the `RangeResponse`, which is already encoded.

@@ -9,7 +9,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures_lite::FutureExt;
 use urd_base::ids::Revision;
 use urd_base::limits;
 use urd_proto::etcdserverpb::ResponseHeader;
@@ -19,7 +18,7 @@ use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::{LargeMessage, LargeRead};
 
-use crate::node::{DAMAGED, Tasks, intact, lend};
+use crate::node::{DAMAGED, Tasks, intact, lend, with_timeout};
 
 /// Bytes of key-values that one step counts to find a large response's size. Twice an encoding step, because counting is faster.
 const MEASURE_BYTES: usize = 2 * limits::RANGE_SLICE_BYTES;
@@ -81,36 +80,35 @@ pub(super) fn answer<N: Tasks>(
     details: impl Fn() -> SlowCallDetails + 'static,
 ) {
     let share = reply.share();
-    let working = Rc::clone(node);
     let begun = Instant::now();
     let revision = Revision(header.revision);
     let mut held = HeldMemory::until_the_end(Arc::clone(node.state().turns.memory()));
     if !held.try_set(read.held_bytes()) {
         return reply.fail(Unsent::NoMemory.status(origin, revision));
     }
-    node.spawn(async move {
-        let (read, measured) = measure(&*working, read, &mut held, &*reply, &share).await;
+    node.spawn_with(|node| async move {
+        let (read, measured) = measure(&*node, read, &mut held, &*reply, &share).await;
         let held_bytes = read.held_bytes();
         if let Err(unsent) = measured {
             // Free the failed read's memory before the error is sent: the client may retry with a smaller request at once.
-            discard(&*working, read, held_bytes).await;
+            discard(&*node, read, held_bytes).await;
             drop(held);
             return reply.fail(unsent.status(origin, revision));
         }
         // Stop timing the call for the slow-call log now: the time to send the response depends on the client.
         let took = Some(begun.elapsed());
         let mut stream = reply.stream();
-        let sent = send(&*working, read.into_message(header), &mut *stream, &share).await;
+        let sent = send(&*node, read.into_message(header), &mut *stream, &share).await;
         let message = match sent {
             Ok(message) => message,
             Err(status) => return stream.finish(status),
         };
         if message.left() > 0 {
             drop(stream);
-            return discard(&*working, message, held_bytes).await;
+            return discard(&*node, message, held_bytes).await;
         }
         let finish = || stream.finish(Status::OK);
-        working.state().slow_calls.answer_measured(took, finish, details);
+        node.state().slow_calls.answer_measured(took, finish, details);
     });
 }
 
@@ -154,13 +152,12 @@ async fn measure<N: Tasks>(
 /// has read nothing for [`limits::RESPONSE_STALL_MAX`]: a stalled response keeps obsolete data files on the disk.
 async fn capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Option<usize> {
     let is_open = async { poll_fn(|context| stream.poll_capacity(context)).await.ok() };
-    let is_stalled = async {
-        node.sleep(limits::RESPONSE_STALL_MAX).await;
+    let stalled = || {
         let seconds = limits::RESPONSE_STALL_MAX.as_secs();
         tracing::warn!(seconds, "ending a response: its client has taken no data for so long");
         None
     };
-    is_open.or(is_stalled).await
+    with_timeout(node, limits::RESPONSE_STALL_MAX, is_open, stalled).await
 }
 
 /// Sends `message` in parts, without the final gRPC status. Returns `message`, with unsent bytes if the client left or stalled.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use urd_base::error::{Rejected, Unavailable};
+use urd_base::error::Rejected;
 use urd_base::ids::LeaseId;
 use urd_base::limits;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
@@ -23,7 +23,9 @@ use urd_store::{Checked, View, validate};
 
 use super::migration::hold;
 use super::requests::{decode, decode_valid};
-use crate::node::{LeaderAccess, Tasks, accepted, intact, lend, linearizable, next_turn};
+use crate::node::{
+    LeaderAccess, Tasks, accepted, ask_leader, intact, lend, linearizable, next_turn,
+};
 use crate::quota;
 
 /// The TTL that `LeaseTimeToLive` reports for a lease that does not exist.
@@ -80,11 +82,9 @@ pub fn time_to_live<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<d
         Ok(request) => request,
         Err(status) => return reply.fail(status),
     };
-    let answer = node.request_lease(LeaseRequest::Remaining(LeaseId(request.id)));
-    let working = Rc::clone(node);
-    node.spawn(async move {
-        let remaining = answer.await.unwrap_or(Err(Unavailable::Stopped));
-        let response = describe(&working, &request, remaining, &*reply).await;
+    let remaining = ask_leader(&**node, LeaseRequest::Remaining(LeaseId(request.id)));
+    node.spawn_with(|node| async move {
+        let response = describe(&node, &request, remaining.await, &*reply).await;
         reply.respond(response);
     });
 }
@@ -138,11 +138,10 @@ pub fn leases<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     if let Err(status) = decode::<LeaseLeasesRequest>(message) {
         return reply.fail(status);
     }
-    let working = Rc::clone(node);
-    node.spawn(async move {
-        let published = working.published();
-        let header = working.header(&published);
-        if let Err(status) = permit_list(&*working, &published.view, &*reply).await {
+    node.spawn_with(|node| async move {
+        let published = node.published();
+        let header = node.header(&published);
+        if let Err(status) = permit_list(&*node, &published.view, &*reply).await {
             return reply.fail(status);
         }
         let encoded =
@@ -156,7 +155,7 @@ pub fn leases<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
             out.append(&LeaseLeasesResponse { header: None, leases });
             Ok(next)
         };
-        let response = in_slices(&*working, &*reply, encoded, LeaseId(i64::MIN), slice).await;
+        let response = in_slices(&*node, &*reply, encoded, LeaseId(i64::MIN), slice).await;
         reply.respond(response);
     });
 }

@@ -44,9 +44,8 @@ pub(super) fn call<N: ApiNode>(
     message: Bytes,
     reply: Box<dyn Reply>,
 ) {
-    let working = Rc::clone(node);
-    node.spawn(async move {
-        let node = &*working;
+    node.spawn_with(|node| async move {
+        let node = &*node;
         let client = &*reply;
         let response = match method {
             Method::Defragment => defragment(node, &message, client).await,
@@ -118,13 +117,12 @@ pub fn alarm<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>)
     if request.action() != AlarmAction::Get {
         return node.propose(CommandKind::Alarm, message, reply);
     }
-    let working = Rc::clone(node);
-    node.spawn(async move {
-        if let Err(unavailable) = linearizable(&working).await {
+    node.spawn_with(|node| async move {
+        if let Err(unavailable) = linearizable(&node).await {
             return reply.fail(unavailable.into());
         }
-        let published = working.published();
-        let header = working.header(&published);
+        let published = node.published();
+        let header = node.header(&published);
         let alarms = published.view.alarms(request.alarm());
         reply.unary(Encoded::new(&AlarmResponse { header: Some(header), alarms }));
     });

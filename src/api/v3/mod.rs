@@ -159,11 +159,10 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
 /// Serves a deeply nested transaction once the cluster version shows that all members can decode it.
 #[cold]
 fn deep_txn<N: ApiNode>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dyn Reply>) {
-    let working = Rc::clone(node);
-    node.spawn(async move {
+    node.spawn_with(|node| async move {
         let what = "writes in transactions that nest 50 levels deep";
-        match await_feature(&working, Feature::DeepTransactions, what).await {
-            Ok(()) => kv::txn(&working, &message, reply),
+        match await_feature(&node, Feature::DeepTransactions, what).await {
+            Ok(()) => kv::txn(&node, &message, reply),
             Err(status) => reply.fail(status),
         }
     });

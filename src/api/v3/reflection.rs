@@ -8,9 +8,8 @@ use std::sync::LazyLock;
 use std::task::Poll;
 
 use bytes::Bytes;
-use futures_lite::future::{or, yield_now};
+use futures_lite::future::yield_now;
 use prost_reflect::{DescriptorPool, FileDescriptor};
-use urd_base::error::Unavailable;
 use urd_proto::grpc_reflection_v1::server_reflection_request::MessageRequest;
 use urd_proto::grpc_reflection_v1::server_reflection_response::MessageResponse;
 use urd_proto::grpc_reflection_v1::{
@@ -22,7 +21,7 @@ use urd_rpc::reply::ReplyStream;
 use urd_rpc::status::{Code, Status};
 
 use super::requests::decode;
-use crate::node::after;
+use crate::node::until_stopped;
 
 /// Largest reflection request, which has only a name or two. The response repeats the request, so this also bounds the response.
 const REQUEST_BYTES_MAX: usize = 4096;
@@ -114,8 +113,7 @@ fn with_imports(file: FileDescriptor) -> Vec<Bytes> {
 
 /// Answers gRPC reflection requests until the client ends the stream, or until `drained` signals that the server is stopping.
 pub async fn serve(mut stream: Box<dyn ReplyStream>, drained: impl Future<Output = ()>) {
-    let stopped = after(drained, Some(Unavailable::Stopped.into()));
-    let end = or(stopped, converse(&mut *stream)).await;
+    let end = until_stopped(drained, converse(&mut *stream)).await;
     if let Some(status) = end {
         stream.finish(status);
     }

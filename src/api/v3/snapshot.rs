@@ -22,7 +22,7 @@ use urd_store::Checked;
 use urd_store::mirror::Phase;
 
 use super::requests::decode;
-use crate::node::{Tasks, Upkeep, after, intact, lend};
+use crate::node::{Tasks, Upkeep, after, intact, lend, with_timeout};
 
 /// Number of records that the export for `Maintenance.Snapshot` reads in one step. Its thread does other work between steps.
 const SNAPSHOT_STEP_RECORDS: usize = 20_000;
@@ -125,14 +125,13 @@ async fn wait_for_capacity<N: Tasks>(
 ) -> Result<Option<Status>, Cancelled> {
     let is_ready = async { poll_fn(|context| stream.poll_ready(context)).await.map(|()| None) };
     let is_stopping = after(node.drained(), Ok(Some(Unavailable::Stopped.into())));
-    let is_stalled = async {
-        node.sleep(SNAPSHOT_STALL_MAX).await;
+    let stalled = || {
         let seconds = SNAPSHOT_STALL_MAX.as_secs();
         tracing::warn!(seconds, "ending a snapshot: its client has taken no data for so long");
         let text = format!("etcdserver: the client has taken no data for {seconds} seconds");
         Ok(Some(Status::new(Code::DeadlineExceeded, text)))
     };
-    is_ready.or(is_stopping).or(is_stalled).await
+    with_timeout(node, SNAPSHOT_STALL_MAX, is_ready.or(is_stopping), stalled).await
 }
 
 /// Encodes the snapshot's next chunk as a `SnapshotResponse`, without copying its `blob`. `None` after the last chunk.

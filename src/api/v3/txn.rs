@@ -68,10 +68,9 @@ pub fn answer_read<N: Upkeep>(node: &Rc<N>, request: TxnRequest, reply: Box<dyn 
             if let Poll::Ready(draft) = draft {
                 return answer_drafted(node, read, draft, reply);
             }
-            let working = Rc::clone(node);
-            node.spawn(async move {
-                match draft_in_turns(&*working, read, &*reply).await {
-                    Ok((read, draft)) => answer_drafted(&working, read, draft, reply),
+            node.spawn_with(|node| async move {
+                match draft_in_turns(&*node, read, &*reply).await {
+                    Ok((read, draft)) => answer_drafted(&node, read, draft, reply),
                     Err(status) => reply.fail(status),
                 }
             });
@@ -179,6 +178,5 @@ fn read_then<N: Tasks, T: Send + 'static>(
     if !node.reads_aside() {
         return then(node, read());
     }
-    let working = Rc::clone(node);
-    node.spawn(async move { then(&working, working.aside(read).await) });
+    node.spawn_with(|node| async move { then(&node, node.aside(read).await) });
 }

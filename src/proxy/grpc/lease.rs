@@ -9,10 +9,9 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_lite::future::or;
 use prost::Message;
 use tokio::sync::oneshot;
-use urd_api::node::after;
+use urd_api::node::until_stopped;
 use urd_api::v3::requests::decode;
 use urd_base::error::Unavailable;
 use urd_base::ids::LeaseId;
@@ -46,10 +45,9 @@ pub(super) async fn keep_alive(
         // Open one keep-alive stream to the cluster for all clients with this auth token. It ends when the last of them leaves.
         runtime::spawn_local(keep_upstream(Rc::clone(proxy), token, Rc::clone(&renewals))).detach();
     }
-    let drained = after(proxy.drained(), Some(Unavailable::Stopped.into()));
     let mut client = Client { renewals: &renewals, under_way: VecDeque::new(), has_ended: false };
     let served = poll_fn(|context| client.poll(&mut *stream, context));
-    let end = or(drained, served).await;
+    let end = until_stopped(proxy.drained(), served).await;
     renewals.streams.set(renewals.streams.get() - 1);
     renewals.wake();
     if let Some(status) = end {
@@ -166,7 +164,7 @@ fn poll_cluster(
             Ok(response) => Next::Response(LeaseId(response.id), message),
             Err(error) => Next::End(Status::new(Code::Internal, error.to_string())),
         },
-        Some(Err(status)) => Next::End(Status::from(&status)),
+        Some(Err(status)) => Next::End(Status::from(status)),
         None => Next::End(Status::new(Code::Unavailable, "the cluster has ended the stream")),
     })
 }

@@ -122,32 +122,29 @@ impl Namespace {
             return Ok(message);
         }
         match method {
-            Method::Range => edit(message, |response: &mut RangeResponse| {
+            Method::Range => edit_response(message, |response: &mut RangeResponse| {
                 self.strip(&mut response.kvs);
-                Ok(())
             }),
-            Method::RangeStream => edit(message, |response: &mut RangeStreamResponse| {
+            Method::RangeStream => edit_response(message, |response: &mut RangeStreamResponse| {
                 self.strip(response.range_response.iter_mut().flat_map(|range| &mut range.kvs));
-                Ok(())
             }),
-            Method::Put => edit(message, |response: &mut PutResponse| {
+            Method::Put => edit_response(message, |response: &mut PutResponse| {
                 self.strip(&mut response.prev_kv);
-                Ok(())
             }),
-            Method::DeleteRange => edit(message, |response: &mut DeleteRangeResponse| {
+            Method::DeleteRange => edit_response(message, |response: &mut DeleteRangeResponse| {
                 self.strip(&mut response.prev_kvs);
-                Ok(())
             }),
             Method::Txn => {
                 let mut response = txn::decode(&message).map_err(malformed)?;
                 self.strip_txn(&mut response);
                 Ok(response.encode_to_vec().into())
             }
-            Method::LeaseTimeToLive => edit(message, |response: &mut LeaseTimeToLiveResponse| {
-                response.keys.retain(|key| key.starts_with(&self.0));
-                response.keys.iter_mut().for_each(|key| *key = key.slice(self.len()..));
-                Ok(())
-            }),
+            Method::LeaseTimeToLive => {
+                edit_response(message, |response: &mut LeaseTimeToLiveResponse| {
+                    response.keys.retain(|key| key.starts_with(&self.0));
+                    response.keys.iter_mut().for_each(|key| *key = key.slice(self.len()..));
+                })
+            }
             _ => Ok(message),
         }
     }
@@ -180,6 +177,17 @@ fn edit<M: Message + Default>(
     let mut message = M::decode(message).map_err(malformed)?;
     change(&mut message)?;
     Ok(message.encode_to_vec().into())
+}
+
+/// As [`edit`], for a change that cannot fail.
+fn edit_response<M: Message + Default>(
+    message: Bytes,
+    change: impl FnOnce(&mut M),
+) -> Result<Bytes, Status> {
+    edit(message, |response| {
+        change(response);
+        Ok(())
+    })
 }
 
 fn malformed(error: prost::DecodeError) -> Status {

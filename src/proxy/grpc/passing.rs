@@ -80,7 +80,7 @@ impl Passing {
         }
         self.responses.poll_next(context).map(|response| match response {
             Some(Ok(Raw(response))) => Next::Response(response),
-            Some(Err(status)) => Next::End(Status::from(&status)),
+            Some(Err(status)) => Next::End(Status::from(status)),
             None => Next::End(Status::OK),
         })
     }

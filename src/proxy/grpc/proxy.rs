@@ -8,7 +8,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use prost::Message;
 use urd_base::ids::Revision;
-use urd_client::{Client, Metadata};
+use urd_client::{Client, Metadata, Raw};
 use urd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use urd_rpc::cors::Origins;
 use urd_rpc::status::too_large;
@@ -104,8 +104,7 @@ impl Proxy {
         self.check_request(&message)?;
         let namespace = &self.settings.namespace;
         let message = namespace.request(method, message)?;
-        let response = self.client.pass(method.path(), metadata, message).await;
-        let response = response.map_err(|status| Status::from(&status))?;
+        let response = self.client.pass(method.path(), metadata, message).await?;
         self.check_response(&response)?;
         if let Some(revision) = revision(&response) {
             self.hub.borrow_mut().raise_revision(revision);
@@ -147,7 +146,9 @@ impl Drop for Written<'_> {
 
 /// The revision in the header of an encoded response. `None` if the first field is not a `ResponseHeader`.
 fn revision(response: &Bytes) -> Option<Revision> {
-    let rest = response.strip_prefix(&[0x0a])?;
+    /// The protobuf key of field 1, length-delimited.
+    const HEADER_KEY: u8 = 0x0a;
+    let rest = response.strip_prefix(&[HEADER_KEY])?;
     let header = ResponseHeader::decode_length_delimited(rest).ok()?;
     Some(Revision(header.revision))
 }
@@ -160,9 +161,7 @@ fn linearizable(message: &Bytes) -> Bytes {
 
 /// Copies a response of the cluster for a client.
 pub(super) fn copied(message: &Bytes) -> Encoded {
-    let mut encoded = Encoded::with_capacity(message.len());
-    encoded.buffer().extend_from_slice(message);
-    encoded
+    Encoded::new(&Raw(message.clone()))
 }
 
 /// Whether it makes sense to open a stream to the cluster again after it has ended with this status.

@@ -12,6 +12,7 @@ use super::records;
 use crate::http::user::basic;
 use crate::node::{Tasks, intact};
 use crate::v2::refusal::V2Refusal;
+use crate::v3::auth::verify;
 
 /// Hashes a v2 user's password with bcrypt, on another thread.
 pub(super) async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, V2Refusal> {
@@ -26,13 +27,9 @@ pub(super) async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<Str
 
 async fn is_password<N: Tasks>(node: &Rc<N>, user: &V2User, password: Vec<u8>) -> bool {
     let known = &node.state().v2_logins.passwords;
-    let given = password.clone();
-    let expected = user.password.clone();
-    let compare = move || bcrypt::verify(&given, &expected).unwrap_or(false);
     let hash = user.password.clone().into();
-    let now = node.unix_seconds();
     // If the queue for bcrypt is full, the password counts as wrong.
-    known.verify(&user.name, &hash, &password, now, || node.compute(compare)).await.unwrap_or(false)
+    verify(&**node, known, &user.name, &hash, &password.into()).await.unwrap_or(false)
 }
 
 /// The user that a request names.

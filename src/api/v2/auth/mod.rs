@@ -241,12 +241,11 @@ fn with_roles(view: &View, user: &V2User) -> Checked<(String, Option<String>)> {
             None => missing = missing.or_else(|| Some(name.clone())),
         }
     }
-    let mut text = r#"{"user":"#.to_owned();
-    json::string(&mut text, user.name.as_bytes());
-    if !roles.is_empty() {
-        text.push_str(&format!(",\"roles\":[{}]", roles.join(",")));
-    }
-    text.push('}');
+    let name = json::quoted(&user.name);
+    let text = match roles.is_empty() {
+        true => format!(r#"{{"user":{name}}}"#),
+        false => format!(r#"{{"user":{name},"roles":[{}]}}"#, roles.join(",")),
+    };
     Ok((text, missing))
 }
 

@@ -61,16 +61,15 @@ impl V2User {
 
     /// The user as JSON. `with_password` is set for the stored record, and not for responses to clients.
     pub(super) fn write(&self, with_password: bool) -> String {
-        let mut text = r#"{"user":"#.to_owned();
-        json::string(&mut text, self.name.as_bytes());
-        if with_password {
-            text.push_str(r#","password":"#);
-            json::string(&mut text, self.password.as_bytes());
+        let name = json::quoted(&self.name);
+        let roles = list(&self.roles);
+        match with_password {
+            true => format!(
+                r#"{{"user":{name},"password":{},"roles":{roles}}}"#,
+                json::quoted(&self.password)
+            ),
+            false => format!(r#"{{"user":{name},"roles":{roles}}}"#),
         }
-        text.push_str(r#","roles":"#);
-        push_names(&mut text, &self.roles);
-        text.push('}');
-        text
     }
 
     /// Adds the role `root` to the user `root`, which always has it.
@@ -129,14 +128,10 @@ impl V2Role {
     }
 
     pub(super) fn write(&self) -> String {
-        let mut text = r#"{"role":"#.to_owned();
-        json::string(&mut text, self.name.as_bytes());
-        text.push_str(r#","permissions":{"kv":{"read":"#);
-        push_names(&mut text, &self.access.read);
-        text.push_str(r#","write":"#);
-        push_names(&mut text, &self.access.write);
-        text.push_str("}}}");
-        text
+        let name = json::quoted(&self.name);
+        let read = list(&self.access.read);
+        let write = list(&self.access.write);
+        format!(r#"{{"role":{name},"permissions":{{"kv":{{"read":{read},"write":{write}}}}}}}"#)
     }
 
     /// Whether this role, as the body of a request, grants or revokes anything.
@@ -207,9 +202,9 @@ pub(super) fn conflict(text: impl std::fmt::Display) -> V2Refusal {
     refusal(StatusCode::CONFLICT, format!("auth: {text}"))
 }
 
-fn push_names(text: &mut String, names: &Names) {
-    let Some(names) = names else { return text.push_str("null") };
-    json::strings(text, names);
+/// Names as a JSON list, or `null`.
+fn list(names: &Names) -> String {
+    names.as_deref().map_or_else(|| "null".to_owned(), json::strings)
 }
 
 /// Parses the first JSON value of a body and ignores the rest, as Go's decoder does.

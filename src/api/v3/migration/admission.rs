@@ -45,22 +45,21 @@ pub(in crate::v3) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Ser
         | Method::MigrationAbort => {}
         _ => return call.reply.fail(Unavailable::Incomplete.into()),
     }
-    let working = Rc::clone(node);
-    node.spawn(async move {
-        let Some(_waiting) = working.state().migration.begin_waiting(call.message.len()) else {
+    node.spawn_with(|node| async move {
+        let Some(_waiting) = node.state().migration.begin_waiting(call.message.len()) else {
             return call.reply.fail(Unavailable::TooManyRequests.into());
         };
         if call.method == Method::Authenticate {
-            let response = ask(&*working, call.method, None, call.message).await;
+            let response = ask(&*node, call.method, None, call.message).await;
             let response = response.unwrap_or_else(|problem| Err(undecided(call.method, &problem)));
             return call.reply.respond(response.map(|response| Encoded::new(&Raw(response))));
         }
-        match check_root(&*working, call.credentials.token.clone()).await {
-            Ok(Ok(())) => serve(&working, call),
+        match check_root(&*node, call.credentials.token.clone()).await {
+            Ok(Ok(())) => serve(&node, call),
             Ok(Err(refusal)) => call.reply.fail(refusal),
             // If etcd is unreachable, anybody gets the migration's status, which explains why other calls are refused.
             Err(problem) if call.method == Method::MigrationStatus => {
-                call.reply.unary(Encoded::new(&status::without_etcd(&*working, problem)));
+                call.reply.unary(Encoded::new(&status::without_etcd(&*node, problem)));
             }
             Err(problem) => call.reply.fail(undecided(call.method, &problem)),
         }
@@ -95,9 +94,9 @@ async fn ask<N: Tasks>(
 ) -> Verdict<Bytes> {
     let client = node.state().migration.client().ok_or(NO_CLIENT)?;
     let asking = async {
-        client.reach(ASK_TIMEOUT).await.map_err(|status| Status::from(&status))?;
+        client.reach(ASK_TIMEOUT).await?;
         let metadata = Metadata { token, needs_leader: false };
-        match client.pass(method.path(), metadata, message).await.map_err(|it| Status::from(&it)) {
+        match client.pass(method.path(), metadata, message).await.map_err(Status::from) {
             Err(status) if status.code == Code::Unavailable => Err(status),
             verdict => Ok(verdict),
         }

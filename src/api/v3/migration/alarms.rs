@@ -93,7 +93,7 @@ pub(super) async fn takes_writes(client: &Client) -> Result<bool, Status> {
     let path = Method::LeaseRevoke.path();
     let request = LeaseRevokeRequest { id: 0 };
     let revoked = client.unary_within::<_, LeaseRevokeResponse>(ASK_TIMEOUT, path, request).await;
-    match revoked.map_err(|status| Status::from(&status)) {
+    match revoked.map_err(Status::from) {
         Err(status) if status == Rejected::Corrupt.into() => Ok(false),
         Err(status) if status != Rejected::LeaseNotFound.into() => Err(status),
         _ => Ok(true),
@@ -115,6 +115,5 @@ async fn call(
     timeout: Duration,
     request: AlarmRequest,
 ) -> Result<AlarmResponse, Status> {
-    let called = client.unary_within(timeout, Method::Alarm.path(), request).await;
-    called.map_err(|status| Status::from(&status))
+    Ok(client.unary_within(timeout, Method::Alarm.path(), request).await?)
 }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use futures_lite::future::or;
+use urd_base::error::Unavailable;
 use urd_rpc::status::{Code, Status};
 use urd_store::mirror::Phase;
 
-use crate::node::{StateAccess, Tasks};
+use crate::node::{StateAccess, Tasks, with_timeout};
 
 /// Timeout of the requests that a member sends to the source etcd for `urdctl migrate`: long enough to skip one unresponsive
 /// endpoint. urdctl's own timeout allows for this time, and for the member's check whether etcd has authentication enabled.
@@ -31,14 +31,23 @@ pub(super) async fn within<N: Tasks, T>(
     node: &N,
     requests: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    let late = async {
-        node.sleep(ASK_TIMEOUT + REASONS_TIMEOUT).await;
+    let late = || {
         let endpoints = node.state().migration.client().map_or("", |client| client.endpoints());
         Err(Status::new(Code::Unavailable, format!("etcd at {endpoints}: no response in time")))
     };
-    or(requests, late).await
+    with_timeout(node, ASK_TIMEOUT + REASONS_TIMEOUT, requests, late).await
 }
 
 /// The error of a member without `--migrate-from`.
 pub(super) const NO_CLIENT: &str =
     "this member was started without --migrate-from, so it has no connection to etcd";
+
+/// Runs `work`, but fails with `TimedOut` after the timeout of a client's request.
+pub(super) fn within_request_timeout<N: Tasks, T, E: From<Unavailable>>(
+    node: &N,
+    work: impl Future<Output = Result<T, E>>,
+) -> impl Future<Output = Result<T, E>> {
+    with_timeout(node, node.state().limits.request_timeout(), work, || {
+        Err(Unavailable::TimedOut.into())
+    })
+}

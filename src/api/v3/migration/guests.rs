@@ -7,7 +7,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_lite::future::or;
 use urd_base::error::Unavailable;
 use urd_client::Client;
 use urd_proto::etcdserverpb::RangeRequest;
@@ -17,8 +16,9 @@ use urd_rpc::status::Status;
 use urd_store::mirror::Phase;
 
 use super::super::access;
+use super::common::within_request_timeout;
 use super::passing::is_for_etcd;
-use crate::node::{ApiNode, Serve, after};
+use crate::node::{ApiNode, Serve, with_timeout};
 use crate::v3::requests::decode;
 
 /// How long a call that is not forwarded to etcd waits to learn whether etcd has authentication enabled.
@@ -35,22 +35,18 @@ pub(in crate::v3) fn admit_guest<N: ApiNode>(node: &Rc<N>, call: Call, serve: im
         Some(client) if is_followed && !may_lag(&call) => client.clone(),
         _ => return serve(node, call),
     };
-    let working = Rc::clone(node);
-    node.spawn(async move {
-        let Some(waiting) = working.state().migration.begin_waiting(call.message.len()) else {
+    node.spawn_with(|node| async move {
+        let Some(waiting) = node.state().migration.begin_waiting(call.message.len()) else {
             return call.reply.fail(Unavailable::TooManyRequests.into());
         };
-        let late = after(
-            working.sleep(working.state().limits.request_timeout()),
-            Err(Unavailable::TimedOut.into()),
-        );
         let needs_etcd = is_for_etcd(call.method, &call.message);
-        let outcome = or(wait_for_users(&*working, &client, needs_etcd), late).await;
+        let outcome =
+            within_request_timeout(&*node, wait_for_users(&*node, &client, needs_etcd)).await;
         drop(waiting);
         match outcome {
             Err(status) => call.reply.fail(status),
-            Ok(()) if working.is_auth_enabled() => access::admit(&working, call, serve),
-            Ok(()) => serve(&working, call),
+            Ok(()) if node.is_auth_enabled() => access::admit(&node, call, serve),
+            Ok(()) => serve(&node, call),
         }
     });
 }
@@ -82,12 +78,15 @@ async fn wait_for_users<N: ApiNode>(
     let mut is_enabled = false;
     while node.state().migration.is_on() && !node.is_auth_enabled() {
         let asking = async { Some(client.is_auth_enabled().await) };
-        let late = after(node.sleep(TIMEOUT), None);
-        let response = if needs_etcd { asking.await } else { or(asking, late).await };
+        let response = if needs_etcd {
+            asking.await
+        } else {
+            with_timeout(node, TIMEOUT, asking, || None).await
+        };
         match response {
             Some(Ok(true)) => is_enabled = true,
             Some(Ok(false)) => break,
-            Some(Err(status)) if needs_etcd => return Err(Status::from(&status)),
+            Some(Err(status)) if needs_etcd => return Err(Status::from(status)),
             Some(Err(_)) | None if !is_enabled => break,
             Some(Err(_)) | None => {}
         }

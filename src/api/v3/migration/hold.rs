@@ -7,11 +7,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::future::or;
-use urd_base::error::Unavailable;
 use urd_base::ids::LeaseId;
 use urd_client::Client;
-use urd_member::lease_request::{LeaseRequest, LeaseResponse};
+use urd_member::lease_request::LeaseRequest;
 use urd_proto::etcdserverpb::{LeaseLeasesRequest, LeaseLeasesResponse};
 use urd_proto::urdpb::Remains;
 use urd_rpc::method::Method;
@@ -22,7 +20,7 @@ use urd_store::mirror::{Release, Step};
 
 use super::common::{ASK_TIMEOUT, within};
 use super::switch::{newest, propose, refused};
-use crate::node::{LeaderAccess, LogAccess, Tasks, after, intact};
+use crate::node::{LeaderAccess, LogAccess, Tasks, ask_leader, intact, with_timeout};
 
 /// How long a client's request about a migrated lease waits for etcd to report the lease's TTL.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,20 +34,19 @@ pub(in crate::v3) fn revoke<N: LeaderAccess>(
     message: Bytes,
     reply: Box<dyn Reply>,
 ) {
-    let working = Rc::clone(node);
-    node.spawn(async move {
-        let here = match remaining_here(&*working, id).await {
+    node.spawn_with(|node| async move {
+        let here = match ask_leader(&*node, LeaseRequest::Remaining(id)).await {
             Ok(here) => here,
             Err(unavailable) => return reply.fail(unavailable.into()),
         };
-        match remaining(&*working, id, here).await {
+        match remaining(&*node, id, here).await {
             Err(status) => reply.fail(status),
             Ok(anywhere) if anywhere > here => reply.fail(refused(&format!(
                 "lease {:016x} may be in use at etcd, whose clients would not learn that it was revoked: renew it in this \
                  cluster first, or stop etcd and run `urdctl migrate release`",
                 id.0
             ))),
-            Ok(_) => working.propose(CommandKind::LeaseRevoke, &message, reply),
+            Ok(_) => node.propose(CommandKind::LeaseRevoke, &message, reply),
         }
     });
 }
@@ -69,14 +66,8 @@ pub(in crate::v3) async fn remaining<N: Tasks>(
         let times = node.state().migration.client()?.lease_times(vec![id]).await.ok()?;
         times.first().map(|times| times.ttl.min(times.granted_ttl))
     };
-    let late = after(node.sleep(TIMEOUT), None);
-    Ok(Some(here.max(or(asking, late).await.unwrap_or(1))))
-}
-
-/// Asks this cluster's leader how long a lease has left. The request is sent at once, not when the future is polled.
-fn remaining_here<N: LeaderAccess>(node: &N, id: LeaseId) -> impl Future<Output = LeaseResponse> {
-    let response = node.request_lease(LeaseRequest::Remaining(id));
-    async { response.await.unwrap_or(Err(Unavailable::Stopped)) }
+    let at_etcd = with_timeout(node, TIMEOUT, asking, || None).await;
+    Ok(Some(here.max(at_etcd.unwrap_or(1))))
 }
 
 /// The number of held leases: those that this cluster does not expire after a migration, since clients may renew them at etcd.
@@ -92,19 +83,20 @@ pub(super) async fn examine<N: LeaderAccess>(
     client: &Client,
     remains: &mut Remains,
 ) -> Result<(), Status> {
-    let listed = client.unary(Method::LeaseLeases.path(), LeaseLeasesRequest {}).await;
-    let LeaseLeasesResponse { leases, .. } = listed.map_err(|status| Status::from(&status))?;
+    let LeaseLeasesResponse { leases, .. } =
+        client.unary(Method::LeaseLeases.path(), LeaseLeasesRequest {}).await?;
     remains.unexamined_leases = leases.len() as i64;
     for leases in leases.chunks(LEASES_AT_ONCE) {
         let ids: Vec<LeaseId> = leases.iter().map(|lease| LeaseId(lease.id)).collect();
         // A lease with more time left at etcd than here counts as renewed at etcd. Read this cluster's TTLs first, so that the
         // time between the two reads cannot cause such a difference.
-        let asked: Vec<_> = ids.iter().map(|&id| remaining_here(node, id)).collect();
+        let asked: Vec<_> =
+            ids.iter().map(|&id| ask_leader(node, LeaseRequest::Remaining(id))).collect();
         let mut here = Vec::new();
         for response in asked {
             here.push(response.await?);
         }
-        let there = client.lease_times(ids).await.map_err(|status| Status::from(&status))?;
+        let there = client.lease_times(ids).await?;
         for (here, there) in here.into_iter().zip(there) {
             match here {
                 Some(here) if there.ttl > here => remains.renewed_leases.push(there.id),

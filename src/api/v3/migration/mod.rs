@@ -87,14 +87,13 @@ pub(super) fn call<N: ApiNode>(
     message: Bytes,
     reply: Box<dyn Reply>,
 ) {
-    let working = Rc::clone(node);
     // Use a task that outlives a cancelled call, so that the switch from etcd to this cluster is never left half done.
-    node.spawn(async move {
+    node.spawn_with(|node| async move {
         let response = match method {
-            Method::MigrationStatus => status(&*working, &message).await,
-            Method::MigrationFinish => finish(&working, &message).await,
-            Method::MigrationRelease => release(&working, &message).await,
-            _ => abort(&working, &message).await,
+            Method::MigrationStatus => status(&*node, &message).await,
+            Method::MigrationFinish => finish(&node, &message).await,
+            Method::MigrationRelease => release(&node, &message).await,
+            _ => abort(&node, &message).await,
         };
         reply.respond(response);
     });

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::future::{or, zip};
+use futures_lite::future::zip;
 use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::{LeaseId, Revision};
@@ -26,9 +26,9 @@ use urd_store::mirror::Phase;
 use urd_store::{self as store, View};
 
 use super::super::lease;
-use super::common::NO_CLIENT;
+use super::common::{NO_CLIENT, within_request_timeout};
 use super::{alarms, switch};
-use crate::node::{ApiNode, LogAccess, Serve, StateAccess, Tasks, accepted, after, linearizable};
+use crate::node::{ApiNode, LogAccess, Serve, StateAccess, Tasks, accepted, linearizable};
 use crate::v3::requests::{decode, decode_txn};
 
 /// Pause before a forwarded write is retried, if etcd has rejected it because `urdctl migrate finish` has stopped etcd's writes.
@@ -72,25 +72,20 @@ pub(in crate::v3) fn pass_on<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl S
     if let Err(status) = permit(&**node, &node.published().view, &call) {
         return call.reply.fail(status);
     }
-    let working = Rc::clone(node);
-    node.spawn(async move {
-        let Some(_waiting) = working.state().migration.begin_waiting(call.message.len()) else {
+    node.spawn_with(|node| async move {
+        let Some(_waiting) = node.state().migration.begin_waiting(call.message.len()) else {
             return call.reply.fail(Unavailable::TooManyRequests.into());
         };
         if call.method == Method::LeaseLeases {
-            let view = working.published().view.clone();
-            if let Err(status) = lease::permit_list(&*working, &view, &*call.reply).await {
+            let view = node.published().view.clone();
+            if let Err(status) = lease::permit_list(&*node, &view, &*call.reply).await {
                 return call.reply.fail(status);
             }
         }
-        let late = after(
-            working.sleep(working.state().limits.request_timeout()),
-            Err(Unavailable::TimedOut.into()),
-        );
-        let carried_out = carry_out(&*working, call.method.path(), &call.message);
-        match or(carried_out, late).await {
+        let carried_out = carry_out(&*node, call.method.path(), &call.message);
+        match within_request_timeout(&*node, carried_out).await {
             Ok(Some(answer)) => call.reply.unary(answer),
-            Ok(None) => serve(&working, call),
+            Ok(None) => serve(&node, call),
             Err(status) => call.reply.fail(status),
         }
     });
@@ -153,7 +148,7 @@ async fn carry_out<N: Tasks>(
         let client = migration.client().ok_or_else(|| Status::new(Code::Unavailable, NO_CLIENT))?;
         let status = match client.unary::<_, Raw>(path, Raw(message.clone())).await {
             Ok(Raw(answer)) => return answered(node, answer).await.map(Some),
-            Err(status) => Status::from(&status),
+            Err(status) => Status::from(status),
         };
         if pauses == STOPPED_PAUSES_MAX || !is_stopped(client, &status).await {
             return Err(status);
@@ -203,13 +198,10 @@ pub async fn catch_up<N: LogAccess>(node: &Rc<N>) -> Result<(), Unavailable> {
             Some(Phase::Following | Phase::Switching) => {}
         }
         let revision = etcd?;
-        let is_incomplete = |phase| matches!(phase, Some(Phase::Copying | Phase::Aborted));
-        let progress =
-            migration.wait_for(|it| is_incomplete(it.phase) || it.revision >= revision).await;
-        if is_incomplete(progress.phase) { Err(Unavailable::Incomplete) } else { Ok(()) }
+        let progress = migration.wait_for(|it| it.is_incomplete() || it.revision >= revision).await;
+        if progress.is_incomplete() { Err(Unavailable::Incomplete) } else { Ok(()) }
     };
-    let late = after(node.sleep(node.state().limits.request_timeout()), Err(Unavailable::TimedOut));
-    or(work, late).await
+    within_request_timeout(&**node, work).await
 }
 
 /// Asks the etcd that this cluster follows for its newest revision.

@@ -2,14 +2,13 @@
 
 use std::rc::Rc;
 
-use futures_lite::future::or;
 use tokio::sync::oneshot;
 use urd_base::error::Unavailable;
 use urd_base::ids::LeaseId;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_store::mirror::Phase;
 
-use crate::node::{LeaderAccess, Tasks};
+use crate::node::{LeaderAccess, Tasks, ask_leader, with_timeout};
 
 /// Renews a lease: at etcd while this cluster follows it, otherwise at this cluster's leader.
 pub fn renew<N: LeaderAccess>(node: &Rc<N>, id: LeaseId) -> oneshot::Receiver<LeaseResponse> {
@@ -17,14 +16,10 @@ pub fn renew<N: LeaderAccess>(node: &Rc<N>, id: LeaseId) -> oneshot::Receiver<Le
         return node.request_lease(LeaseRequest::Renew(id));
     }
     let (sender, receiver) = oneshot::channel();
-    let working = Rc::clone(node);
-    node.spawn(async move {
-        let answer = match renew_at_etcd(&*working, id).await {
+    node.spawn_with(|node| async move {
+        let answer = match renew_at_etcd(&*node, id).await {
             Some(answer) => answer,
-            None => {
-                let renewed = working.request_lease(LeaseRequest::Renew(id)).await;
-                renewed.unwrap_or(Err(Unavailable::Stopped))
-            }
+            None => ask_leader(&*node, LeaseRequest::Renew(id)).await,
         };
         // A send error is ignored: it means that the keep-alive stream has ended.
         sender.send(answer).ok();
@@ -36,11 +31,8 @@ pub fn renew<N: LeaderAccess>(node: &Rc<N>, id: LeaseId) -> oneshot::Receiver<Le
 async fn renew_at_etcd<N: Tasks>(node: &N, id: LeaseId) -> Option<LeaseResponse> {
     let migration = &node.state().migration;
     let waiting = migration.wait_for(|progress| progress.phase != Some(Phase::Switching));
-    let late = async {
-        node.sleep(node.state().limits.request_timeout()).await;
-        migration.progress()
-    };
-    match or(waiting, late).await.phase {
+    let timeout = node.state().limits.request_timeout();
+    match with_timeout(node, timeout, waiting, || migration.progress()).await.phase {
         None => return None,
         Some(Phase::Switching) => return Some(Err(Unavailable::TimedOut)),
         Some(Phase::Aborted) => return Some(Err(Unavailable::Incomplete)),

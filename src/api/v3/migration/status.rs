@@ -59,8 +59,8 @@ pub(super) fn without_etcd<N: StateAccess>(node: &N, problem: String) -> StatusR
 /// etcd's newest revision and its version.
 async fn etcd_state(client: &Client) -> Result<(Revision, String), Status> {
     let revision = newest(client, ASK_TIMEOUT).await?;
-    let response = client.unary(Method::Status.path(), pb::StatusRequest {}).await;
-    let pb::StatusResponse { version, .. } = response.map_err(|status| Status::from(&status))?;
+    let pb::StatusResponse { version, .. } =
+        client.unary(Method::Status.path(), pb::StatusRequest {}).await?;
     Ok((revision, version))
 }
 

@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_lite::future::{or, zip};
+use futures_lite::future::zip;
 use prost::Message;
 use urd_base::history::Timeline;
 use urd_base::ids::{LeaseId, Revision};
@@ -38,7 +38,7 @@ use super::super::maintenance;
 use super::alarms;
 use super::common::{NO_CLIENT, why_incomplete};
 use crate::migrate::watchers;
-use crate::node::{LogAccess, StateAccess, Tasks, Upkeep, after, intact};
+use crate::node::{LogAccess, StateAccess, Tasks, Upkeep, intact, with_timeout};
 use crate::quota;
 
 /// Timeout of switching writes from etcd to this cluster. If the switching member stops midway, the leader undoes the switch.
@@ -76,13 +76,11 @@ pub(super) async fn finish<N: LogAccess + Upkeep>(
         return Err(refused(&format!("{name}: {text}; etcd was not stopped")));
     }
     let alarm = alarms::new_id(&**node);
-    let late = after(
-        node.sleep(SWITCH_TIMEOUT),
-        Err(refused(&format!("it was not over within {SWITCH_TIMEOUT:?}"))),
-    );
+    let late = || Err(refused(&format!("it was not over within {SWITCH_TIMEOUT:?}")));
     let begun = Instant::now();
     let is_hashed_before = hash_time <= HASH_PAUSE_MAX;
-    let switched = or(switch(node, &client, alarm, is_hashed_before), late).await;
+    let switching = switch(node, &client, alarm, is_hashed_before);
+    let switched = with_timeout(&**node, SWITCH_TIMEOUT, switching, late).await;
     let reason = match switched {
         Ok(mut answer) => {
             let FinishResponse { revision, pause_ms, .. } = answer;
@@ -245,8 +243,7 @@ pub(super) async fn propose<N: LogAccess>(node: &Rc<N>, step: Step) -> Result<()
 pub(super) async fn newest(client: &Client, timeout: Duration) -> Result<Revision, Status> {
     let request = RangeRequest { key: "\0".into(), count_only: true, ..RangeRequest::default() };
     let answer =
-        client.unary_within::<_, RangeResponse>(timeout, Method::Range.path(), request).await;
-    let answer = answer.map_err(|status| Status::from(&status))?;
+        client.unary_within::<_, RangeResponse>(timeout, Method::Range.path(), request).await?;
     Ok(Revision(answer.header.map_or(0, |header| header.revision)))
 }
 
@@ -299,7 +296,7 @@ async fn hashes<N: Upkeep>(
     let path = Method::HashKv.path();
     let etcd = client.unary_within::<_, HashKvResponse>(HASH_TIMEOUT, path, request);
     let (own, etcd) = zip(own, etcd).await;
-    Ok((own?, etcd.map_err(|status| Status::from(&status))?))
+    Ok((own?, etcd?))
 }
 
 pub(super) fn refused(reason: &str) -> Status {
@@ -435,11 +432,8 @@ fn quota_left<N: StateAccess>(node: &Rc<N>) -> Result<String, String> {
 async fn lag<N: Tasks>(node: &N, revision: Revision) -> Result<String, String> {
     let begun = Instant::now();
     let arrived = node.state().migration.wait_for(|progress| progress.revision >= revision);
-    let late = async {
-        node.sleep(LAG_TIMEOUT).await;
-        node.state().migration.progress()
-    };
-    let missing = revision.0 - or(arrived, late).await.revision.0;
+    let late = || node.state().migration.progress();
+    let missing = revision.0 - with_timeout(node, LAG_TIMEOUT, arrived, late).await.revision.0;
     if missing > 0 {
         return Err(format!("{missing} revisions of etcd are missing here after {LAG_TIMEOUT:?}"));
     }

@@ -135,7 +135,7 @@ impl WatchHub {
             let range = group.range.clone();
             let large = LargeRevision::new(view, next, range, group.options, head, fragment_bytes);
             self.streams[stream].outbox.push_large(large);
-            self.streams[stream].wake();
+            self.streams[stream].waker.wake();
             read = next.next();
         }
         if !events.ends.is_empty() {
@@ -153,7 +153,7 @@ impl WatchHub {
             for part in parts {
                 watching.outbox.push_events(part, Revision(read.0 - 1), vec![id]);
             }
-            watching.wake();
+            watching.waker.wake();
         }
         debug_assert!(read <= self.next, "invariant: a watcher does not overtake the hub");
         self.go_on_at(member, read);

@@ -198,7 +198,7 @@ impl WatchHub {
         {
             self.waiting.pop_first();
             self.place(member);
-            self.streams[member.stream].wake();
+            self.streams[member.stream].waker.wake();
         }
     }
 
@@ -266,7 +266,7 @@ impl WatchHub {
             for id in whole.into_iter().chain(in_parts) {
                 self.go_on_at(WatcherId { id, ..*first }, begin);
             }
-            return self.streams[first.stream].wake();
+            return self.streams[first.stream].waker.wake();
         };
         if !whole.is_empty() {
             stream.outbox.push_events(events.whole(), revision, whole);
@@ -276,7 +276,7 @@ impl WatchHub {
                 stream.outbox.push_events(part, revision, in_parts.clone());
             }
         }
-        stream.wake();
+        stream.waker.wake();
     }
 
     /// Skips events that this member does not have, since it has installed a snapshot. All synced watchers fall behind,
@@ -287,7 +287,7 @@ impl WatchHub {
             self.groups.iter().flat_map(|group| group.synced.all()).collect();
         for member in synced {
             self.go_on_at(member, next);
-            self.streams[member.stream].wake();
+            self.streams[member.stream].waker.wake();
         }
     }
 }

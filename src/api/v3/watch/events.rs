@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use prost::Message;
 use urd_proto::etcdserverpb::WatchResponse;
 use urd_rpc::encoded::Encoded;
@@ -131,10 +131,6 @@ impl Outgoing {
 
     pub fn payload_len(&self) -> usize {
         self.head.payload_len() + self.events.len()
-    }
-
-    pub fn into_payload(self) -> impl Buf {
-        self.head.into_payload().chain(self.events)
     }
 }
 

@@ -171,12 +171,12 @@ impl WatchHub {
 
     /// Sets the waker that is called when a watch stream has responses to send, or lagging watchers that need to catch up.
     pub fn register(&mut self, stream: usize, waker: &Waker) {
-        self.streams[stream].waker = Some(waker.clone());
+        self.streams[stream].waker.register(waker);
     }
 
     pub fn wake_all(&mut self) {
         for (_, stream) in &mut self.streams {
-            stream.wake();
+            stream.waker.wake();
         }
     }
 
@@ -233,8 +233,11 @@ impl WatchHub {
             self.delivery = None;
         }
         let range = WatchedRange::new(&request.key, &request.range_end);
-        let (id, owner) = match self.check(stream, request, &range, user) {
-            Ok(checked) => checked,
+        let HubStream { watchers, retired, id_next, .. } = &mut self.streams[stream];
+        let is_taken = |id| watchers.contains_key(&id) || retired.contains(&id);
+        let forbidden = user.as_ref().err().copied();
+        let id = match check_create(request, &range, forbidden, id_next, is_taken) {
+            Ok(id) => id,
             Err(reason) => {
                 let refused = WatchResponse {
                     watch_id: NO_WATCH_ID,
@@ -256,7 +259,7 @@ impl WatchHub {
         let watching = &mut self.streams[stream];
         let watcher = Watcher {
             next,
-            owner: watching.share(owner),
+            owner: watching.share(user.unwrap_or_default()),
             group,
             state: WatcherState::Waiting,
             progress: if request.progress_notify {
@@ -272,35 +275,6 @@ impl WatchHub {
         watching.push(&created);
         self.watchers += 1;
         self.place(WatcherId { stream, id });
-    }
-
-    /// Validates a create request. Returns the new watcher's id and its user, if any. The error is the `cancel_reason`.
-    fn check(
-        &mut self,
-        stream: usize,
-        request: &WatchCreateRequest,
-        range: &WatchedRange,
-        user: Result<Option<WatchOwner>, Rejected>,
-    ) -> Result<(i64, Option<WatchOwner>), &'static str> {
-        if request.start_revision < 0 {
-            return Err("etcdserver: mvcc: required revision has been compacted");
-        }
-        let user = user.map_err(why_forbidden)?;
-        if range.is_empty() {
-            return Err("mvcc: watcher range is empty");
-        }
-        let stream = &mut self.streams[stream];
-        if request.watch_id != 0 {
-            if stream.has(request.watch_id) {
-                return Err("mvcc: duplicate watch ID provided on the WatchStream");
-            }
-            return Ok((request.watch_id, user));
-        }
-        while stream.has(stream.id_next) {
-            stream.id_next += 1;
-        }
-        stream.id_next += 1;
-        Ok((stream.id_next - 1, user))
     }
 
     /// Ends a watcher. As in etcd, an unknown id gets no response.
@@ -370,7 +344,7 @@ impl WatchHub {
                 }
             }
             if !stream.outbox.is_empty() {
-                stream.wake();
+                stream.waker.wake();
             }
         }
         None
@@ -480,6 +454,37 @@ impl WatchHub {
         }
         true
     }
+}
+
+/// Validates a create request in etcd's order, and returns the new watcher's id. The error is the `cancel_reason`. `forbidden`
+/// is the reason why the user may not watch `range`. Unless the request names an id, the first free one from `id_next` is used.
+pub fn check_create(
+    request: &WatchCreateRequest,
+    range: &WatchedRange,
+    forbidden: Option<Rejected>,
+    id_next: &mut i64,
+    is_taken: impl Fn(i64) -> bool,
+) -> Result<i64, &'static str> {
+    if request.start_revision < 0 {
+        return Err("etcdserver: mvcc: required revision has been compacted");
+    }
+    if let Some(rejected) = forbidden {
+        return Err(why_forbidden(rejected));
+    }
+    if range.is_empty() {
+        return Err("mvcc: watcher range is empty");
+    }
+    if request.watch_id != 0 {
+        if is_taken(request.watch_id) {
+            return Err("mvcc: duplicate watch ID provided on the WatchStream");
+        }
+        return Ok(request.watch_id);
+    }
+    while is_taken(*id_next) {
+        *id_next += 1;
+    }
+    *id_next += 1;
+    Ok(*id_next - 1)
 }
 
 /// The reason why a user may not watch. As in etcd, its text has the gRPC code.

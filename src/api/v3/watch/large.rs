@@ -175,24 +175,31 @@ impl LargeRevision {
         self.next = (stop.unwrap_or(WatchPosition::first_of(self.revision.next())), sent);
         Ok(counted(memory, part.freeze()))
     }
+}
 
-    /// Encodes all responses of the revision at once, without flow control. Tests and the simulator use this.
-    pub(super) fn into_messages(mut self) -> Vec<Bytes> {
-        // Use a memory budget of 0, so that tests cover the re-encoding of events that span several parts of a response.
-        let mut messages = Vec::new();
-        let memory = Arc::new(MemoryBudget::new(0));
-        loop {
-            while !self.measure().expect("the files of a test are sound") {}
-            if self.left == 0 {
-                return messages;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl LargeRevision {
+        /// Encodes all responses of the revision at once, without flow control.
+        pub(in crate::v3::watch) fn into_messages(mut self) -> Vec<Bytes> {
+            // With a memory budget of 0, events that span several parts of a response are encoded again.
+            let mut messages = Vec::new();
+            let memory = Arc::new(MemoryBudget::new(0));
+            loop {
+                while !self.measure().expect("the files of a test are sound") {}
+                if self.left == 0 {
+                    return messages;
+                }
+                let mut message = self.head().to_vec();
+                while self.left > 0 {
+                    message.extend_from_slice(
+                        &self.part(PART_BYTES_MIN, &memory).expect("the files of a test are sound"),
+                    );
+                }
+                messages.push(message.into());
             }
-            let mut message = self.head().to_vec();
-            while self.left > 0 {
-                message.extend_from_slice(
-                    &self.part(PART_BYTES_MIN, &memory).expect("the files of a test are sound"),
-                );
-            }
-            messages.push(message.into());
         }
     }
 }

@@ -35,9 +35,11 @@ use urd_store::View;
 use urd_store::auth::Caller;
 
 pub use self::events::Outgoing;
-pub use self::hub::{WatchCounts, WatchHub, WatchOwner, watched_keys};
+pub use self::hub::{WatchCounts, WatchHub, WatchOwner, check_create, watched_keys};
 use self::large::LargeRevision;
+pub use self::outbox::NO_WATCH_ID;
 use self::outbox::WatchOutput;
+pub use self::range::WatchedRange;
 use self::stream::WatchStreamEnd;
 use super::access;
 use super::requests::decode;
@@ -59,18 +61,17 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
     let mut stream = reply.stream();
     let leaderless = end_without_leader(node, needs_leader);
     let key = node.state().watchers.borrow_mut().open();
-    let watching = Rc::clone(node);
     let mut prefetch = Prefetch::default();
     let mut requests = Requests { credentials, has_ended: false };
-    node.spawn(async move {
+    node.spawn_with(|node| async move {
         let passes = async {
             loop {
                 let next = poll_fn(|context| {
                     let stream = &mut *stream;
-                    pass(&watching, key, stream, &mut requests, &mut prefetch, &mut turn, context)
+                    pass(&node, key, stream, &mut requests, &mut prefetch, &mut turn, context)
                 });
                 let sent = match next.await {
-                    Ok(it) => large::send(&*watching, key, it, &mut *stream, &turn.share).await,
+                    Ok(it) => large::send(&*node, key, it, &mut *stream, &turn.share).await,
                     Err(end) => Err(end),
                 };
                 if let Err(end) = sent {
@@ -79,10 +80,10 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
             }
         };
         let end = or(leaderless, passes).await;
-        let hub = &watching.state().watchers;
+        let hub = &node.state().watchers;
         hub.borrow_mut().close(key);
         if hub.borrow().is_empty() {
-            watching.set_watching(false);
+            node.set_watching(false);
         }
         if let Some(status) = end {
             stream.finish(status);

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, BytesMut};
 use prost::Message;
 use prost::encoding::int64;
 use urd_base::ids::Revision;
@@ -16,7 +16,7 @@ use super::events::{Outgoing, ResponseEvents, SHARED_BYTES_MIN};
 use super::large::LargeRevision;
 
 /// The watch id of responses about no watcher or about all of them: etcd's `InvalidWatchID`.
-pub(super) const NO_WATCH_ID: i64 = -1;
+pub const NO_WATCH_ID: i64 = -1;
 /// Short watch responses are gathered into one send until they have this many bytes.
 const FRAMES_BYTES: usize = 32 * 1024;
 /// Protobuf's field number of `WatchResponse.watch_id`.
@@ -33,20 +33,6 @@ pub enum WatchOutput {
     Long(Outgoing),
     /// The events of a large revision, which are read while they are sent.
     Large(Box<LargeRevision>),
-}
-
-impl WatchOutput {
-    /// Converts this output to one protobuf-encoded `WatchResponse` for each message.
-    pub fn into_messages(self) -> Vec<Bytes> {
-        match self {
-            Self::Short(frames) => frames.into_messages().map(Encoded::into_payload).collect(),
-            Self::Long(message) => {
-                let mut payload = message.into_payload();
-                vec![payload.copy_to_bytes(payload.remaining())]
-            }
-            Self::Large(large) => large.into_messages(),
-        }
-    }
 }
 
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use urd_store::watch::WatchedChange;
 
 /// The keys that a watcher watches: a single key, or a range that begins at `key`. Clones share the bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct WatchedRange {
+pub struct WatchedRange {
     pub(super) key: Arc<[u8]>,
     pub(super) end: WatchedRangeEnd,
 }
@@ -25,7 +25,7 @@ pub(super) enum WatchedRangeEnd {
 
 impl WatchedRange {
     /// The range of a request. As in etcd, an empty key is the first possible one, and a range end of one zero byte is no end.
-    pub(super) fn new(key: &[u8], range_end: &[u8]) -> Self {
+    pub fn new(key: &[u8], range_end: &[u8]) -> Self {
         let key = if key.is_empty() { &[0] } else { key };
         let end = match range_end {
             [] => WatchedRangeEnd::OneKey,

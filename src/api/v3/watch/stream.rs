@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::task::Waker;
 
 use bytes::Bytes;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchResponse;
 use urd_rpc::status::Status;
+use urd_rpc::waker::WakerSlot;
 use urd_store::auth::Auth;
 
 use super::outbox::Outbox;
@@ -80,7 +80,7 @@ impl Watcher {
 #[derive(Debug, Default)]
 pub(super) struct HubStream {
     pub(super) outbox: Outbox,
-    pub(super) waker: Option<Waker>,
+    pub(super) waker: WakerSlot,
     pub(super) watchers: BTreeMap<i64, Watcher>,
     /// Ids of watchers that compaction has ended. As in etcd, no new watcher may use one until the client cancels it.
     pub(super) retired: BTreeSet<i64>,
@@ -96,10 +96,6 @@ pub(super) struct HubStream {
 }
 
 impl HubStream {
-    pub(super) fn has(&self, id: i64) -> bool {
-        self.watchers.contains_key(&id) || self.retired.contains(&id)
-    }
-
     pub(super) fn retire(&mut self, id: i64) {
         self.retired.insert(id);
         if self.retired.len() > RETIRED_MAX {
@@ -117,18 +113,12 @@ impl HubStream {
 
     pub(super) fn push(&mut self, response: &WatchResponse) {
         self.outbox.push(response, false);
-        self.wake();
+        self.waker.wake();
     }
 
     pub(super) fn push_progress(&mut self, response: &WatchResponse) {
         self.outbox.push(response, true);
-        self.wake();
-    }
-
-    pub(super) fn wake(&mut self) {
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
+        self.waker.wake();
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
 use urd_base::ids::{Index, Revision, Term};
@@ -14,6 +15,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
+use urd_rpc::Encoded;
 use urd_rpc::fair::MemoryBudget;
 use urd_store::auth::{self, Caller};
 use urd_store::command::{Batch, BatchBuilder, Command};
@@ -142,8 +144,14 @@ impl World {
 }
 
 fn decoded(output: WatchOutput) -> Vec<WatchResponse> {
-    let messages = output.into_messages().into_iter();
-    messages.map(|message| WatchResponse::decode(message).unwrap()).collect()
+    let messages: Vec<Bytes> = match output {
+        WatchOutput::Short(frames) => frames.into_messages().map(Encoded::into_payload).collect(),
+        WatchOutput::Long(message) => {
+            vec![[message.head.payload(), &message.events].concat().into()]
+        }
+        WatchOutput::Large(large) => large.into_messages(),
+    };
+    messages.into_iter().map(|message| WatchResponse::decode(message).unwrap()).collect()
 }
 
 fn on(key: &str, range_end: &str) -> WatchCreateRequest {

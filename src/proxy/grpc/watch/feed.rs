@@ -4,8 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
-use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint};
+use prost::encoding::message;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchCreateRequest;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
@@ -79,9 +78,7 @@ impl Arriving {
     pub(super) fn add(&mut self, events: Vec<Event>, namespace: &Namespace) {
         for mut event in events {
             namespace.strip(event.kv.iter_mut().chain(&mut event.prev_kv));
-            encode_key(EVENTS_FIELD, WireType::LengthDelimited, &mut self.bytes);
-            encode_varint(event.encoded_len() as u64, &mut self.bytes);
-            event.encode_raw(&mut self.bytes);
+            message::encode(EVENTS_FIELD, &event, &mut self.bytes);
             let revision = Revision(event.kv.map_or(0, |pair| pair.mod_revision));
             self.ends.push((revision, self.bytes.len()));
         }

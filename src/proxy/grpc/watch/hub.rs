@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 
 use slab::Slab;
-use urd_api::v3::watch::{Outgoing, watched_keys};
+use urd_api::v3::watch::{NO_WATCH_ID, Outgoing, WatchedRange, check_create, watched_keys};
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
@@ -29,9 +29,6 @@ use urd_rpc::{Encoded, Status};
 use super::feed::{Arriving, FROM_NOW, Feed, FeedState, Lagging, Topic};
 use crate::grpc::namespace::Namespace;
 use crate::grpc::users::WatchIdentity;
-
-/// The watch id of responses that belong to no watcher, or to all: etcd's `InvalidWatchID`.
-pub(super) const NO_WATCH_ID: i64 = -1;
 
 /// Most responses, such as `created` and `canceled`, queued for a client's watch stream before it stops accepting requests.
 const RESPONSES_MAX: usize = 1024;
@@ -193,7 +190,10 @@ impl ProxyWatchHub {
     }
 
     pub fn create(&mut self, stream: usize, request: &WatchCreateRequest) {
-        let id = match self.check(stream, request) {
+        let range = WatchedRange::new(&request.key, &request.range_end);
+        let ProxyWatchStream { watchers, id_next, .. } = &mut self.streams[stream];
+        let id = match check_create(request, &range, None, id_next, |id| watchers.contains_key(&id))
+        {
             Ok(id) => id,
             Err(reason) => return self.refuse(stream, reason),
         };
@@ -221,28 +221,6 @@ impl ProxyWatchHub {
         });
         self.streams[stream].watchers.insert(id, watcher);
         self.join(watcher, topic);
-    }
-
-    fn check(&mut self, stream: usize, request: &WatchCreateRequest) -> Result<i64, &'static str> {
-        if request.start_revision < 0 {
-            return Err("etcdserver: mvcc: required revision has been compacted");
-        }
-        let (key, end) = watched_keys(request);
-        if !end.is_empty() && end[..] != [0] && key >= end {
-            return Err("mvcc: watcher range is empty");
-        }
-        let stream = &mut self.streams[stream];
-        if request.watch_id != 0 {
-            if stream.watchers.contains_key(&request.watch_id) {
-                return Err("mvcc: duplicate watch ID provided on the WatchStream");
-            }
-            return Ok(request.watch_id);
-        }
-        while stream.watchers.contains_key(&stream.id_next) {
-            stream.id_next += 1;
-        }
-        stream.id_next += 1;
-        Ok(stream.id_next - 1)
     }
 
     /// Sends the response that a watcher cannot be created.

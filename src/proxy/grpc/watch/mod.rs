@@ -13,9 +13,8 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_lite::future::or;
 use prost::Message;
-use urd_api::node::after;
+use urd_api::node::until_stopped;
 use urd_api::v3::requests::decode;
 use urd_api::v3::watch::{send, watched_keys};
 use urd_base::error::Unavailable;
@@ -43,12 +42,11 @@ pub(super) async fn watch(proxy: &Rc<Proxy>, metadata: Metadata, mut stream: Box
     if let Some(upstream) = upstream {
         runtime::spawn_local(keep_upstream(Rc::clone(proxy), upstream, identity.clone())).detach();
     }
-    let drained = after(proxy.drained(), Some(Unavailable::Stopped.into()));
     let client = Client { identity, token };
     let served: &Proxy = proxy;
     let mut requests = Requests { client: &client, checking: None, has_ended: false };
     let served = poll_fn(|context| poll(served, key, &mut *stream, &mut requests, context));
-    let end = or(drained, served).await;
+    let end = until_stopped(proxy.drained(), served).await;
     proxy.hub.borrow_mut().close(key);
     if let Some(status) = end {
         stream.finish(status);
@@ -271,7 +269,7 @@ fn poll_upstream(
             Ok(response) => Next::Response(response),
             Err(error) => Next::End(Status::new(Code::Internal, error.to_string())),
         },
-        Some(Err(status)) => Next::End(Status::from(&status)),
+        Some(Err(status)) => Next::End(Status::from(status)),
         None => Next::End(Status::OK),
     })
 }

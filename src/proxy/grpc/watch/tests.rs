@@ -121,7 +121,8 @@ fn request(start_revision: i64) -> WatchCreateRequest {
 }
 
 fn next(hub: &mut ProxyWatchHub, stream: usize) -> Option<WatchResponse> {
-    let mut payload = hub.pop(stream)?.into_payload();
+    let message = hub.pop(stream)?;
+    let mut payload = message.head.into_payload().chain(message.events);
     let bytes = payload.copy_to_bytes(payload.remaining());
     Some(WatchResponse::decode(bytes).unwrap())
 }

@@ -3,13 +3,14 @@
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
+use urd_api::v3::watch::NO_WATCH_ID;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCancelRequest, WatchRequest, WatchResponse};
 use urd_rpc::Status;
 
 use super::feed::{ALL_BYTES_MAX, BATCH_BYTES_MAX, FROM_NOW, FeedState, WINDOW_BYTES_MAX};
-use super::hub::{NO_WATCH_ID, ProxyWatchHub, ProxyWatcher, make_ready};
+use super::hub::{ProxyWatchHub, ProxyWatcher, make_ready};
 
 impl ProxyWatchHub {
     pub fn next_request(&mut self, upstream: usize) -> Option<WatchRequest> {

@@ -3,7 +3,6 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 
-use futures_lite::FutureExt;
 use urd_base::error::Unavailable;
 use urd_base::limits;
 use urd_rpc::fair::{Credit, Share};
@@ -11,7 +10,7 @@ use urd_rpc::reply::ReplyStream;
 use urd_rpc::status::{Code, Status};
 
 use super::{LargeRevision, PART_BYTES_MIN};
-use crate::node::{Tasks, intact};
+use crate::node::{Tasks, intact, with_timeout};
 use crate::v3::watch::groups::WatcherId;
 use crate::v3::watch::stream::WatchStreamEnd;
 
@@ -82,11 +81,10 @@ async fn capacity<N: Tasks>(
     }
     let is_open =
         async { poll_fn(|context| stream.poll_capacity(context)).await.map_err(|_| None) };
-    let is_stalled = async {
-        node.sleep(limits::RESPONSE_STALL_MAX).await;
+    let stalled = || {
         let seconds = limits::RESPONSE_STALL_MAX.as_secs();
         tracing::warn!(seconds, "ending a watch: its client has taken no data for so long");
         Err(Some(Status::new(Code::Unavailable, "etcdserver: the client takes no events")))
     };
-    is_open.or(is_stalled).await
+    with_timeout(node, limits::RESPONSE_STALL_MAX, is_open, stalled).await
 }
