@@ -8,6 +8,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use serde_json::Value;
+use urd_rpc::Status;
 use urd_rpc::responses::{method_not_allowed, text, with_status};
 
 use super::user::{CallerRank, known_rank};
@@ -23,8 +24,12 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
     if request.method() != Method::PUT {
         return method_not_allowed("PUT");
     }
-    if !is_root(node, request).await {
-        return text(StatusCode::UNAUTHORIZED, "only root may change the log level\n");
+    match is_root(node, request).await {
+        Ok(true) => {}
+        Ok(false) => return text(StatusCode::UNAUTHORIZED, "only root may change the log level\n"),
+        Err(status) => {
+            return text(StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.message));
+        }
     }
     let Some(level) = level(request.body()) else {
         return text(StatusCode::BAD_REQUEST, "the body must be like {\"Level\":\"DEBUG\"}\n");
@@ -38,16 +43,16 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
     }
 }
 
-async fn is_root<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> bool {
+async fn is_root<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> Result<bool, Status> {
     if v3::migration::is_closed(&**node) || required_auth::is_unmet(&**node) {
-        return false;
+        return Ok(false);
     }
     if !node.is_auth_enabled() {
-        return v2::is_root(node, request).await == Ok(true);
+        return v2::is_root(node, request).await;
     }
     let is_root = || known_rank(&**node, request) == CallerRank::Root;
     // A new auth token may not have reached this shard yet, so check again after a linearizable read, which waits for it.
-    is_root() || (linearizable(node).await.is_ok() && is_root())
+    Ok(is_root() || (linearizable(node).await.is_ok() && is_root()))
 }
 
 /// The field `level` of a JSON body, translated to Urd's names of log levels. `None` if the body has no such string.
