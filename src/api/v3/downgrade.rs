@@ -24,7 +24,7 @@ use crate::node::{LogAccess, linearizable};
 pub fn downgrade<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let message = message.clone();
     node.spawn_with(|node| async move {
-        match judge(&node, &message).await {
+        match plan(&node, &message).await {
             Ok(Next::Propose(change)) => {
                 node.propose(CommandKind::Downgrade, &change.encode_to_vec().into(), reply);
             }
@@ -43,29 +43,33 @@ enum Next {
     Answer(String),
 }
 
-async fn judge<N: LogAccess>(node: &Rc<N>, message: &Bytes) -> Result<Next, Status> {
+/// Checks a request against the cluster's newest version and downgrade, and decides whether it needs an entry.
+async fn plan<N: LogAccess>(node: &Rc<N>, message: &Bytes) -> Result<Next, Status> {
     let request: DowngradeRequest = decode(message)?;
     let action = DowngradeAction::try_from(request.action)
         .map_err(|_| Status::new(Code::Unknown, "etcdserver: unknown method"))?;
-    let target = match action {
+    let requested = match action {
         DowngradeAction::Cancel => None,
         _ => Some(parse(&request.version).ok_or(DOWNGRADE_VERSION_FORMAT)?),
     };
     linearizable(node).await?;
     let published = node.published();
     let members = published.view.members();
-    let cluster = parse(members.etcd_version()).ok_or(DOWNGRADE_VERSION_FORMAT)?;
-    let version = format!("{}.{}", cluster.0, cluster.1);
+    let (major, minor) = parse(members.etcd_version()).ok_or(DOWNGRADE_VERSION_FORMAT)?;
+    let version = format!("{major}.{minor}");
+    let previous_minor = minor - 1;
     let is_enabled = members.downgrade().is_some();
-    let target = match target {
+    let target = match requested {
+        // An entry with an empty target cancels the downgrade.
         None if is_enabled => String::new(),
         // As in etcd, it is no error to cancel while no downgrade is enabled.
         None => return Ok(Next::Answer(version)),
-        Some(target) if target != (cluster.0, cluster.1 - 1) => return Err(DOWNGRADE_TARGET),
+        Some(requested) if requested != (major, previous_minor) => return Err(DOWNGRADE_TARGET),
         Some(_) if is_enabled => return Err(Rejected::DowngradeInProgress.into()),
         Some(_) if action == DowngradeAction::Validate => return Ok(Next::Answer(version)),
-        Some((major, minor)) => format!("{major}.{minor}.0"),
+        Some(_) => format!("{major}.{previous_minor}.0"),
     };
+    // A view keeps its files, so release it before the wait.
     drop(published);
     await_feature(node, Feature::Downgrade, "downgrades").await?;
     Ok(Next::Propose(Downgrade { target, version }))
