@@ -4,7 +4,6 @@
 //! before and after further writes. So the simulated disk cannot differ from the real ones unnoticed.
 
 use std::error::Error;
-use std::future::Future;
 use std::path::Path;
 
 use fastrand::Rng;
@@ -51,18 +50,15 @@ impl Threads for InlineThreads {
         self.has_ring
     }
 
-    fn run<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> impl Future<Output = T> {
-        async { work() }
+    async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        work()
     }
 
-    fn run_in_order<T: Send + 'static>(
+    async fn run_in_order<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> impl Future<Output = T> {
-        self.run(work)
+    ) -> T {
+        work()
     }
 }
 
