@@ -14,13 +14,13 @@
 //! | a killed process, late writes | [`MemoryDisk::after_kill`] | keep all acknowledged |
 //! | a failed or short write | [`InjectedFault::Fail`], [`InjectedFault::Short`] | refuse everything after it |
 //! | a write lost or misplaced | [`InjectedFault::Drop`], [`InjectedFault::Misdirect`] | refuse to open |
-//! | flipped bits | [`MemoryDisk::corrupt`] | refuse to open |
+//! | flipped bits | [`MemoryDisk::corrupt`], [`MemoryDisk::decay`] | refuse to open |
 //! | a full disk | [`MemoryDisk::set_capacity`] | refuse before it accepts |
 //! | slow, reordered completions | [`MemoryDisk::set_latency`] | acknowledge in order |
 //! | slow flushes | [`MemoryDisk::set_flush_latency`] | keep all acknowledged |
 //!
 //! Every choice is drawn from a seed, so a run can be repeated. Works in any executor and needs no
-//! clock. Not simulated: durable sectors that change by themselves, other than by `corrupt`.
+//! clock. Not simulated: durable sectors that change by themselves, other than by these two.
 
 mod random;
 
@@ -43,7 +43,11 @@ pub const SECTOR_BYTES: usize = 512;
 #[derive(Clone)]
 pub struct MemoryDisk {
     state: Rc<RefCell<State>>,
+    mapping_hook: Rc<RefCell<Option<MappingHook>>>,
 }
+
+/// Is called before a reader maps the named file. It may return the path of a real copy, which the reader maps instead.
+pub type MappingHook = Rc<dyn Fn(&MemoryDisk, &str) -> Option<PathBuf>>;
 
 pub struct MemoryFile {
     state: Rc<RefCell<State>>,
@@ -167,7 +171,7 @@ impl MemoryDisk {
     }
 
     fn of(state: State) -> MemoryDisk {
-        MemoryDisk { state: Rc::new(RefCell::new(state)) }
+        MemoryDisk { state: Rc::new(RefCell::new(state)), mapping_hook: Rc::default() }
     }
 
     /// How many writes, syncs and directory changes have begun.
@@ -211,6 +215,11 @@ impl MemoryDisk {
     /// Simulates a disk that lies: writes are reported as durable, but a power cut can lose them.
     pub fn set_lying(&self, lies: bool) {
         self.state.borrow_mut().lies = lies;
+    }
+
+    /// Sets the source of [`ReadDisk::file_path`], until the next kill or power cut.
+    pub fn set_mapping_hook(&self, hook: MappingHook) {
+        self.mapping_hook.replace(Some(hook));
     }
 
     /// The directory as it is found after a power cut now.
@@ -307,6 +316,18 @@ impl MemoryDisk {
             *byte ^= mask;
         }
         self.put(name, bytes);
+    }
+
+    /// Inverts the bits of `mask` in one byte of a file that may be open. Its writes in flight continue.
+    pub fn decay(&self, name: &str, offset: usize, mask: u8) {
+        let mut state = self.state.borrow_mut();
+        let Some(inode) = state.names.get(name).copied() else { return };
+        let content = state.files.entry(inode).or_default();
+        for image in [&mut content.written, &mut content.durable] {
+            if let Some(byte) = image.get_mut(offset) {
+                *byte ^= mask;
+            }
+        }
     }
 
     /// Runs `change` on the directory as one disk operation. It may take effect even if the power is cut during that operation.
@@ -509,8 +530,9 @@ impl ReadDisk for MemoryDisk {
         Ok(state.names.iter().map(listed).collect())
     }
 
-    fn file_path(&self, _name: &str) -> Option<PathBuf> {
-        None
+    fn file_path(&self, name: &str) -> Option<PathBuf> {
+        let hook = self.mapping_hook.borrow().clone()?;
+        hook(self, name)
     }
 
     fn map(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
