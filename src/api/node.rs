@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use tokio::sync::oneshot;
+use urd_base::coverage::RarePath;
 use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision};
 use urd_base::traffic::PeerTraffic;
@@ -195,6 +196,7 @@ pub const DAMAGED: Status = fixed(
 #[inline]
 pub fn intact<N: StateAccess, T>(node: &N, read: Checked<T>) -> Result<T, Status> {
     read.map_err(|damage| {
+        RarePath::DamageInRead.mark();
         node.report_damage(&damage);
         DAMAGED
     })

@@ -57,6 +57,7 @@ rare_paths! {
         FilesOfFailedJob: "A job fails after it has completed a file.",
         CanceledJob: "A job is canceled while it writes a file.",
         DiscardedStaging: "The files of a staged store are removed.",
+        ScrubFindsDamage: "A scrub finds a damaged file of the store.",
     }
     "src/store" {
         PausedBetweenRequests: "An entry pauses between two requests.",
@@ -64,6 +65,7 @@ rare_paths! {
         PausedDeletion: "An entry pauses in the deletion of a range or of the keys of a lease.",
         PausedRevocation: "A lease has more keys than one round deletes.",
         CountFromCache: "A count at an old revision begins with the remembered count of a larger range.",
+        DamageInSnapshot: "A snapshot for another member meets damage.",
     }
     "src/member" {
         CheckpointOnFullDisk: "A checkpoint finds the disk full.",
@@ -91,6 +93,13 @@ rare_paths! {
         RepairByRebuild: "A repair builds the store anew from its history.",
         RepairByRecords: "A repair gets a damaged record from another member.",
         RepairResumed: "A repair finds that a crash has interrupted the rewrite of the log.",
+        DamageInEntry: "A member ends, because it meets damage while it applies an entry.",
+        DamageInJob: "A member ends, because a checkpoint, a merge or a rewrite meets damage.",
+        StopForRepair: "A member with known damage may stop, because the others are a majority.",
+        ServingWithDamage: "A member with known damage serves on, because the others need it.",
+    }
+    "src/api" {
+        DamageInRead: "A read for a client or a watcher meets damage.",
     }
 }
 

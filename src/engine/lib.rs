@@ -73,7 +73,7 @@ pub use reader::{EngineReader, EngineSnapshot, EngineStatistics, VersionCursor};
 pub use run::{IndexEntry, Residence};
 pub use salvage::{Replacements, StoreSalvage};
 pub use schedule::JobStatistics;
-pub use scrub::{StoredFile, verify_file};
+pub use scrub::StoredFile;
 pub use sizes::EngineSizes;
 pub use staging::StagedStore;
 pub use transfer::{CHUNK_BYTES, EngineExport, EngineImport};

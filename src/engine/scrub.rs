@@ -2,8 +2,11 @@
 
 use std::io;
 
+use urd_base::coverage::RarePath;
+
 use crate::blob::{PAGE_BYTES, Sealer};
 use crate::damage::Damage;
+use crate::directory::CHECKPOINT_FILE;
 use crate::manifest::{ListedFile, Manifest};
 use crate::reader::EngineReader;
 
@@ -16,6 +19,27 @@ pub struct StoredFile {
 }
 
 impl StoredFile {
+    /// The manifest. Nothing lists it, so it has no fingerprint.
+    pub fn manifest() -> Self {
+        Self { name: CHECKPOINT_FILE.to_owned(), fingerprint: 0 }
+    }
+
+    /// Verifies all bytes of the file, and that it is the listed one. `path` names it in the description of its damage. `last` is
+    /// the file's last page. `read` appends the file's next bytes to a buffer, and returns 0 at the end.
+    pub fn verify(
+        &self,
+        path: &str,
+        last: &[u8],
+        read: impl FnMut(&mut Vec<u8>) -> io::Result<usize>,
+    ) -> Result<(), String> {
+        let found = verify_file(path, last, read);
+        RarePath::ScrubFindsDamage.mark_if(found.is_err());
+        match found.map_err(|damage| damage.to_string())? {
+            found if self.name == CHECKPOINT_FILE || found == self.fingerprint => Ok(()),
+            _ => Err(format!("{path}: it is not the file that the checkpoint lists")),
+        }
+    }
+
     /// Whether the file is a run of the key index, which can be rebuilt from the history.
     pub fn is_index(&self) -> bool {
         self.name.ends_with(".keys")
@@ -33,9 +57,8 @@ impl EngineReader {
     }
 }
 
-/// Verifies all bytes of an index, history or manifest file, and returns the checksum of its page checksums. `last` is the file's
-/// last page. `read` appends the file's next bytes to a buffer, and returns 0 at the end.
-pub fn verify_file(
+/// Verifies all bytes of an index, history or manifest file, and returns the checksum of its page checksums.
+fn verify_file(
     file: &str,
     last: &[u8],
     mut read: impl FnMut(&mut Vec<u8>) -> io::Result<usize>,

@@ -42,7 +42,7 @@ pub use self::files::{RepairFiles, Setback};
 use self::findings::{Findings, LogState};
 use self::marker::Marker;
 pub use self::pieces::{Offer, Pieces, WantedPiece};
-pub use self::restarts::{RepairCause, RestartFacts, StartStage};
+pub use self::restarts::{DamagedMember, RepairCause, RestartFacts, StartStage};
 pub(super) use self::serving::Orders;
 use urd_base::ids::{Index, MemberId};
 use urd_store::Store;

@@ -1,14 +1,18 @@
-//! Decides what a member does when its files need a repair: which marker it leaves, and whether it restarts or exits.
+//! Decides what a member does when its files need a repair: which marker it leaves, when it stops, and whether it restarts.
 //!
 //! Nothing here reads a file or global state, so the server and the simulator decide alike.
 
 use std::io;
 
+use urd_base::coverage::RarePath;
+use urd_base::ids::MemberId;
 use urd_engine::EngineError;
+use urd_store::StoreFault;
 use urd_wal::ReadError;
 
 use super::marker::Marker;
 use crate::failure::MemberFailure;
+use crate::published::Published;
 use crate::raft::Fatal;
 
 /// After this many restarts in a row without serving clients, a repair replaces all files.
@@ -67,18 +71,63 @@ impl RestartFacts {
     }
 }
 
+/// A running member with damage that no read has met, so that it can go on.
+#[derive(Clone, Copy)]
+pub struct DamagedMember<'a> {
+    pub id: MemberId,
+    pub published: &'a Published,
+    pub has_peers: bool,
+    /// Whether the damage is in the index, which a member can rebuild without peers.
+    pub is_index_damaged: bool,
+}
+
+impl DamagedMember<'_> {
+    /// Whether the member may stop for a repair. With peers it may if the other voters have a quorum without it, there is no
+    /// leader, or it is a learner. Among damaged members, the lowest id stops first.
+    ///
+    /// `is_damaged` asks a voter. It returns `None` if that is not connected, or does not respond.
+    pub async fn may_stop(self, is_damaged: impl AsyncFn(MemberId) -> Option<bool>) -> bool {
+        if !self.has_peers {
+            return self.is_index_damaged;
+        }
+        let (voters, _) = self.published.view.members().conf();
+        let mut others = 0;
+        for &voter in &voters {
+            match is_damaged(voter).await {
+                Some(true) if voter < self.id => return false,
+                Some(_) => others += 1,
+                None => {}
+            }
+        }
+        if others > voters.len() / 2 {
+            RarePath::StopForRepair.mark();
+            return true;
+        }
+        let is_needed = self.published.leader.is_some() && voters.contains(&self.id);
+        RarePath::ServingWithDamage.mark_if(is_needed);
+        !is_needed
+    }
+}
+
 impl RepairCause {
     /// The cause to repair after a running member has failed. `None` if a repair does not help.
     pub fn of_failure(failure: &MemberFailure, has_peers: bool) -> Option<Self> {
         match failure {
-            MemberFailure::Driver(Fatal::Damaged(_)) => Some(Self::Damaged),
+            MemberFailure::Driver(Fatal::Damaged(_)) => {
+                RarePath::DamageInEntry.mark();
+                Some(Self::Damaged)
+            }
             MemberFailure::Driver(Fatal::Lost { .. }) => Some(Self::Outdated),
             MemberFailure::Checkpoint(EngineError::Io { source, .. })
                 if source.kind() == io::ErrorKind::NotFound =>
             {
                 Self::of_missing_data(has_peers)
             }
-            MemberFailure::Checkpoint(error) => Self::of_engine(error),
+            MemberFailure::Checkpoint(error) => {
+                let cause = Self::of_engine(error);
+                RarePath::DamageInJob.mark_if(cause.is_some());
+                cause
+            }
             _ => None,
         }
     }
@@ -97,6 +146,11 @@ impl RepairCause {
         if matches!(error, EngineError::Damaged(_)) { Some(Self::Damaged) } else { None }
     }
 
+    /// The cause to repair after the store has failed to open. `None` if a repair does not help.
+    pub fn of_store(fault: &StoreFault) -> Option<Self> {
+        fault.damage().map(|_| Self::Damaged)
+    }
+
     /// The cause to repair after the log has failed to open. `None` if a repair does not help.
     pub fn of_log(error: &urd_wal::OpenError) -> Option<Self> {
         if matches!(error, urd_wal::OpenError::Damaged(_)) { Some(Self::Damaged) } else { None }
@@ -110,7 +164,6 @@ impl RepairCause {
 
 #[cfg(test)]
 mod tests {
-    use urd_base::ids::MemberId;
     use urd_engine::Damage;
 
     use super::RepairCause::{Damaged, Differs, Outdated};

@@ -169,7 +169,7 @@ fn cause(error: &RunError, has_peers: bool) -> Option<RepairCause> {
         RunError::Failed(failure) => RepairCause::of_failure(failure, has_peers),
         RunError::Replay(error) => RepairCause::of_replay(error, has_peers),
         RunError::OpenCheckpoint { source, .. } => RepairCause::of_engine(source),
-        RunError::Store(fault) => fault.damage().map(|_| RepairCause::Damaged),
+        RunError::Store(fault) => RepairCause::of_store(fault),
         RunError::OpenLog { source, .. } => RepairCause::of_log(source),
         RunError::DataDir(DataDirError::LostLogEnd { .. }) => {
             RepairCause::of_missing_data(has_peers)

@@ -15,7 +15,7 @@ use urd_api::node::StateAccess;
 use urd_base::ids::MemberId;
 use urd_config::Config;
 use urd_engine::{CHECKPOINT_FILE, StoredFile};
-use urd_member::repair::RepairCause;
+use urd_member::repair::{DamagedMember, RepairCause};
 use urd_runtime::{self as runtime, Pool};
 use urd_system::stop::Stop;
 use urd_wal::salvage;
@@ -150,21 +150,17 @@ impl Scrubber {
         let files = || self.shard.published().view.snapshot().files();
         let mut all = Vec::new();
         if self.shard.published().sizes.checkpoint > 0 {
-            all.push(StoredFile { name: CHECKPOINT_FILE.to_owned(), fingerprint: 0 });
+            all.push(StoredFile::manifest());
         }
         all.extend(files());
         for file in all {
             let path = self.config.engine_dir().join(&file.name);
             let is_manifest = file.name == CHECKPOINT_FILE;
-            let expected = file.fingerprint;
+            let listed = file.clone();
             let verified = self.pool.run(move || {
                 read(&path, |name, reader| {
                     let last = reader.last().map_err(|error| format!("{name}: {error}"))?;
-                    let found = urd_engine::verify_file(name, &last, |out| reader.read(out));
-                    match found.map_err(|damage| damage.to_string())? {
-                        found if is_manifest || found == expected => Ok(()),
-                        _ => Err(format!("{name}: it is not the file that the checkpoint lists")),
-                    }
+                    listed.verify(name, &last, |out| reader.read(out))
                 })
             });
             match verified.await {
@@ -236,9 +232,14 @@ impl Scrubber {
                 continue;
             }
             let is_alone = !self.restarter().has_peers();
-            let may_stop =
-                if is_alone { state.is_index_damaged } else { self.can_be_spared().await };
-            if may_stop {
+            let published = self.shard.published();
+            let member = DamagedMember {
+                id: self.shard.state().identity.member,
+                published: &published,
+                has_peers: !is_alone,
+                is_index_damaged: state.is_index_damaged,
+            };
+            if member.may_stop(async |voter| self.is_damaged(voter).await).await {
                 return self.stop.request();
             }
             if !has_warned {
@@ -255,22 +256,12 @@ impl Scrubber {
         }
     }
 
-    /// Whether this member may stop for a repair: the other voters have a quorum without it, there is no leader, or it is a
-    /// learner. Among damaged members, the lowest id stops first.
-    async fn can_be_spared(&self) -> bool {
-        let published = self.shard.published();
-        let own = self.shard.state().identity.member;
-        let voters: Vec<MemberId> = published.view.members().conf().0;
+    /// Whether another member reports damage. `None` if it is not connected, or does not respond.
+    async fn is_damaged(&self, member: MemberId) -> Option<bool> {
         let transport = &self.comparer.transport;
-        let mut others = 0;
-        for &voter in voters.iter().filter(|voter| transport.connected_since(**voter).is_some()) {
-            match member_reports::request(transport, voter).await {
-                Ok(report) if voter < own && !report.damage.is_empty() => return false,
-                Ok(_) => others += 1,
-                Err(_) => {}
-            }
-        }
-        others > voters.len() / 2 || published.leader.is_none() || !voters.contains(&own)
+        transport.connected_since(member)?;
+        let report = member_reports::request(transport, member).await.ok()?;
+        Some(!report.damage.is_empty())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Makes the stream of a snapshot, for a member of this release or an earlier one.
 
 use bytes::Bytes;
+use urd_base::coverage::RarePath;
 use urd_base::version::{Feature, Version};
 use urd_engine::{Checked, Damage, EngineError};
 use urd_wal::disk::Disk;
@@ -64,7 +65,11 @@ impl SnapshotExport {
     /// A file of this member is damaged.
     pub fn next_chunk(&mut self) -> Checked<Option<Bytes>> {
         match &mut self.0 {
-            Exporter::Files(export) => Ok(export.next_chunk()?.map(Bytes::from)),
+            Exporter::Files(export) => {
+                let chunk = export.next_chunk();
+                RarePath::DamageInSnapshot.mark_if(chunk.is_err());
+                Ok(chunk?.map(Bytes::from))
+            }
             Exporter::Tree(export) => export
                 .next_chunk()
                 .map_err(|damage| Damage::at("the converted snapshot", 0, &damage.to_string())),
