@@ -52,6 +52,9 @@ impl RaftlessMember {
             request_timeout: LIMITS.request_timeout(),
             // Each request gets its response at once.
             tick: Duration::MAX,
+            scrubs: Arc::default(),
+            defragmentations: None,
+            on_damage: Box::new(|damage| panic!("the store is in the heap: {damage}")),
         });
         Rc::new(Self { shard, store: RefCell::new(store) })
     }

@@ -15,6 +15,7 @@ use urd_api::auth::{Authenticator, Tokens};
 use urd_api::limits::{Roles, ServiceLimits};
 use urd_api::migrate::Migration;
 use urd_api::node::StateAccess;
+use urd_api::scrubs::Scrubs;
 use urd_api::shard::{HostUpkeep, Publication, Shard, ShardHost, WatcherProgress};
 use urd_api::state::ShardState;
 use urd_api::v2::logins::Logins;
@@ -22,9 +23,11 @@ use urd_api::v3::watch::WatchHub;
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_member::ShardRequest;
+use urd_member::defragmentation::{DefragmentationRequests, DefragmentationStatus};
 use urd_rpc::cors::Origins;
 use urd_rpc::fair::Turns;
 use urd_rpc::slow::{SlowCalls, SlowLog};
+use urd_store::Damage;
 
 use self::executor::SteppedExecutor;
 
@@ -64,6 +67,11 @@ pub(crate) struct ShardParts {
     pub(crate) request_timeout: Duration,
     /// Interval of the checks for timeouts.
     pub(crate) tick: Duration,
+    pub(crate) scrubs: Arc<Scrubs>,
+    /// `None` if the member has no files, so that a defragmentation ends at once.
+    pub(crate) defragmentations: Option<Arc<DefragmentationRequests>>,
+    /// Is called when a read has met damage.
+    pub(crate) on_damage: Box<dyn Fn(&Damage)>,
 }
 
 /// The surroundings of a shard that its owner runs step by step.
@@ -77,6 +85,8 @@ pub(crate) struct SteppedHost {
     watching: WatcherProgress,
     request_timeout: Duration,
     tick: Duration,
+    defragmentations: Option<Arc<DefragmentationRequests>>,
+    on_damage: Box<dyn Fn(&Damage)>,
 }
 
 /// Owns a started shard. Its tasks and calls end when this is dropped.
@@ -84,11 +94,11 @@ pub(crate) struct HostedShard(Rc<Shard<SteppedHost>>);
 
 impl HostedShard {
     pub(crate) fn start(parts: ShardParts) -> Self {
-        let ShardParts { member, limits, hub, publication, now, request_timeout, tick } = parts;
+        let ShardParts { member, limits, hub, publication, now, request_timeout, tick, .. } = parts;
         let tokens = Tokens::Simple { ttl: Duration::from_secs(300) };
         let slow = Arc::new(SlowLog::new(Duration::MAX, Duration::MAX));
         let state = ShardState {
-            scrubs: Arc::default(),
+            scrubs: parts.scrubs,
             identity: MemberIdentity { cluster: ClusterId(1), member },
             limits,
             started: BEGIN,
@@ -112,6 +122,8 @@ impl HostedShard {
             watching: WatcherProgress::default(),
             request_timeout,
             tick,
+            defragmentations: parts.defragmentations,
+            on_damage: parts.on_damage,
         };
         let shard = Shard::new(host, state, member.0);
         shard.start();
@@ -203,8 +215,8 @@ impl ShardHost for SteppedHost {
         self.requests.borrow_mut().push_back(request);
     }
 
-    fn report_damage(&self, damage: &urd_store::Damage) {
-        panic!("the files are sound: {damage}");
+    fn report_damage(&self, damage: &Damage) {
+        (self.on_damage)(damage);
     }
 
     fn publication(&self) -> &Publication {
@@ -216,4 +228,12 @@ impl ShardHost for SteppedHost {
     }
 }
 
-impl HostUpkeep for SteppedHost {}
+impl HostUpkeep for SteppedHost {
+    fn add_defragmentation(&self) -> u64 {
+        self.defragmentations.as_ref().map_or(0, |requests| requests.ask())
+    }
+
+    fn defragmentation_status(&self, number: u64) -> DefragmentationStatus {
+        self.defragmentations.as_ref().map_or(DefragmentationStatus::Done, |it| it.status(number))
+    }
+}

@@ -18,8 +18,8 @@ use bytes::Bytes;
 use fastrand::Rng;
 use urd_base::ids::Index;
 use urd_base::version::Feature;
-use urd_proto::authpb::Permission;
 use urd_proto::authpb::permission::Type;
+use urd_proto::authpb::{Permission, UserAddOptions};
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest,
@@ -27,13 +27,15 @@ use urd_proto::etcdserverpb::{
     AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
 };
 use urd_proto::mvccpb::Event;
+use urd_rpc::Method;
 use urd_store::View;
-use urd_store::auth::{AuthRequest, Caller, ROOT};
+use urd_store::auth::{Caller, ROOT};
 use urd_store::command::{Batch, Command};
 
 use self::deletions::Deletions;
 use self::model::AccessModel;
 use super::clients::OPERATOR;
+use super::operator_calls::OperatorCall;
 
 /// The users of the clients.
 const USERS: [&str; 3] = [ROOT, "ann", "bob"];
@@ -52,78 +54,66 @@ pub(super) fn user_of(client: u32) -> &'static str {
     }
 }
 
-/// The caller of a request, as the services find it by the user's credentials.
-pub(super) fn caller(view: &View, user: &str) -> Option<Caller> {
-    let auth = view.auth();
-    if !auth.is_enabled() {
-        return None;
-    }
-    Some(Caller { user: user.into(), revision: auth.revision() })
-}
-
 /// The next change by an administrator.
-pub(super) fn change(view: &View, rng: &mut Rng) -> Option<Command> {
+pub(super) fn change(view: &View, rng: &mut Rng) -> Option<OperatorCall> {
     let auth = view.auth();
     if !view.members().version().has(Feature::Authentication) {
         return None;
     }
-    let missing = || {
-        if auth.user(ROOT).is_none() {
-            return Some(add_user(ROOT));
-        }
-        let is_root = auth.user(ROOT).is_some_and(|root| root.has_role(ROOT));
-        let enable = || AuthRequest::Enable(AuthEnableRequest {});
-        Some(if is_root { enable() } else { grant_role(ROOT, ROOT) })
-    };
     if !auth.is_enabled() {
-        return missing().map(Command::Auth);
+        return Some(match auth.user(ROOT) {
+            None => add_user(ROOT),
+            Some(root) if !root.has_role(ROOT) => grant_role(ROOT, ROOT),
+            Some(_) => OperatorCall::new(Method::AuthEnable, &AuthEnableRequest {}),
+        });
     }
     if rng.u32(0..TICKS_A_CHANGE) > 0 {
         return None;
     }
-    Some(Command::Auth(any_change(rng)))
+    Some(any_change(rng))
 }
 
-fn any_change(rng: &mut Rng) -> AuthRequest {
+fn any_change(rng: &mut Rng) -> OperatorCall {
     let user = USERS[rng.usize(1..USERS.len())];
+    let name = user.to_owned();
     let role = ROLES[rng.usize(..ROLES.len())].to_owned();
     let (key, range_end) = RANGES[rng.usize(..RANGES.len())];
     let key = key.into();
     let range_end = range_end.into();
     match rng.u32(0..20) {
         0..4 => add_user(user),
-        4 => AuthRequest::UserDelete(AuthUserDeleteRequest { name: user.to_owned() }),
+        4 => OperatorCall::new(Method::AuthUserDelete, &AuthUserDeleteRequest { name }),
         5..9 => grant_role(user, &role),
         9..11 => {
-            AuthRequest::UserRevokeRole(AuthUserRevokeRoleRequest { name: user.to_owned(), role })
+            OperatorCall::new(Method::AuthUserRevokeRole, &AuthUserRevokeRoleRequest { name, role })
         }
-        11..13 => AuthRequest::RoleAdd(AuthRoleAddRequest { name: role }),
-        13 => AuthRequest::RoleDelete(AuthRoleDeleteRequest { role }),
+        11..13 => OperatorCall::new(Method::AuthRoleAdd, &AuthRoleAddRequest { name: role }),
+        13 => OperatorCall::new(Method::AuthRoleDelete, &AuthRoleDeleteRequest { role }),
         14..18 => {
             let types = [Type::Read, Type::Write, Type::Readwrite];
             let perm_type = types[rng.usize(..types.len())].into();
             let perm = Some(Permission { perm_type, key, range_end });
-            AuthRequest::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: role, perm })
+            let request = AuthRoleGrantPermissionRequest { name: role, perm };
+            OperatorCall::new(Method::AuthRoleGrantPermission, &request)
         }
-        _ => AuthRequest::RoleRevokePermission(AuthRoleRevokePermissionRequest {
-            role,
-            key,
-            range_end,
-        }),
+        _ => {
+            let request = AuthRoleRevokePermissionRequest { role, key, range_end };
+            OperatorCall::new(Method::AuthRoleRevokePermission, &request)
+        }
     }
 }
 
-fn add_user(name: &str) -> AuthRequest {
-    AuthRequest::UserAdd(AuthUserAddRequest {
-        name: name.to_owned(),
-        ..AuthUserAddRequest::default()
-    })
+/// Users have no password: for its hash the service would draw a salt that no seed decides.
+fn add_user(name: &str) -> OperatorCall {
+    let options = Some(UserAddOptions { no_password: true });
+    let request = AuthUserAddRequest { name: name.to_owned(), options, ..Default::default() };
+    OperatorCall::new(Method::AuthUserAdd, &request)
 }
 
-fn grant_role(user: &str, role: &str) -> AuthRequest {
+fn grant_role(user: &str, role: &str) -> OperatorCall {
     let user = user.to_owned();
     let role = role.to_owned();
-    AuthRequest::UserGrantRole(AuthUserGrantRoleRequest { user, role })
+    OperatorCall::new(Method::AuthUserGrantRole, &AuthUserGrantRoleRequest { user, role })
 }
 
 /// A read that a member has served or refused.

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 use urd_base::ids::MemberId;
 use urd_base::version::Feature;
-use urd_proto::etcdserverpb::{Member as Record, MemberPromoteRequest, MemberRemoveRequest};
-use urd_store::command::{Command, MemberAdd};
+use urd_proto::etcdserverpb::Member as Record;
 use urd_store::members::Members;
 
 use super::member::SimulatedMember;
+use super::operator_calls::OperatorCall;
 use super::settings::Time;
 
 /// A member as the first table of members has it.
@@ -18,15 +18,17 @@ pub(super) fn record(id: u64) -> Record {
     Record { id, peer_ur_ls: peer_urls(id), ..Record::default() }
 }
 
-fn peer_urls(id: u64) -> Vec<String> {
-    vec![format!("http://127.0.0.1:{}", 20_000 + id)]
+/// The URLs of later machines sort after those of earlier ones.
+fn peer_urls(machine: u64) -> Vec<String> {
+    vec![format!("http://127.0.0.1:{}", 20_000 + machine)]
 }
 
 #[derive(Debug)]
 pub(super) struct Admin {
     /// How many members there should be.
     size: usize,
-    next_id: u64,
+    /// Number of the next machine. The service derives the member's id from its URL.
+    next_machine: u64,
     /// A member that works and is to be replaced.
     pub(super) unwanted: Option<u64>,
     /// Until when the last request has no outcome.
@@ -42,7 +44,7 @@ impl Admin {
         let size = usize::try_from(members).unwrap_or(usize::MAX);
         Self {
             size,
-            next_id: members + 1,
+            next_machine: members + 1,
             unwanted: None,
             under_way: None,
             removing: None,
@@ -75,10 +77,7 @@ impl Admin {
             members.values_mut().filter(|member| member.process.is_some()).collect();
         let nth = rng.usize(..running.len());
         if let Some(process) = &mut running[nth].process {
-            process.change_members(&change);
-            if let Command::MemberRemove(removal) = &change {
-                self.removing = Some(removal.id);
-            }
+            process.shards.operate(change);
             self.requests += 1;
             self.under_way = Some(now + patience);
         }
@@ -89,39 +88,34 @@ impl Admin {
         known: &Members,
         members: &BTreeMap<u64, SimulatedMember>,
         rng: &mut Rng,
-    ) -> Option<Command> {
+    ) -> Option<OperatorCall> {
         let is_lost = |id: u64| {
             members.get(&id).is_some_and(|member| member.hurt.is_some() || member.is_gone)
         };
         if let Some(lost) = known.iter().find(|member| is_lost(member.id)) {
-            return Some(Command::MemberRemove(MemberRemoveRequest { id: lost.id }));
+            return Some(self.remove(lost.id));
         }
         // Others promote themselves.
         let is_waiting = |member: &&Record| member.is_learner && !member.urd_auto_promote;
         if let Some(learner) = known.iter().find(is_waiting) {
-            return Some(Command::MemberPromote(MemberPromoteRequest { id: learner.id }));
+            return Some(OperatorCall::promote_member(learner.id));
         }
         if known.iter().any(|member| member.is_learner) {
             return None;
         }
         // A request without a response may have been applied, too.
-        if let Some(surplus) = known.iter().map(|member| member.id).max()
+        if let Some(surplus) = known.iter().max_by_key(|member| &member.peer_ur_ls)
             && known.len() > self.size
         {
-            return Some(Command::MemberRemove(MemberRemoveRequest { id: surplus }));
+            return Some(self.remove(surplus.id));
         }
         if known.len() < self.size {
-            let id = self.next_id;
-            self.next_id += 1;
+            let machine = self.next_machine;
+            self.next_machine += 1;
             let may_promote = known.version().has(Feature::AutoPromotion);
-            return Some(Command::MemberAdd(MemberAdd {
-                id,
-                peer_urls: peer_urls(id),
-                is_learner: rng.bool(),
-                learners_max: 1,
-                auto_promotes: may_promote && id.is_multiple_of(2),
-                ..MemberAdd::default()
-            }));
+            let is_learner = rng.bool();
+            let auto_promotes = is_learner && may_promote && machine.is_multiple_of(2);
+            return Some(OperatorCall::add_member(peer_urls(machine), is_learner, auto_promotes));
         }
         // A lone member has no successor.
         if self.size <= 1 {
@@ -134,11 +128,16 @@ impl Admin {
         }
         // An operator does not remove a healthy member while another one is down.
         let runs =
-            |id: u64| members.get(&id).is_some_and(|it| it.process.is_some() && !it.has_lied);
+            |id: u64| members.get(&id).is_some_and(|it| it.process.is_some() && !it.is_damaged());
         if !known.iter().all(|member| runs(member.id)) {
             return None;
         }
         self.unwanted = None;
-        Some(Command::MemberRemove(MemberRemoveRequest { id: unwanted }))
+        Some(self.remove(unwanted))
+    }
+
+    fn remove(&mut self, id: u64) -> OperatorCall {
+        self.removing = Some(id);
+        OperatorCall::remove_member(id)
     }
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use prost::{DecodeError, Message};
+use urd_api::node::DAMAGED;
 use urd_base::error::Unavailable;
 use urd_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse,
@@ -65,7 +66,9 @@ impl ClientCall {
         }
         let open =
             [Unavailable::TimedOut, Unavailable::LeaderFailed, Unavailable::TransferTimedOut];
-        if matches!(self, Self::Write(_)) && open.map(Status::from).contains(status) {
+        // The response to an applied write may be read from the files.
+        let is_open = open.map(Status::from).contains(status) || *status == DAMAGED;
+        if matches!(self, Self::Write(_)) && is_open {
             return ClientReply::Unknown;
         }
         ClientReply::Refused(status.message.to_string())
@@ -92,7 +95,7 @@ impl ClientCall {
     }
 }
 
-/// The kind and the bytes of a request that a client, an operator or a member makes.
+/// The kind and the bytes of a request that a client or a member makes.
 pub(super) fn encode(command: &Command) -> (CommandKind, Bytes) {
     let (kind, message) = match command {
         Command::Put(it) => (CommandKind::Put, it.encode_to_vec()),
@@ -101,14 +104,8 @@ pub(super) fn encode(command: &Command) -> (CommandKind, Bytes) {
         Command::Compaction(it) => (CommandKind::Compaction, it.encode_to_vec()),
         Command::LeaseGrant(it) => (CommandKind::LeaseGrant, it.encode_to_vec()),
         Command::LeaseRevoke(it) => (CommandKind::LeaseRevoke, it.encode_to_vec()),
-        Command::Alarm(it) => (CommandKind::Alarm, it.encode_to_vec()),
         Command::MemberPublish(it) => (CommandKind::MemberPublish, it.encode_to_vec()),
         Command::Identify(it) => (CommandKind::Identify, it.encode_to_vec()),
-        Command::Auth(it) => {
-            let mut message = Vec::new();
-            it.encode(&mut message);
-            (CommandKind::Auth, message)
-        }
         other => unreachable!("nobody proposes {other:?}"),
     };
     (kind, message.into())

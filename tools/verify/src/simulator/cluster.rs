@@ -7,6 +7,8 @@ mod injection;
 mod operator;
 mod operator_progress;
 mod repairs;
+mod restarts;
+mod rounds;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -20,7 +22,6 @@ use urd_base::ids::{Index, MemberId};
 use urd_base::version::FIRST;
 use urd_member::PeerEvent;
 use urd_proto::etcdserverpb::Member as Record;
-use urd_store::View;
 use urd_store::lease::LeaseChange;
 
 use self::event::ScheduledEvent;
@@ -41,7 +42,7 @@ use super::truth::ObservedHistory;
 use super::versions::ProgramVersions;
 use super::violation::{ClusterChecker, ClusterViolation};
 use super::watchers::Watchers;
-use super::world::{Effects, SentSnapshot};
+use super::world::{Effects, OutgoingSnapshot, SentSnapshot};
 
 pub(super) struct SimulatedCluster {
     settings: Rc<Settings>,
@@ -170,6 +171,10 @@ impl SimulatedCluster {
             ScheduledEvent::Disk { member, life, job } => self.disk(member, life, job),
             ScheduledEvent::Pass { member, life } if self.is_up(member, life) => self.work(member),
             ScheduledEvent::Start { member } => self.start(member),
+            ScheduledEvent::Restart { member, life } if self.is_up(member, life) => {
+                self.restart_for_repair(member);
+                Ok(())
+            }
             ScheduledEvent::Ask { client } => {
                 self.ask(client);
                 Ok(())
@@ -187,7 +192,7 @@ impl SimulatedCluster {
             }
             ScheduledEvent::OutageOver { leader, since } => self.end_outage(leader, since),
             ScheduledEvent::Admin => self.administer(),
-            ScheduledEvent::Pass { .. } => Ok(()),
+            ScheduledEvent::Pass { .. } | ScheduledEvent::Restart { .. } => Ok(()),
         }
     }
 
@@ -214,8 +219,12 @@ impl SimulatedCluster {
         self.after(tick, ScheduledEvent::Tick { member: id, life });
         self.ping(id);
         let is_busy = !self.is_calm;
+        let stops = self.may_stop_for_repair(id);
         if let Some(process) = self.process(id) {
             process.tick(is_busy);
+            if stops {
+                process.stop();
+            }
         }
         self.work(id)
     }
@@ -255,7 +264,8 @@ impl SimulatedCluster {
         let (effects, results) = process.take_effects();
         ClusterChecker::Permissions.check(self.judge_access(id, entries, &effects, &results))?;
         self.carry_out(id, effects)?;
-        self.schedule_results(results);
+        self.schedule_results(results)?;
+        self.look_at_reads(id)?;
         match passed {
             Ok(next) => {
                 let soon = if next.is_now { Some(self.settings.disk_delay / 10 + 1) } else { None };
@@ -305,17 +315,18 @@ impl SimulatedCluster {
         let Effects { messages, snapshots, calls, replies, jobs, verdicts, leases, views } =
             effects;
         for view in views {
-            ClusterChecker::EqualData.check(self.truth.observe(id, &view))?;
+            let may_be_damaged = self.has_decayed(id);
+            ClusterChecker::EqualData.check(self.truth.observe(id, &view, may_be_damaged))?;
         }
         let votes = |message: &Message| {
             message.get_msg_type() == MessageType::MsgRequestVoteResponse && !message.reject
         };
         let dies = messages.iter().any(votes) && self.rng.u32(0..100) < self.settings.faults.votes;
         for message in messages {
-            self.send(message, None);
+            self.send(message);
         }
-        for (message, view) in snapshots {
-            self.send_snapshot(message, view);
+        for (message, snapshot) in snapshots {
+            self.send_snapshot(message, snapshot);
         }
         for (sent, is_taken) in verdicts {
             if is_taken {
@@ -357,7 +368,10 @@ impl SimulatedCluster {
     }
 
     /// Sends the responses of a member's shards to their clients.
-    fn schedule_results(&mut self, results: ShardResults) {
+    fn schedule_results(&mut self, results: ShardResults) -> Result<(), ClusterViolation> {
+        for response in results.hashes {
+            ClusterChecker::EqualData.check(self.truth.observe_hash(response))?;
+        }
         self.operator.alarms += results.alarms;
         self.truth.v2_answered.extend(results.v2);
         for (call, reply) in results.replies {
@@ -366,6 +380,7 @@ impl SimulatedCluster {
             let reply = if is_lost { None } else { Some(reply) };
             self.after(delay, ScheduledEvent::Reply { call, reply });
         }
+        Ok(())
     }
 
     /// The versions that a member reports when it connects.
@@ -374,7 +389,7 @@ impl SimulatedCluster {
         process.map(Process::program).unwrap_or_default()
     }
 
-    fn send(&mut self, message: Message, state: Option<&View>) {
+    fn send(&mut self, message: Message) {
         let program = self.program(message.from);
         let arrivals = self.network.arrivals(&mut self.rng, message.from, message.to, self.now);
         // A connection delivers a message once at most. Raft tolerates duplicates, but a duplicate proposal would be applied
@@ -382,13 +397,12 @@ impl SimulatedCluster {
         let times = if message.get_msg_type() == MessageType::MsgPropose { 1 } else { usize::MAX };
         for at in arrivals.into_iter().take(times) {
             let message = message.clone();
-            let state = state.cloned();
-            self.at(at, ScheduledEvent::Message { message, program, state });
+            self.at(at, ScheduledEvent::Message { message, program, state: None });
         }
     }
 
     /// A snapshot has a separate connection, so its sender notices if that breaks.
-    fn send_snapshot(&mut self, message: Message, view: View) {
+    fn send_snapshot(&mut self, message: Message, snapshot: OutgoingSnapshot) {
         let from = message.from;
         let to = message.to;
         if self.network.is_cut(from, to, self.now) {
@@ -398,7 +412,7 @@ impl SimulatedCluster {
         }
         let delay = self.rng.u64(MILLISECOND..2 * self.settings.tick);
         let program = self.program(from);
-        self.after(delay, ScheduledEvent::Message { message, program, state: Some(view) });
+        self.after(delay, ScheduledEvent::Message { message, program, state: Some(snapshot) });
     }
 
     /// Changes a process, if it runs, and runs a pass of it.
@@ -416,7 +430,7 @@ impl SimulatedCluster {
         &mut self,
         message: Message,
         program: ProgramVersions,
-        state: Option<View>,
+        state: Option<OutgoingSnapshot>,
     ) -> Result<(), ClusterViolation> {
         let from = message.from;
         let to = message.to;
@@ -424,8 +438,8 @@ impl SimulatedCluster {
             self.at(until, ScheduledEvent::Message { message, program, state });
             return Ok(());
         }
-        if let (Some(mailbox), Some(view)) = (self.mailbox(to), &state) {
-            self.offer(&mailbox, message, view.clone());
+        if let (Some(mailbox), Some(snapshot)) = (self.mailbox(to), &state) {
+            self.offer(&mailbox, message, snapshot.clone());
             return Ok(());
         }
         let is_cut = self.network.is_cut(from, to, self.now);
@@ -453,7 +467,7 @@ impl SimulatedCluster {
         let message = ClusterChecker::Protocol.check(network::cross(&message, is_bytewise))?;
         let stepped = match state {
             Some(state) => {
-                process.receive(message, &state);
+                process.receive(message, state);
                 Ok(())
             }
             None => process.step(message, program),
@@ -549,7 +563,7 @@ impl SimulatedCluster {
     fn end(&mut self, id: u64, end: ProcessEnd) -> Result<(), ClusterViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         match end {
-            ProcessEnd::Disk(_) if member.disk.crashed() => {
+            ProcessEnd::Disk(_) | ProcessEnd::Damaged(_) if member.disk.crashed() => {
                 self.lose(id, Loss::Power);
                 Ok(())
             }
@@ -570,6 +584,7 @@ impl SimulatedCluster {
                 self.lose(id, Loss::Kill);
                 Ok(())
             }
+            ProcessEnd::Damaged(reason) => self.end_damaged(id, &reason),
             ProcessEnd::Stopped => {
                 let unreported = member.process.as_ref().map(Process::unreported);
                 let is_closed = match member.close() {
@@ -578,8 +593,13 @@ impl SimulatedCluster {
                     }
                     closed => closed.unwrap_or(true),
                 };
+                let is_damaged = member.damage.is_found();
                 self.break_transfers(id, unreported);
-                self.lose(id, if is_closed { Loss::Kill } else { Loss::Power });
+                match is_closed {
+                    true if is_damaged => self.restart_for_repair(id),
+                    true => self.lose(id, Loss::Kill),
+                    false => self.lose(id, Loss::Power),
+                }
                 Ok(())
             }
             ProcessEnd::Removed => {
@@ -600,6 +620,7 @@ impl SimulatedCluster {
         if member.process.is_some() || member.hurt.is_some() || member.is_gone {
             return Ok(());
         }
+        member.damage.needs_repair |= member.has_marker();
         if member.damage.needs_repair {
             return if member.damage.repair.is_none() { self.begin_repair(id) } else { Ok(()) };
         }
@@ -617,10 +638,11 @@ impl SimulatedCluster {
                 self.lose(id, Loss::Power);
                 Ok(())
             }
-            StartResult::Refused(reason) if member.is_in_doubt => {
+            StartResult::Refused(reason) | StartResult::Damaged(reason) if member.is_in_doubt => {
                 member.hurt = Some(reason);
                 Ok(())
             }
+            StartResult::Damaged(reason) => self.end_damaged(id, &reason),
             StartResult::Refused(_) if member.is_disk_bad => {
                 self.lose(id, Loss::Kill);
                 Ok(())
@@ -722,58 +744,5 @@ impl SimulatedCluster {
             None => {}
         }
         Ok(())
-    }
-
-    fn administer(&mut self) -> Result<(), ClusterViolation> {
-        self.admin.step(&mut self.members, self.now, self.settings.patience, &mut self.rng);
-        // An added member is set up as soon as a member knows of it.
-        let processes = self.members.values().filter_map(|member| member.process.as_ref());
-        let known: Vec<u64> =
-            processes.flat_map(|it| it.view.members().iter().map(|member| member.id)).collect();
-        for id in known {
-            let is_removed = |it: &SimulatedMember| {
-                it.process.as_ref().is_some_and(|it| it.view.is_removed(MemberId(id)))
-            };
-            if !self.members.contains_key(&id) && !self.members.values().any(is_removed) {
-                self.add(id);
-            }
-        }
-        if self.is_calm {
-            self.end_removed();
-            self.upgrade_refused();
-            self.mend_stopped_cluster();
-        }
-        self.free_space();
-        self.after(self.settings.tick, ScheduledEvent::Admin);
-        let leaders: Vec<u64> = self.members.keys().copied().collect();
-        leaders.into_iter().try_for_each(|id| self.work(id))
-    }
-
-    /// The operator ends removed members. One that can only reach other removed members does not end by itself.
-    fn end_removed(&mut self) {
-        let processes = self.members.values().filter_map(|member| member.process.as_ref());
-        let newest = processes.map(|process| &process.view).max_by_key(|view| view.applied());
-        let Some(view) = newest.cloned() else { return };
-        let members = self.members.values_mut().filter(|member| !member.is_gone);
-        for member in members.filter(|member| view.is_removed(MemberId(member.id))) {
-            member.leave();
-            self.watchers.leave(member.id);
-        }
-    }
-
-    /// The operator starts the newest program if the others refuse that of a member. This happens if a member went back to an
-    /// older release while the leader raised the cluster version.
-    fn upgrade_refused(&mut self) {
-        let running = self.members.iter().filter_map(|(id, it)| Some((*id, it.process.as_ref()?)));
-        let programs: Vec<_> = running.map(|(id, process)| (id, process.program())).collect();
-        let required = programs.iter().map(|(_, program)| program.requires).max();
-        for (id, program) in programs {
-            if Some(program.understands) < required {
-                if let Some(member) = self.members.get_mut(&id) {
-                    member.is_raised = true;
-                }
-                self.lose(id, Loss::Kill);
-            }
-        }
     }
 }

@@ -16,7 +16,6 @@ use urd_rpc::{
     Call, CallEvent, Cancelled, ClientInfo, Credentials, Encoded, Method, Proven, Reply,
     ReplyStream, Respond, Status,
 };
-use urd_store::auth::Caller;
 
 use crate::host::SteppedHost;
 
@@ -65,21 +64,16 @@ impl ClientEnd {
         }
         let info = ClientInfo { common_name: Some(Arc::from(user)), ..ClientInfo::default() };
         let credentials = Credentials { token: None, client: Rc::new(info) };
-        let reply = client.reply(shard, None);
+        let reply = client.reply(shard);
         shard.call(Call { method, needs_leader: false, credentials, parent: None, message, reply });
         client
     }
 
-    /// The service's end of this call. `caller` is a user who needs no admission.
-    pub(super) fn reply(
-        &self,
-        shard: &Rc<Shard<SteppedHost>>,
-        caller: Option<Caller>,
-    ) -> Box<dyn Reply> {
+    /// The service's end of this call.
+    pub(super) fn reply(&self, shard: &Rc<Shard<SteppedHost>>) -> Box<dyn Reply> {
         Box::new(ServiceEnd {
             wire: Rc::clone(&self.0),
             shard: Rc::clone(shard),
-            proven: caller.map(|caller| Proven { caller, is_at_revision: false }),
             deadline: shard.host().now() + shard.host().request_timeout(),
             begun: None,
         })
@@ -135,7 +129,6 @@ struct BegunMessage {
 struct ServiceEnd {
     wire: Rc<RefCell<Wire>>,
     shard: Rc<Shard<SteppedHost>>,
-    proven: Option<Proven>,
     /// The client of a unary call stops waiting then.
     deadline: Instant,
     begun: Option<BegunMessage>,
@@ -168,7 +161,7 @@ impl Respond for ServiceEnd {
     }
 
     fn proven(&self) -> Option<&Proven> {
-        self.proven.as_ref()
+        None
     }
 
     fn record(&mut self, _: CallEvent<'_>) {}

@@ -1,4 +1,4 @@
-//! Damages the files of a member that is down.
+//! The damage of a member, and harm to the files of a member that is down.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -7,7 +7,9 @@ use fastrand::Rng;
 use urd_wal::LogPosition;
 use urd_wal::disk::memory::MemoryDisk;
 
+use super::decay::Decay;
 use super::repair::{Repairing, Verdicts};
+use super::restarter::SimulatedRestarter;
 
 /// The damage of a member, and its repair.
 #[derive(Default)]
@@ -19,9 +21,21 @@ pub(super) struct Damage {
     /// The server's file `log-end`.
     pub(super) known_end: Rc<Cell<LogPosition>>,
     pub(super) verdicts: Verdicts,
+    pub(super) decay: Decay,
+    /// A bit may have flipped while the member ran, so it may find damage. Old views keep a file's bytes after its deletion.
+    pub(super) has_decayed: bool,
+    /// The restarter of the process that starts or runs.
+    pub(super) restarter: Option<Rc<SimulatedRestarter>>,
+    /// The number of restarts for a repair that the next process inherits.
+    pub(super) failures: u32,
 }
 
 impl Damage {
+    /// Whether the current process has found damage.
+    pub(super) fn is_found(&self) -> bool {
+        self.restarter.as_ref().is_some_and(|restarter| restarter.found().is_some())
+    }
+
     pub(super) fn end(&mut self) {
         self.needs_repair = false;
         self.flip = None;

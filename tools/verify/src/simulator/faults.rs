@@ -25,6 +25,7 @@ pub enum Fault {
     Fail,
     Damage,
     DamageAll,
+    Decay,
     Lie,
     NoSpace,
     Transfer,
@@ -35,6 +36,8 @@ pub enum Fault {
     Outage,
     /// A process is killed right after it votes; see [`Faults::votes`].
     Vote,
+    /// No fault: a member has found damage, and restarts.
+    RestartForRepair,
     /// No fault: a member has ended a repair.
     Repaired,
     /// No fault: after [`Fault::DamageAll`] the members lacked a sound copy, and waited.
@@ -70,6 +73,7 @@ impl Faults {
             (Fault::Stall, self.stall),
             (Fault::StallLeader, self.stall_leader),
             (Fault::DamageAll, self.damage_all),
+            (Fault::Decay, self.decay),
             (Fault::Suspect, self.suspect),
             (Fault::Outage, self.outage.is_some().into()),
         ];

@@ -1,6 +1,7 @@
 //! A member: its disk, which survives restarts, and its process, which does not.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::future::Future;
 use std::pin::pin;
 use std::rc::Rc;
@@ -12,15 +13,18 @@ use urd_base::ids::{Index, MemberId};
 use urd_engine::Engine;
 use urd_member::raft::replay::ApplyObserver;
 use urd_member::raft::{DriverOptions, Flow, entry};
+use urd_member::repair::marker::Marker;
+use urd_member::repair::{RepairCause, RestartFacts, StartStage};
 use urd_proto::etcdserverpb::Member as Record;
 use urd_store::Store;
 use urd_store::storage;
 use urd_wal::disk::memory::{MemoryDisk, Survival};
-use urd_wal::{Log, Recovered};
+use urd_wal::{Log, LogPosition, OpenError, Recovered};
 
 use super::damage::Damage;
 use super::job::SimulatedJob;
-use super::process::{MemberDriver, Process, ProcessStart};
+use super::process::{MemberDriver, Process, ProcessEnd, ProcessStart};
+use super::restarter::SimulatedRestarter;
 use super::settings::{BLOCK, Canary, SEGMENT_BYTES_MIN, Settings, Time};
 use super::sites::{Site, Sites};
 use super::versions::choose;
@@ -49,6 +53,17 @@ pub(super) enum StartResult {
     Lost,
     /// The process refuses the data on its disk, or the disk is full.
     Refused(String),
+    /// The process has found damage that a repair may mend.
+    Damaged(String),
+}
+
+impl StartResult {
+    fn of_error(cause: Option<RepairCause>, error: impl Display) -> Self {
+        match cause {
+            Some(_) => Self::Damaged(error.to_string()),
+            None => Self::Refused(error.to_string()),
+        }
+    }
 }
 
 pub(super) struct SimulatedMember {
@@ -119,6 +134,25 @@ impl SimulatedMember {
         }
     }
 
+    /// Whether the member's files are damaged or lack writes, or soon will.
+    pub(super) fn is_damaged(&self) -> bool {
+        let damage = &self.damage;
+        let is_known = damage.needs_repair || damage.is_found();
+        is_known || self.has_lied || self.is_in_doubt || damage.decay.is_pending(&self.disk)
+    }
+
+    /// False if a process runs whose files have decayed, unless a scrub has found them sound.
+    pub(super) fn is_checked(&self) -> bool {
+        let Some(process) = &self.process else { return true };
+        let is_scrubbed = process.shards.scrubs.get().ended > 0 && !self.damage.is_found();
+        is_scrubbed || !self.damage.has_decayed
+    }
+
+    /// Whether an earlier process has left a marker that asks for a repair.
+    pub(super) fn has_marker(&self) -> bool {
+        matches!(drive(&self.disk, Marker::find(&self.disk)), Some(Ok(Some(_))))
+    }
+
     /// The monotonic clock.
     pub(super) fn clock(&self, origin: Instant, now: Time) -> Instant {
         let drifted = i128::from(now) * (1_000_000 + i128::from(self.drift)) / 1_000_000;
@@ -141,6 +175,9 @@ impl SimulatedMember {
             self.damage.known_end.set(process.driver().writer().log().durable_end());
         }
         self.damage.repair = None;
+        self.damage.restarter = None;
+        self.damage.failures = 0;
+        self.damage.decay.detach();
         self.jobs.clear();
         self.life += 1;
         self.wakes_at = None;
@@ -202,12 +239,26 @@ impl SimulatedMember {
             true => SEGMENT_BYTES_MIN,
             false => settings.segment_bytes,
         };
-        let opening = Opening { id: self.id, first, settings, segment_bytes };
+        let has_peers = settings.members > 1;
+        let facts =
+            RestartFacts { failures: self.damage.failures, has_peers, ..Default::default() };
+        let restarter = Rc::new(SimulatedRestarter::new(self.disk.clone(), facts));
+        self.damage.restarter = Some(Rc::clone(&restarter));
+        if settings.faults.decay > 0 {
+            self.damage.decay.attach(&self.disk);
+        }
+        // A planted bug that loses the end of the log has to show in the data.
+        let known_end = match settings.is_for_canary {
+            true => LogPosition::default(),
+            false => self.damage.known_end.get(),
+        };
+        let opening = Opening { id: self.id, first, settings, segment_bytes, has_peers, known_end };
         let opened = drive(&self.disk, opening.open(&self.disk, options, rng));
         match opened {
             None => StartResult::Lost,
-            Some(Err(reason)) => StartResult::Refused(reason),
+            Some(Err(failure)) => failure,
             Some(Ok((driver, entries))) => {
+                restarter.set_stage(StartStage::Opened);
                 let is_newest =
                     self.is_raised || settings.users || settings.faults.outage.is_some();
                 let start = ProcessStart {
@@ -215,7 +266,9 @@ impl SimulatedMember {
                     settings,
                     sites: &self.sites,
                     disk: self.disk.clone(),
+                    restarter,
                     understands: choose(self.id, self.life, is_newest, settings.seed),
+                    learners_max: 1,
                     now,
                 };
                 match Process::new(start, driver, entries, rng) {
@@ -224,6 +277,7 @@ impl SimulatedMember {
                         self.process = Some(process);
                         StartResult::Runs
                     }
+                    Err(ProcessEnd::Damaged(reason)) => StartResult::Damaged(reason),
                     Err(end) => StartResult::Refused(format!("{end:?}")),
                 }
             }
@@ -289,6 +343,8 @@ struct Opening<'a> {
     first: &'a [Record],
     settings: &'a Settings,
     segment_bytes: u32,
+    has_peers: bool,
+    known_end: LogPosition,
 }
 
 impl Opening<'_> {
@@ -297,46 +353,59 @@ impl Opening<'_> {
         disk: &MemoryDisk,
         options: DriverOptions,
         rng: &mut Rng,
-    ) -> Result<(MemberDriver, AppliedEntries), String> {
-        let mut engine = storage::open(disk, u64::MAX).await.map_err(|error| error.to_string())?;
+    ) -> Result<(MemberDriver, AppliedEntries), StartResult> {
+        let opened = storage::open(disk, u64::MAX).await;
+        let mut engine =
+            opened.map_err(|it| StartResult::of_error(RepairCause::of_engine(&it), it))?;
         engine.set_sizes(self.settings.scale.engine);
         let has_checkpoint = engine.statistics().checkpoint > 0;
         if self.settings.canary == Some(Canary::ApplyTwice) && has_checkpoint {
             forget_last(&mut engine);
         }
-        let mut store = Store::open(engine).map_err(|fault| fault.to_string())?;
+        let mut store = Store::open(engine)
+            .map_err(|it| StartResult::of_error(RepairCause::of_store(&it), it))?;
         let options_of_log =
             urd_wal::LogOptions { segment_bytes: self.segment_bytes, salt: rng.u64(..) };
-        let (mut log, mut recovered) =
-            Log::open(disk.clone(), options_of_log).await.map_err(|error| error.to_string())?;
+        let opened = Log::open_reaching(disk.clone(), options_of_log, self.known_end).await;
+        let (mut log, mut recovered) = opened.map_err(|error| {
+            let cause = match &error {
+                OpenError::LostEnd(_) => RepairCause::of_missing_data(self.has_peers),
+                other => RepairCause::of_log(other),
+            };
+            StartResult::of_error(cause, error)
+        })?;
         match self.settings.canary {
             Some(Canary::LoseVote) => forget_vote(&mut recovered),
-            Some(Canary::SkipTailCheck) => append_stale(&mut log, rng).await?,
+            Some(Canary::SkipTailCheck) => {
+                append_stale(&mut log, rng).await.map_err(StartResult::Refused)?
+            }
             _ => {}
         }
         let is_first = self.first.iter().any(|member| member.id == self.id);
         if !has_checkpoint && is_first && store.applied() == Index(0) {
-            store.bootstrap(self.first).expect("the files are sound");
+            store.bootstrap(self.first).expect("a new store is in the heap");
         }
         let entries = AppliedEntries::default();
         let tap = Some(Box::new(entries.clone()) as Box<dyn ApplyObserver>);
         let driver = MemberDriver::open_with_observer(&options, log, &recovered, store, tap)
-            .map_err(|fatal| fatal.to_string())?;
+            .map_err(|it| StartResult::of_error(RepairCause::of_replay(&it, self.has_peers), it))?;
         Ok((driver, entries))
     }
 }
 
 /// [`Canary::ApplyTwice`].
 fn forget_last(engine: &mut Engine) {
-    let Some(mut numbers) =
-        engine.get(META_KEY).expect("the files are sound").map(|numbers| numbers.to_vec())
+    let Some(mut numbers) = engine
+        .get(META_KEY)
+        .expect("runs with a planted bug have no decay")
+        .map(|numbers| numbers.to_vec())
     else {
         return;
     };
     if let Some(applied) = numbers.first_chunk_mut::<8>() {
         *applied = (u64::from_be_bytes(*applied) - 1).to_be_bytes();
     }
-    engine.insert(META_KEY, &numbers).expect("the files are sound");
+    engine.insert(META_KEY, &numbers).expect("runs with a planted bug have no decay");
 }
 
 /// [`Canary::LoseVote`].

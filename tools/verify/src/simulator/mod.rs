@@ -15,6 +15,11 @@
 //!   members were damaged, the cluster may stop; then it gets the sound files back. A member whose disk has reported writes as
 //!   durable and lost them is replaced: that member may lose data, the cluster may not.
 //!
+//! Clients, watchers and operators call the API's services. Only a member's own requests go straight to its shard.
+//!
+//! Bits also flip in the files of running members (`decay`). The member must find that itself, give no wrong answer, and restart
+//! for a repair as the product decides (`cluster/restarts`). A member with sound files must find no damage.
+//!
 //! Some seeds draw a small quota. The services refuse writes and raise the alarm, and the
 //! operator frees space (`cluster/operator`). In the end a put must succeed, as in every run. Half of the seeds draw [`sites`],
 //! where rare decisions of the product become frequent. A report counts both.
@@ -34,18 +39,22 @@ mod cluster;
 mod connection;
 mod coverage;
 mod damage;
+mod decay;
 pub mod disasters;
 mod faults;
 mod job;
 mod load;
 mod member;
 mod network;
+mod operator_calls;
 mod planted;
 mod process;
 mod repair;
 mod report;
+mod restarter;
 mod scale;
 pub mod scenarios;
+mod scrub;
 mod settings;
 mod shards;
 pub(crate) mod sites;

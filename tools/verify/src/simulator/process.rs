@@ -11,29 +11,31 @@ use urd_base::history::DiskId;
 use urd_base::ids::MemberId;
 use urd_base::version::Feature;
 use urd_base::version::{FIRST, Version};
+use urd_engine::EngineError;
 use urd_member::condition::Condition;
-use urd_member::defragmentation::DefragmentationRequests;
 use urd_member::published::Published;
+use urd_member::repair::RepairCause;
 use urd_member::{
-    self as member, Member, MemberEvent, MemberFailure, NextPass, PeerEvent, ShardRequest,
-    snapshots,
+    self as member, Member, MemberEvent, MemberFailure, NextPass, PeerEvent, snapshots,
 };
-use urd_proto::etcdserverpb::alarm_request::AlarmAction;
-use urd_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use urd_store::View;
-use urd_store::command::{Command, raised_version};
+use urd_store::command::raised_version;
 use urd_store::storage::SnapshotExport;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::access::{self, Judged};
 use super::calls::{CallId, ClientCall};
 use super::job::SimulatedJob;
+use super::restarter::SimulatedRestarter;
+use super::scrub::ScrubbedFiles;
 use super::settings::Settings;
 use super::shards::{ShardResults, Shards};
 use super::sites::{Site, Sites};
-use super::v2::Traffic;
+use super::v2;
 use super::versions::ProgramVersions;
-use super::world::{AppliedEntries, Effects, PeerCall, PeerReply, SentSnapshot, SimulatedWorld};
+use super::world::{
+    AppliedEntries, Effects, OutgoingSnapshot, PeerCall, PeerReply, SentSnapshot, SimulatedWorld,
+};
 
 /// Largest entry, so that one fits into the smallest segment.
 const ENTRY_BYTES: usize = 16 << 10;
@@ -53,12 +55,18 @@ pub(super) enum ProcessEnd {
     Stopped,
     /// It was removed from the cluster.
     Removed,
+    /// It has met damage in its files.
+    Damaged(String),
     /// This must never happen.
     Fatal(String),
 }
 
-impl From<MemberFailure> for ProcessEnd {
-    fn from(failure: MemberFailure) -> Self {
+impl ProcessEnd {
+    fn of(failure: MemberFailure, restarter: &SimulatedRestarter) -> Self {
+        let cause = RepairCause::of_failure(&failure, restarter.facts().has_peers);
+        if cause == Some(RepairCause::Damaged) {
+            return Self::Damaged(failure.to_string());
+        }
         match failure {
             MemberFailure::Driver(fatal) => Self::Fatal(fatal.to_string()),
             other => Self::Disk(other.to_string()),
@@ -77,18 +85,12 @@ pub(super) struct Process {
     pub(super) shards: Shards,
     /// The last published view.
     pub(super) view: View,
-    defragmentations: Arc<DefragmentationRequests>,
-    requests: Itself,
+    /// Chooses the requests of v2's client and of the administrator, who are beside each member.
+    requests: Rng,
     entries: AppliedEntries,
-    /// When it got SIGTERM.
+    /// When it got SIGTERM, or began to stop for a repair.
     stops_since: Option<Instant>,
-}
-
-/// Requests that a process makes itself.
-struct Itself {
-    traffic: Traffic,
-    /// Chooses changes of users and roles.
-    changes: Rng,
+    pub(super) restarter: Rc<SimulatedRestarter>,
 }
 
 /// The surroundings in which a process starts.
@@ -97,8 +99,11 @@ pub(super) struct ProcessStart<'a> {
     pub(super) settings: &'a Rc<Settings>,
     pub(super) sites: &'a Rc<Sites>,
     pub(super) disk: MemoryDisk,
+    pub(super) restarter: Rc<SimulatedRestarter>,
     /// The highest cluster version of its program.
     pub(super) understands: Version,
+    /// `--max-learners`.
+    pub(super) learners_max: u64,
     pub(super) now: Instant,
 }
 
@@ -109,7 +114,8 @@ impl Process {
         entries: AppliedEntries,
         rng: &mut Rng,
     ) -> Result<Self, ProcessEnd> {
-        let ProcessStart { id, settings, sites, disk, understands, now } = start;
+        let ProcessStart { id, settings, sites, disk, restarter, understands, learners_max, now } =
+            start;
         let published = Published {
             view: driver.publish(),
             term: driver.node().term(),
@@ -124,12 +130,27 @@ impl Process {
             unapplied_marks: driver.unapplied_marks(),
         };
         let view = published.view.clone();
-        let world = SimulatedWorld::new(settings, sites, published, rng.u64(..), now);
-        let defragmentations = Arc::<DefragmentationRequests>::default();
+        let world = SimulatedWorld::new(
+            settings,
+            sites,
+            Rc::clone(&restarter),
+            published,
+            rng.u64(..),
+            now,
+        );
         let of_member = member_settings(id, settings, sites, understands, rng.usize(1..=6));
-        let shards = Shards::new(&of_member, settings, sites, &world.publication, now);
-        let member =
-            Member::new(world, of_member, driver, disk.clone(), Arc::clone(&defragmentations))?;
+        let shards = Shards::new(
+            &of_member,
+            settings,
+            sites,
+            &world.publication,
+            &restarter,
+            learners_max,
+            now,
+        );
+        let defragmentations = Arc::clone(&shards.defragmentations);
+        let member = Member::new(world, of_member, driver, disk.clone(), defragmentations)
+            .map_err(|failure| ProcessEnd::of(failure, &restarter))?;
         Ok(Self {
             settings: Rc::clone(settings),
             sites: Rc::clone(sites),
@@ -139,13 +160,10 @@ impl Process {
             has_ticked: false,
             shards,
             view,
-            defragmentations,
-            requests: Itself {
-                traffic: Traffic::new(id, now, settings.space.v2_history),
-                changes: Rng::with_seed(settings.seed ^ (id << 32)),
-            },
+            requests: Rng::with_seed(settings.seed ^ id.rotate_left(32)),
             entries,
             stops_since: None,
+            restarter,
         })
     }
 
@@ -183,11 +201,6 @@ impl Process {
         self.world().peers.borrow_mut().disks = disks;
     }
 
-    /// Proposes a request of the member itself.
-    pub(super) fn propose(&mut self, command: &Command) {
-        self.shards.propose(command);
-    }
-
     pub(super) fn bytes_in_use(&self) -> u64 {
         self.world().published().sizes.bytes_in_use
     }
@@ -202,62 +215,35 @@ impl Process {
         self.shards.call(id, user, call);
     }
 
-    pub(super) fn change_members(&mut self, command: &Command) {
-        self.shards.change_members(command);
-    }
-
-    pub(super) fn move_leader(&mut self, to: MemberId) {
-        self.shards.move_leader(to);
-    }
-
-    /// An operator requests a defragmentation.
-    pub(super) fn defragment(&mut self) {
-        self.defragmentations.ask();
-        self.events.push(MemberEvent::Request { shard: 0, request: ShardRequest::Defragment });
-    }
-
-    /// An operator raises or disarms the alarm of a member.
-    pub(super) fn set_alarm(&mut self, member_id: u64, action: AlarmAction) {
-        let action = action.into();
-        let alarm = AlarmType::Nospace.into();
-        let request = AlarmRequest { action, member_id, alarm };
-        self.shards.propose(&Command::Alarm(request));
-    }
-
-    /// An operator deletes all of v2's keys.
-    pub(super) fn delete_v2(&mut self) {
-        for command in self.requests.traffic.delete_all(self.world().now.get()) {
-            self.shards.propose_v2(command);
-        }
-    }
-
     /// The process gets SIGTERM.
     pub(super) fn stop(&mut self) {
         self.stops_since.get_or_insert(self.member.world().now.get());
     }
 
-    /// A heartbeat interval has passed. With `is_busy` the process makes requests itself.
+    /// A heartbeat interval has passed. With `is_busy` requests of v2 and changes of users arrive.
     pub(super) fn tick(&mut self, is_busy: bool) {
         self.has_ticked = true;
         let published = self.world().published();
+        if let Some(number) = self.shards.scrubs.begin(false) {
+            let log_parts = self.driver().writer().log().durable_parts();
+            let files = ScrubbedFiles { disk: &self.disk, published: &published, log_parts };
+            files.scrub(number, &self.shards.scrubs, &self.restarter);
+        }
         if !is_busy || published.leader.is_none() || self.stops_since.is_some() {
             return;
         }
         if self.settings.users
-            && let Some(command) = access::change(&published.view, &mut self.requests.changes)
+            && let Some(change) = access::change(&published.view, &mut self.requests)
         {
-            self.shards.change_users(&command);
+            self.shards.operate(change);
         }
-        for command in self.requests.traffic.tick(self.world().now.get()) {
-            self.shards.propose_v2(command);
+        for request in v2::requests(&mut self.requests) {
+            self.shards.request_v2(request);
         }
     }
 
-    /// Runs a pass as the server's log shard does.
-    pub(super) fn pass(&mut self, rng: &mut Rng) -> Result<NextPass, ProcessEnd> {
-        self.world().begin_pass();
-        self.shards.publish_name();
-        self.world().watched_from.set(self.shards.watched_from());
+    /// Gives the member its events, and runs its pass.
+    fn run_member(&mut self, rng: &mut Rng) -> Result<NextPass, MemberFailure> {
         let events = std::mem::take(&mut self.events);
         for event in events.into_iter().chain(self.shards.deliver(rng)) {
             self.member.receive(event)?;
@@ -265,7 +251,16 @@ impl Process {
         if std::mem::take(&mut self.has_ticked) {
             self.member.tick()?;
         }
-        let mut next = self.member.pass()?;
+        self.member.pass()
+    }
+
+    /// Runs a pass as the server's log shard does.
+    pub(super) fn pass(&mut self, rng: &mut Rng) -> Result<NextPass, ProcessEnd> {
+        self.world().begin_pass();
+        self.shards.publish_name();
+        self.world().watched_from.set(self.shards.watched_from());
+        let passed = self.run_member(rng);
+        let mut next = passed.map_err(|failure| ProcessEnd::of(failure, &self.restarter))?;
         let published = self.world().published();
         let responses = self.world().take_responses();
         self.view = published.view.clone();
@@ -390,7 +385,7 @@ impl Process {
     }
 
     /// A snapshot begins to arrive, which `message` announces.
-    pub(super) fn receive(&mut self, message: Message, view: &View) {
+    pub(super) fn receive(&mut self, message: Message, snapshot: OutgoingSnapshot) {
         let from = message.from;
         let sent = SentSnapshot::by(&message);
         let world = self.member.world();
@@ -399,14 +394,16 @@ impl Process {
         }
         world.receives.set(Some(sent));
         let disk = self.disk.clone();
-        let view = view.clone();
         let chunk_bytes = if self.sites.acts(Site::SmallPieces) { PAGE_BYTES } else { usize::MAX };
         let version = self.member.settings().understands;
         let future = Box::pin(async move {
-            let stream =
-                SnapshotExport::for_version(&MemoryDisk::new(512), &view, version, 0).await.ok()?;
-            let mut stream = stream.in_chunks_of(chunk_bytes);
-            let next = async || stream.next_chunk().map_err(|damage| damage.to_string());
+            let scratch = MemoryDisk::new(512);
+            let stream = SnapshotExport::for_version(&scratch, &snapshot.view, version, 0).await;
+            if let Err(EngineError::Damaged(damage)) = &stream {
+                snapshot.sender.read_failed(damage);
+            }
+            let mut stream = stream.ok()?.in_chunks_of(chunk_bytes);
+            let next = async || snapshot.next_chunk(&mut stream);
             let received = snapshots::receive(disk, message, next, async || {}).await;
             received.ok().map(|arrived| MemberEvent::SnapshotArrived(Box::new(arrived)))
         });

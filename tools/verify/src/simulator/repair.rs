@@ -11,13 +11,12 @@ use urd_base::ids::{Index, MemberId};
 use urd_member::peer_request::PeerRequest;
 use urd_member::repair::{Pieces, Repair, RepairFiles, RepairServices, Setback, WantedPiece};
 use urd_member::snapshots::{self, ArrivedSnapshot};
-use urd_store::View;
 use urd_store::storage::SnapshotExport;
 use urd_wal::LogPosition;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::job::wait;
-use super::world::{PeerCall, SentSnapshot};
+use super::world::{OutgoingSnapshot, PeerCall, SentSnapshot};
 
 /// Polls for which a response or a snapshot is awaited.
 const PATIENCE: u32 = 40;
@@ -28,14 +27,14 @@ pub(super) type Verdicts = Rc<RefCell<Vec<(SentSnapshot, bool)>>>;
 /// A snapshot on its way. Its sender learns the outcome when it is dropped.
 pub(super) struct RepairTransfer {
     message: Message,
-    view: View,
+    snapshot: OutgoingSnapshot,
     is_taken: bool,
     verdicts: Verdicts,
 }
 
 impl RepairTransfer {
-    pub(super) fn new(message: Message, view: View, verdicts: &Verdicts) -> Self {
-        Self { message, view, is_taken: false, verdicts: Rc::clone(verdicts) }
+    pub(super) fn new(message: Message, snapshot: OutgoingSnapshot, verdicts: &Verdicts) -> Self {
+        Self { message, snapshot, is_taken: false, verdicts: Rc::clone(verdicts) }
     }
 }
 
@@ -147,13 +146,13 @@ impl RepairServices for Mailbox {
         let arrived =
             |state: &mut Exchange| state.transfer.take().filter(|it| it.message.from == peer.0);
         let mut transfer = self.await_some(PATIENCE, arrived).await.ok_or("it has not begun")?;
-        let mut stream = SnapshotExport::of(&transfer.view);
+        let mut stream = SnapshotExport::of(&transfer.snapshot.view);
         let disk = self.disk.clone();
         let message = transfer.message.clone();
         let received = snapshots::receive(
             disk,
             message,
-            async || stream.next_chunk().map_err(|damage| damage.to_string()),
+            async || transfer.snapshot.next_chunk(&mut stream),
             async || {},
         )
         .await;

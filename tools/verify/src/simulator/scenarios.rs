@@ -171,6 +171,14 @@ pub const ALL: &[Scenario] = &[
         settings.faults.isolate = 2;
         settings.faults.kill = 2;
     }),
+    Scenario::new("files-decay-while-members-run", |settings| {
+        settings.checkpoint_entries = 20;
+        settings.space.padding = 2000;
+        settings.faults.decay = 10;
+        settings.faults.isolate = 2;
+        settings.faults.kill = 1;
+        settings.faults.defragment = 1;
+    }),
     Scenario::new("all-members-are-damaged", |settings| {
         busy(settings);
         settings.faults.damage_all = 1;

@@ -146,6 +146,8 @@ pub struct Faults {
     pub wipes: bool,
     /// A bit flips on every member.
     pub damage_all: u32,
+    /// Bits flip in a file of a running member.
+    pub decay: u32,
     /// A disk reports writes as durable, and loses them with its power.
     pub lie: u32,
     /// The alarm NOSPACE is raised.
@@ -331,6 +333,7 @@ impl Settings {
             settings.sites = sites::draw(&mut rng);
             settings.users = rng.u32(0..3) == 0;
             settings.scale = Scale::of(seed);
+            settings.faults.decay = if seed % 3 == 1 { 40 } else { 0 };
         }
         if u64::from(settings.clients) * settings.duration / settings.think > REQUESTS_WITH_LOAD_MAX
         {
@@ -486,6 +489,7 @@ impl Faults {
             damage: weight(),
             wipes: false,
             damage_all: 0,
+            decay: 0,
             lie: 0,
             no_space: 0,
             transfer: weight(),

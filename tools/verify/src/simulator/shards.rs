@@ -1,36 +1,41 @@
 //! The shards of a member. Each is the product's [`Shard`](urd_api::shard::Shard), with the services of the API. They exchange
 //! messages with the member over a mesh whose channels are independent of each other.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use fastrand::Rng;
-use tokio::sync::oneshot;
-use tokio::sync::oneshot::error::TryRecvError;
+use prost::Message;
 use urd_api::limits::{Roles, ServiceLimits};
-use urd_api::node::{LeaderAccess, LogAccess, StateAccess, Tasks, V2Response};
+use urd_api::node::{LogAccess, StateAccess, Tasks};
 use urd_api::quota;
+use urd_api::scrubs::Scrubs;
 use urd_api::shard::{Publication, ShardHost};
 use urd_api::v3::watch::WatchHub;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::{Index, MemberId, Revision};
+use urd_member::defragmentation::DefragmentationRequests;
+use urd_member::repair::StartStage;
 use urd_member::{MemberEvent, MemberSettings, ShardRequest, ShardResponse};
-use urd_proto::etcdserverpb::{Member as Record, RangeRequest};
-use urd_rpc::reply::callback;
-use urd_rpc::{Method, Status};
-use urd_store::auth::{Caller, ROOT};
-use urd_store::command::{BatchBuilder, Command};
-use urd_store::v2;
+use urd_proto::etcdserverpb::{HashKvResponse, Member as Record, RangeRequest};
+use urd_rpc::{ClientInfo, Method, Scope, Status};
+use urd_store::auth::ROOT;
+use urd_store::command::{BatchBuilder, Command, MemberAdd};
 use urd_wal::disk::memory::MemoryDisk;
 
-use super::access::{self, Judged};
+use super::access::Judged;
 use super::calls::{self, CallId, ClientCall, ClientReply};
 use super::connection::{CallStatus, ClientEnd};
+use super::operator_calls::OperatorCall;
+use super::restarter::SimulatedRestarter;
 use super::settings::{Canary, Settings};
 use super::sites::{Site, Sites};
+use super::v2::AcknowledgedChange;
 use crate::host::{HostedShard, LIMITS, ShardParts};
 
 /// The sender of a request.
@@ -42,7 +47,9 @@ enum Requester {
     },
     /// The member publishes its name.
     Name,
-    /// An operator or an administrator, who ignores the response.
+    /// An operator or an administrator, who looks at the members instead of most responses.
+    Operator(Method),
+    /// The member itself, which ignores the response.
     Nobody,
 }
 
@@ -61,7 +68,8 @@ struct LinkedShard {
 pub(super) struct ShardResults {
     pub(super) replies: Vec<(CallId, ClientReply)>,
     /// Events of requests about v2's keys.
-    pub(super) v2: Vec<v2::V2Event>,
+    pub(super) v2: Vec<AcknowledgedChange>,
+    pub(super) hashes: Vec<HashKvResponse>,
     /// Reads that were served or refused.
     pub(super) reads: Vec<Judged>,
     /// Alarms that were raised because the quota is used up.
@@ -75,10 +83,13 @@ pub(super) struct Shards {
     pub(super) results: ShardResults,
     /// The member has published its name, or is about to.
     has_name: bool,
-    /// The member's own requests about v2's keys that are under way.
-    v2_requests: Vec<oneshot::Receiver<V2Response>>,
+    /// The tasks of v2's requests leave their results here.
+    v2_changes: Rc<RefCell<Vec<AcknowledgedChange>>>,
     /// The shards split their responses to watchers that accept fragments.
     pub(super) splits_responses: bool,
+    pub(super) scrubs: Arc<Scrubs>,
+    pub(super) defragmentations: Arc<DefragmentationRequests>,
+    restarter: Rc<SimulatedRestarter>,
 }
 
 impl Shards {
@@ -87,6 +98,8 @@ impl Shards {
         settings: &Rc<Settings>,
         sites: &Sites,
         publication: &Arc<Publication>,
+        restarter: &Rc<SimulatedRestarter>,
+        learners_max: u64,
         now: Instant,
     ) -> Self {
         let tick = Duration::from_micros(settings.tick);
@@ -95,7 +108,7 @@ impl Shards {
             quota_bytes: settings.space.quota_bytes,
             // The padding of values must use up the quota.
             compresses_values: false,
-            roles: Roles { learner_serves_clients: true, ..LIMITS.roles },
+            roles: Roles { learner_serves_clients: true, learners_max, ..LIMITS.roles },
             lease_ttl_min: 1,
             election_timeout: of_member.election_timeout,
             v2_history: of_member.v2_history,
@@ -103,7 +116,10 @@ impl Shards {
         };
         let splits_responses = sites.acts(Site::Fragments);
         let has_small_outboxes = sites.acts(Site::SmallOutbox);
+        let scrubs = Arc::<Scrubs>::default();
+        let defragmentations = Arc::<DefragmentationRequests>::default();
         let start = |_| {
+            let restarter = Rc::clone(restarter);
             let mut hub = WatchHub::new(if splits_responses { 1 } else { usize::MAX });
             if has_small_outboxes {
                 hub.bound_outboxes(1);
@@ -116,6 +132,9 @@ impl Shards {
                 now,
                 request_timeout: of_member.request_timeout,
                 tick,
+                scrubs: Arc::clone(&scrubs),
+                defragmentations: Some(Arc::clone(&defragmentations)),
+                on_damage: Box::new(move |damage| restarter.read_failed(damage)),
             });
             LinkedShard { shard, calls: Vec::new(), responses: VecDeque::new(), has_drained: false }
         };
@@ -125,8 +144,11 @@ impl Shards {
             shards: (0..of_member.shards).map(start).collect(),
             results: ShardResults::default(),
             has_name: false,
-            v2_requests: Vec::new(),
+            v2_changes: Rc::default(),
             splits_responses,
+            scrubs,
+            defragmentations,
+            restarter: Rc::clone(restarter),
         }
     }
 
@@ -163,7 +185,7 @@ impl Shards {
     }
 
     /// A user opens a watch stream at some shard, with its first request.
-    pub(super) fn watch(&self, user: &str, request: bytes::Bytes, rng: &mut Rng) -> ClientEnd {
+    pub(super) fn watch(&self, user: &str, request: Bytes, rng: &mut Rng) -> ClientEnd {
         let linked = &self.shards[rng.usize(..self.shards.len())];
         ClientEnd::call(&linked.shard, user, Method::Watch, request)
     }
@@ -186,10 +208,28 @@ impl Shards {
         }
     }
 
-    fn propose_for(&mut self, requester: Requester, caller: Option<Caller>, command: &Command) {
+    /// An operator's call arrives.
+    pub(super) fn operate(&mut self, call: OperatorCall) {
+        let client = ClientEnd::call(self.first(), ROOT, call.method, call.message);
+        self.shards[0].calls.push((Requester::Operator(call.method), client));
+    }
+
+    /// A request of v2 arrives, with the certificate of `root`.
+    pub(super) fn request_v2(&self, request: http::Request<Bytes>) {
+        let shard = Rc::clone(self.first());
+        let changes = Rc::clone(&self.v2_changes);
+        let client = ClientInfo { common_name: Some(Arc::from(ROOT)), ..ClientInfo::default() };
+        self.first().spawn(async move {
+            let client = Rc::new(client);
+            let response = urd_api::http::serve(&shard, Scope::Clients, &client, request).await;
+            changes.borrow_mut().extend(AcknowledgedChange::of(&response));
+        });
+    }
+
+    fn propose_for(&mut self, requester: Requester, command: &Command) {
         let client = ClientEnd::default();
         let (kind, message) = calls::encode(command);
-        let reply = client.reply(self.first(), caller);
+        let reply = client.reply(self.first());
         match command {
             Command::Put(_) | Command::Txn(_) => self.first().propose_write(kind, &message, reply),
             _ => self.first().propose(kind, &message, reply),
@@ -197,46 +237,17 @@ impl Shards {
         self.shards[0].calls.push((requester, client));
     }
 
-    /// Proposes a request of the member itself, or of an operator.
+    /// Proposes a request of the member itself.
     pub(super) fn propose(&mut self, command: &Command) {
-        self.propose_for(Requester::Nobody, None, command);
+        self.propose_for(Requester::Nobody, command);
     }
 
-    /// An administrator changes users or roles. The service would draw salts that no seed decides.
-    pub(super) fn change_users(&mut self, command: &Command) {
-        let caller = access::caller(&self.first().published().view, ROOT);
-        self.propose_for(Requester::Nobody, caller, command);
-    }
-
-    /// Proposes a request about v2's keys, unless the quota forbids it.
-    pub(super) fn propose_v2(&mut self, command: Command) {
-        self.count_alarm(&command);
-        if quota::is_exceeded(self.first(), quota::cost(&command)) {
-            return quota::refuse(self.first(), callback(drop));
-        }
-        let Command::V2(request) = command else { unreachable!("{command:?} is not of v2") };
-        self.v2_requests.push(self.first().propose_v2(request));
-    }
-
-    /// An operator changes the members.
-    pub(super) fn change_members(&mut self, command: &Command) {
+    /// The leader itself replaces a member that rejoins.
+    pub(super) fn replace_member(&mut self, add: MemberAdd) {
         let mut batch = BatchBuilder::default();
-        batch.append_command(command);
+        batch.append_command(&Command::MemberAdd(add));
         let client = ClientEnd::default();
-        self.first().reconfigure(batch.finish(), client.reply(self.first(), None));
-        self.shards[0].calls.push((Requester::Nobody, client));
-    }
-
-    /// An operator wants another leader.
-    pub(super) fn move_leader(&mut self, to: MemberId) {
-        let client = ClientEnd::default();
-        let reply = client.reply(self.first(), None);
-        let moved = self.first().move_leader(to);
-        self.first().spawn(async move {
-            if let Ok(outcome) = moved.await {
-                reply.fail(outcome.map_or_else(Status::from, |()| Status::OK));
-            }
-        });
+        self.first().reconfigure(batch.finish(), client.reply(self.first()));
         self.shards[0].calls.push((Requester::Nobody, client));
     }
 
@@ -245,7 +256,7 @@ impl Shards {
         let published = self.first().published();
         if !self.has_name && published.leader.is_some() && !published.view.members().is_empty() {
             self.has_name = true;
-            self.propose_for(Requester::Name, None, &publication(self.member.0));
+            self.propose_for(Requester::Name, &publication(self.member.0));
         }
     }
 
@@ -314,15 +325,7 @@ impl Shards {
         for (requester, client) in ended {
             self.end_call(requester, &client);
         }
-        self.v2_requests.retain_mut(|request| {
-            match request.try_recv() {
-                Ok(Ok(outcome)) => self.results.v2.extend(outcome),
-                Ok(Err(_)) => {}
-                Err(TryRecvError::Empty) => return true,
-                Err(TryRecvError::Closed) => panic!("a request of v2 has no outcome"),
-            }
-            false
-        });
+        self.results.v2.append(&mut self.v2_changes.borrow_mut());
     }
 
     fn end_call(&mut self, requester: Requester, client: &ClientEnd) {
@@ -331,8 +334,16 @@ impl Shards {
         };
         let (id, user, call) = match requester {
             Requester::Client { id, user, call } => (id, user, call),
-            Requester::Name => return self.has_name = status == Status::OK,
-            Requester::Nobody => return,
+            Requester::Name if status == Status::OK => {
+                return self.restarter.set_stage(StartStage::Serving);
+            }
+            Requester::Name => return self.has_name = false,
+            Requester::Operator(Method::HashKv) => {
+                let response = client.receive().map(|(message, _)| HashKvResponse::decode(message));
+                let response = response.transpose().expect("a response can be decoded");
+                return self.results.hashes.extend(response);
+            }
+            Requester::Operator(_) | Requester::Nobody => return,
         };
         match &*call {
             ClientCall::Read(request) => self.judge_read(user, request, &status, index),
@@ -384,7 +395,7 @@ fn arrivals(rng: &mut Rng, messages: usize) -> usize {
 
 /// The name and URLs that a member publishes.
 fn publication(id: u64) -> Command {
-    let client_ur_ls = vec![format!("http://127.0.0.1:{}", 10_000 + id)];
+    let client_ur_ls = vec![format!("http://m{id}:2379")];
     let name = format!("m{id}");
     Command::MemberPublish(Record { id, name, client_ur_ls, ..Record::default() })
 }

@@ -125,17 +125,17 @@ fn finds(canary: Canary, first: u64) {
 
 #[test]
 fn finds_an_acknowledgement_before_its_write_is_durable() {
-    finds(Canary::AckBeforeDurable, 0);
+    finds(Canary::AckBeforeDurable, 7);
 }
 
 #[test]
 fn finds_a_read_context_that_is_used_again() {
-    finds(Canary::ReuseReadContext, 6);
+    finds(Canary::ReuseReadContext, 10);
 }
 
 #[test]
 fn finds_a_vote_that_is_lost() {
-    finds(Canary::LoseVote, 0);
+    finds(Canary::LoseVote, 1);
 }
 
 #[test]
@@ -145,12 +145,12 @@ fn finds_a_repaired_member_that_votes_too_early() {
 
 #[test]
 fn finds_a_vote_on_suspicion() {
-    finds(Canary::VoteOnSuspicion, 0);
+    finds(Canary::VoteOnSuspicion, 16);
 }
 
 #[test]
 fn finds_a_read_at_a_deposed_leader() {
-    finds(Canary::ReadAtDeposedLeader, 2);
+    finds(Canary::ReadAtDeposedLeader, 13);
 }
 
 #[test]
@@ -164,8 +164,19 @@ fn damage_on_one_member_and_on_all_is_repaired() {
 }
 
 #[test]
+fn running_members_find_their_damage_and_repair_it() {
+    let scenario = scenarios::Scenario::find("files-decay-while-members-run").expect("it is there");
+    let mut sum = super::SimulationReport::default();
+    (0..4).for_each(|seed| sum += &run(scenario.settings(seed)).expect("nothing is violated"));
+    assert!(sum.faults[&Fault::RestartForRepair] > 5, "{sum:?}");
+    for path in [RarePath::DamageInRead, RarePath::DamageInJob, RarePath::ScrubFindsDamage] {
+        assert!(sum.paths.count(path).runs > 0, "no {path:?} in {:?}", sum.paths);
+    }
+}
+
+#[test]
 fn finds_an_entry_that_is_applied_twice() {
-    finds(Canary::ApplyTwice, 4);
+    finds(Canary::ApplyTwice, 6);
 }
 
 #[test]

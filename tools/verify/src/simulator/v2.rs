@@ -1,14 +1,18 @@
-//! Requests about v2's keys, which the members make themselves, and a check that no acknowledged change is lost.
+//! HTTP requests about v2's keys, from a client beside each member, and a check that no acknowledged change is lost.
 //!
 //! The data of v2 are compared like those of v3 ([`truth`](super::truth)). Each process has a Unix clock that starts at the same
 //! time. The leader's clock decides which nodes expire. Members must have equal data although their clocks differ.
 
 use std::time::Instant;
 
+use bytes::Bytes;
 use fastrand::Rng;
+use http::{Method, Request, Response};
+use serde_json::{Map, Value, json};
+use urd_base::rfc3339::Rfc3339Time;
+use urd_rpc::Body;
 use urd_store::View;
-use urd_store::command::Command;
-use urd_store::v2::{Action, V2Event, V2Request};
+use urd_store::v2::{Node, V2Event};
 
 /// All events are kept, so that each acknowledged one can be found; unless there is a quota.
 pub(super) const HISTORY: u64 = 1 << 20;
@@ -17,20 +21,21 @@ pub(super) const HISTORY: u64 = 1 << 20;
 const REQUESTS_MAX: usize = 4;
 /// The Unix time at which a process begins, in nanoseconds.
 const BEGIN: i64 = 1_700_000_000_000_000_000;
-const SECOND: i64 = 1_000_000_000;
 
 const PATHS: &[&str] = &["/a", "/a/b", "/a/_c", "/d", "/d/e/f", "/q"];
 
-const ACTIONS: &[Action] = &[
-    Action::Set,
-    Action::Set,
-    Action::Create,
-    Action::CreateInOrder,
-    Action::Update,
-    Action::CompareAndSwap,
-    Action::Delete,
-    Action::CompareAndDelete,
+/// The methods and conditions of requests. `prevValue` gets a random value.
+const ACTIONS: &[(Method, &str)] = &[
+    (Method::PUT, ""),
+    (Method::PUT, ""),
+    (Method::PUT, "&prevExist=false"),
+    (Method::POST, ""),
+    (Method::PUT, "&prevExist=true"),
+    (Method::PUT, PREV_VALUE),
+    (Method::DELETE, ""),
+    (Method::DELETE, PREV_VALUE),
 ];
+const PREV_VALUE: &str = "&prevValue=";
 
 /// The Unix time of a process that began at `begin`, in nanoseconds.
 pub(super) fn unix(begin: Instant, now: Instant) -> i64 {
@@ -38,82 +43,103 @@ pub(super) fn unix(begin: Instant, now: Instant) -> i64 {
     BEGIN.saturating_add(i64::try_from(since).unwrap_or(i64::MAX))
 }
 
-/// The requests about v2's keys, with a separate random sequence.
-#[derive(Debug)]
-pub(super) struct Traffic {
-    rng: Rng,
-    begin: Instant,
-    history: u64,
+/// The requests of one tick.
+pub(super) fn requests(rng: &mut Rng) -> Vec<Request<Bytes>> {
+    (0..rng.usize(..REQUESTS_MAX)).map(|_| any_request(rng)).collect()
 }
 
-impl Traffic {
-    pub(super) fn new(member: u64, now: Instant, history: u64) -> Self {
-        Self { rng: Rng::with_seed(member), begin: now, history }
+fn any_request(rng: &mut Rng) -> Request<Bytes> {
+    let (method, condition) = &ACTIONS[rng.usize(..ACTIONS.len())];
+    let path = PATHS[rng.usize(..PATHS.len())];
+    let mut query = format!("recursive={}&dir={}{condition}", rng.bool(), rng.u8(..5) == 0);
+    if *condition == PREV_VALUE {
+        query += &rng.u8(..3).to_string();
     }
+    let value = rng.u8(..3);
+    let ttl = rng.u8(..3);
+    query += &match rng.u8(..8) {
+        0 => format!("&refresh=true&ttl={ttl}"),
+        1 | 2 => format!("&value={value}&ttl={ttl}"),
+        _ => format!("&value={value}"),
+    };
+    request(method, path, &query)
+}
 
-    /// The requests of this tick.
-    pub(super) fn tick(&mut self, now: Instant) -> Vec<Command> {
-        let unix = unix(self.begin, now);
-        (0..self.rng.usize(..REQUESTS_MAX)).map(|_| Command::V2(self.request(unix))).collect()
-    }
+/// Requests that delete all nodes.
+pub(super) fn delete_all() -> impl Iterator<Item = Request<Bytes>> {
+    let top_level = PATHS.iter().filter(|path| path.matches('/').count() == 1);
+    top_level.map(|path| request(&Method::DELETE, path, "dir=true&recursive=true"))
+}
 
-    fn request(&mut self, unix: i64) -> V2Request {
-        let rng = &mut self.rng;
-        let action = ACTIONS[rng.usize(..ACTIONS.len())];
-        let expires = rng.u8(..3) == 0;
-        let compares = matches!(action, Action::CompareAndSwap | Action::CompareAndDelete);
-        V2Request {
-            action: action.into(),
-            path: PATHS[rng.usize(..PATHS.len())].to_owned(),
-            value: rng.u8(..3).to_string().into(),
-            dir: action != Action::Update && rng.u8(..5) == 0,
-            recursive: rng.bool(),
-            refresh: rng.u8(..8) == 0,
-            prev_value: if compares { rng.u8(..3).to_string().into() } else { "".into() },
-            prev_index: 0,
-            expiration: if expires { Some(unix + rng.i64(0..2 * SECOND)) } else { None },
-            now: unix,
-            history: self.history,
-            auth: false,
-            is_guest: false,
+fn request(method: &Method, path: &str, query: &str) -> Request<Bytes> {
+    let request = Request::builder().method(method).uri(format!("/v2/keys{path}?{query}"));
+    request.body(Bytes::new()).expect("the URI is valid")
+}
+
+/// The response to a change that has succeeded.
+#[derive(Debug)]
+pub(super) struct AcknowledgedChange {
+    index: u64,
+    event: Value,
+}
+
+impl AcknowledgedChange {
+    /// `None` if the response is an error.
+    pub(super) fn of(response: &Response<Body>) -> Option<Self> {
+        if !response.status().is_success() {
+            return None;
         }
+        let Body::Whole(body) = response.body() else { panic!("only a watch responds in pieces") };
+        let index = response.headers()["x-etcd-index"].to_str().ok().and_then(|it| it.parse().ok());
+        let event = serde_json::from_slice(body).expect("a response is JSON");
+        Some(Self { index: index.expect("an index is a number"), event })
     }
+}
 
-    /// Requests that delete all nodes.
-    pub(super) fn delete_all(&mut self, now: Instant) -> Vec<Command> {
-        let delete = |path: &&str| V2Request {
-            action: Action::Delete.into(),
-            path: (*path).to_owned(),
-            dir: true,
-            recursive: true,
-            now: unix(self.begin, now),
-            history: self.history,
-            ..V2Request::default()
-        };
-        PATHS
-            .iter()
-            .filter(|path| path.matches('/').count() == 1)
-            .map(delete)
-            .map(Command::V2)
-            .collect()
+/// An event as etcd's documentation shows it.
+fn event_json(event: &V2Event) -> Value {
+    let mut json = json!({"action": event.action.name(), "node": node_json(&event.node)});
+    if let Some(before) = &event.prev_node {
+        json["prevNode"] = node_json(before);
     }
+    json
+}
+
+/// A node without its children. Fields with a default value are left out.
+fn node_json(node: &Node) -> Value {
+    let fields = [
+        ("key", json!(node.key)),
+        ("value", json!(node.value.as_deref().map(String::from_utf8_lossy))),
+        ("dir", json!(node.dir)),
+        ("expiration", json!(node.expiration.map(|time| Rfc3339Time(time).to_string()))),
+        ("ttl", json!(node.ttl)),
+        ("modifiedIndex", json!(node.modified_index)),
+        ("createdIndex", json!(node.created_index)),
+    ];
+    let defaults = [Value::Null, json!(false), json!(0)];
+    let shown = fields.into_iter().filter(|(_, value)| !defaults.contains(value));
+    Value::Object(shown.map(|(name, value)| (name.to_owned(), value)).collect::<Map<_, _>>())
 }
 
 /// Checks that a view has all acknowledged events, of which the last `history` are kept.
-pub(super) fn check(view: &View, answered: &[V2Event], history: u64) -> Result<(), String> {
+pub(super) fn check(
+    view: &View,
+    answered: &[AcknowledgedChange],
+    history: u64,
+) -> Result<(), String> {
     let mut events = Vec::new();
     let first = (view.v2_index() + 1).saturating_sub(history).max(1);
     view.v2_for_each_event(first, usize::MAX, |seen| {
         events.push(seen.event());
         true
     })
-    .expect("the files are sound")
+    .map_err(|damage| damage.to_string())?
     .map_err(|error| format!("v2's events are not kept: {error}"))?;
-    for event in answered.iter().filter(|event| event.index >= first) {
-        let found = events.binary_search_by_key(&event.index, |event| event.index).ok();
-        let found = found.and_then(|at| events.get(at));
-        if found != Some(event) {
-            return Err(format!("v2 answered {event:?}, and has {found:?} there"));
+    for change in answered.iter().filter(|change| change.index >= first) {
+        let found = events.binary_search_by_key(&change.index, |event| event.index).ok();
+        let found = found.map(|at| event_json(&events[at]));
+        if found.as_ref() != Some(&change.event) {
+            return Err(format!("v2 answered {change:?}, and has {found:?} there"));
         }
     }
     Ok(())

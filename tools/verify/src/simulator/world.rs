@@ -28,9 +28,11 @@ use urd_store::View;
 use urd_store::auth::TokenChange;
 use urd_store::lease::LeaseChange;
 use urd_store::members::Members;
+use urd_store::storage::SnapshotExport;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::job::{SimulatedJob, wait};
+use super::restarter::SimulatedRestarter;
 use super::settings::{Canary, Settings};
 use super::sites::{Site, Sites};
 use super::v2;
@@ -49,6 +51,21 @@ impl SentSnapshot {
     /// The snapshot that `message` announces.
     pub(super) fn by(message: &Message) -> Self {
         Self { from: message.from, index: Index(message.get_snapshot().get_metadata().index) }
+    }
+}
+
+/// The data of a snapshot on its way. The receiver's job reads them in the name of the sender.
+#[derive(Clone)]
+pub(super) struct OutgoingSnapshot {
+    pub(super) view: View,
+    pub(super) sender: Rc<SimulatedRestarter>,
+}
+
+impl OutgoingSnapshot {
+    /// Reads the next chunk. The sender records damage, and goes on.
+    pub(super) fn next_chunk(&self, export: &mut SnapshotExport) -> Result<Option<Bytes>, String> {
+        let chunk = export.next_chunk().map_err(|damage| damage.to_string());
+        chunk.inspect_err(|damage| self.sender.record_damage(damage))
     }
 }
 
@@ -72,7 +89,7 @@ pub(super) struct PeerReply {
 #[derive(Default)]
 pub(super) struct Effects {
     pub(super) messages: Vec<Message>,
-    pub(super) snapshots: Vec<(Message, View)>,
+    pub(super) snapshots: Vec<(Message, OutgoingSnapshot)>,
     pub(super) calls: Vec<PeerCall>,
     pub(super) replies: Vec<PeerReply>,
     pub(super) jobs: Vec<SimulatedJob>,
@@ -106,6 +123,7 @@ pub(super) struct SimulatedWorld {
     /// The snapshot that is being received.
     pub(super) receives: Cell<Option<SentSnapshot>>,
     calls: RefCell<Calls>,
+    restarter: Rc<SimulatedRestarter>,
 }
 
 /// What a member knows of the others from their connections.
@@ -139,6 +157,7 @@ impl SimulatedWorld {
     pub(super) fn new(
         settings: &Rc<Settings>,
         sites: &Rc<Sites>,
+        restarter: Rc<SimulatedRestarter>,
         published: Published,
         seed: u64,
         now: Instant,
@@ -160,6 +179,7 @@ impl SimulatedWorld {
             receives: Cell::new(None),
             // Responses to calls of an earlier process must not fit.
             calls: RefCell::new(Calls { next: seed, ..Calls::default() }),
+            restarter,
         }
     }
 
@@ -313,7 +333,8 @@ impl World for SimulatedWorld {
     }
 
     fn send_snapshot(&self, message: Message, view: View) {
-        self.effects.borrow_mut().snapshots.push((message, view));
+        let snapshot = OutgoingSnapshot { view, sender: Rc::clone(&self.restarter) };
+        self.effects.borrow_mut().snapshots.push((message, snapshot));
     }
 
     fn end_snapshot(&self, outcome: Result<(), String>) {

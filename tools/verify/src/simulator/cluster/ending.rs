@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use urd_base::ids::{Index, Revision};
+use urd_base::ids::Index;
 use urd_proto::etcdserverpb::AlarmType;
 
+use super::super::member::{Loss, SimulatedMember};
 use super::super::settings::{MILLISECOND, SECOND, Time};
+use super::super::truth;
 use super::super::violation::{ClusterChecker, ClusterViolation};
-use super::super::{
-    MemberCounts, PathCoverage, SimulationFailure, SimulationReport, member::Loss, v2,
-};
+use super::super::{MemberCounts, PathCoverage, SimulationFailure, SimulationReport, v2};
 use super::SimulatedCluster;
 use crate::checkers::history::EventTimeline;
 use crate::checkers::{linearizability, watching};
@@ -65,6 +65,7 @@ impl SimulatedCluster {
             member.paused_until = member.paused_until.min(now);
             member.slow = (1, 0);
             member.stalled_until = 0;
+            member.damage.decay.cancel_plan();
         }
     }
 
@@ -102,7 +103,7 @@ impl SimulatedCluster {
         )))
     }
 
-    /// Whether there is a leader, and all members run, vote and have applied the same entries.
+    /// Whether there is a leader, and all members run, vote, have applied the same entries and have sound files.
     fn is_well(&self) -> bool {
         let processes = || self.members.values().filter_map(|it| it.process.as_ref());
         let Some(leader) = processes().find(|process| process.leads()) else { return false };
@@ -115,6 +116,7 @@ impl SimulatedCluster {
         known.len() == wanted
             && known.voters().count() == wanted
             && all_run
+            && self.members.values().all(SimulatedMember::is_checked)
             && processes().count() == wanted
             && leader.view.alarms(AlarmType::None).is_empty()
             && leader.driver().node().last_index() == leader.view.applied()
@@ -172,9 +174,8 @@ impl SimulatedCluster {
         for (id, member) in &self.members {
             let Some(process) = &member.process else { continue };
             let view = &process.view;
-            let hash = view.hash_kv(Revision(0)).expect("the files are sound");
-            let hash = ClusterChecker::EqualData.check(hash)?.hash;
-            let hash = [hash, view.v2_hash().expect("the files are sound")];
+            let hash = ClusterChecker::Consistency.check(truth::hashes(view))?;
+            let hash = ClusterChecker::EqualData.check(hash)?;
             let (other, expected) = *states.entry(view.applied()).or_insert((*id, hash));
             if hash != expected {
                 return Err(ClusterChecker::EqualData.violation(format!(

@@ -1,12 +1,11 @@
 //! The events of a simulated cluster.
 
 use raft::eraftpb::Message;
-use urd_store::View;
 
 use super::super::calls::{CallId, ClientCall, ClientReply};
 use super::super::settings::Time;
 use super::super::versions::ProgramVersions;
-use super::super::world::{PeerCall, PeerReply, SentSnapshot};
+use super::super::world::{OutgoingSnapshot, PeerCall, PeerReply, SentSnapshot};
 
 pub(super) enum ScheduledEvent {
     /// A heartbeat interval of a member has passed.
@@ -18,7 +17,7 @@ pub(super) enum ScheduledEvent {
     Message {
         message: Message,
         program: ProgramVersions,
-        state: Option<View>,
+        state: Option<OutgoingSnapshot>,
     },
     /// The sender of a snapshot gets its outcome.
     Verdict {
@@ -59,6 +58,11 @@ pub(super) enum ScheduledEvent {
     },
     Start {
         member: u64,
+    },
+    /// A process restarts, because a read has met damage.
+    Restart {
+        member: u64,
+        life: u64,
     },
     /// A client sends its next request.
     Ask {

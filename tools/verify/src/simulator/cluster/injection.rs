@@ -1,12 +1,12 @@
 //! Injects faults.
 
-use urd_base::ids::MemberId;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_store::View;
 use urd_wal::disk::memory::InjectedFault as DiskFault;
 
 use super::super::faults::Fault;
 use super::super::member::{Loss, SimulatedMember};
+use super::super::operator_calls::OperatorCall;
 use super::super::settings::{Canary, Time};
 use super::super::violation::{ClusterChecker, ClusterViolation};
 use super::{ScheduledEvent, SimulatedCluster};
@@ -80,16 +80,19 @@ impl SimulatedCluster {
             Fault::Full | Fault::Fail => self.break_disk(fault, id, until),
             Fault::Damage => return self.damage(id),
             Fault::DamageAll => return self.damage_all(running),
+            Fault::Decay => return self.decay(id),
             Fault::Lie => return self.lie(id, until),
             Fault::NoSpace => self.raise_alarm(id, until),
             Fault::Transfer => return self.transfer(running),
-            Fault::Vote | Fault::Repaired | Fault::NoSoundCopy => return false,
+            Fault::Vote | Fault::RestartForRepair | Fault::Repaired | Fault::NoSoundCopy => {
+                return false;
+            }
             Fault::Replace => self.admin.unwanted = Some(id),
             Fault::Defragment | Fault::Stop => {
                 let process = self.members.get_mut(&id).and_then(|it| it.process.as_mut());
                 let Some(process) = process else { return false };
                 match fault {
-                    Fault::Defragment => process.defragment(),
+                    Fault::Defragment => process.shards.operate(OperatorCall::defragment()),
                     _ => process.stop(),
                 }
             }
@@ -210,17 +213,14 @@ impl SimulatedCluster {
     fn raise_alarm(&mut self, id: u64, until: Time) {
         let process = self.members.get_mut(&id).and_then(|it| it.process.as_mut());
         if let Some(process) = process {
-            process.set_alarm(id, AlarmAction::Activate);
+            process.shards.operate(OperatorCall::alarm(id, AlarmAction::Activate));
         }
         self.alarms_until = self.alarms_until.max(until);
     }
 
     /// Whether the cluster still has all data if this member loses some.
     pub(super) fn may_lose(&self, id: u64) -> bool {
-        let may_be_hurt = |it: &SimulatedMember| {
-            let is_damaged = it.damage.needs_repair || it.has_lied || it.is_in_doubt;
-            it.hurt.is_some() || is_damaged || it.is_gone
-        };
+        let may_be_hurt = |it: &SimulatedMember| it.hurt.is_some() || it.is_damaged() || it.is_gone;
         let is_hurt = |id: &u64| self.members.get(id).is_none_or(may_be_hurt);
         let views =
             || self.members.values().filter_map(|it| it.process.as_ref()).map(|it| &it.view);
@@ -241,10 +241,10 @@ impl SimulatedCluster {
     }
 
     fn transfer(&mut self, running: &[u64]) -> bool {
-        let to = MemberId(running[self.rng.usize(..running.len())]);
+        let to = running[self.rng.usize(..running.len())];
         let mut processes = self.members.values_mut().filter_map(|it| it.process.as_mut());
         let Some(leader) = processes.find(|process| process.leads()) else { return false };
-        leader.move_leader(to);
+        leader.shards.operate(OperatorCall::move_leader(to));
         true
     }
 }

@@ -4,6 +4,8 @@
 use urd_proto::etcdserverpb::AlarmType;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 
+use super::super::operator_calls::OperatorCall;
+use super::super::v2;
 use super::SimulatedCluster;
 use super::operator_progress::OperatorStep;
 
@@ -65,7 +67,7 @@ impl SimulatedCluster {
         let mut processes = self.members.values_mut().filter_map(|it| it.process.as_mut());
         let Some(leader) = processes.find(|process| process.leads()) else { return };
         for member in alarms {
-            leader.set_alarm(*member, AlarmAction::Deactivate);
+            leader.shards.operate(OperatorCall::alarm(*member, AlarmAction::Deactivate));
         }
     }
 
@@ -74,9 +76,9 @@ impl SimulatedCluster {
         for member in self.members.values_mut() {
             let Some(process) = &mut member.process else { continue };
             if process.leads() {
-                process.delete_v2();
+                v2::delete_all().for_each(|request| process.shards.request_v2(request));
             }
-            process.defragment();
+            process.shards.operate(OperatorCall::defragment());
         }
     }
 

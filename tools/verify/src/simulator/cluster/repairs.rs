@@ -8,7 +8,6 @@ use raft::eraftpb::Message;
 use urd_base::ids::{Index, MemberId};
 use urd_base::version::NEWER;
 use urd_member::peer_request::PeerRequest;
-use urd_store::View;
 
 use super::super::damage::{self, Flip};
 use super::super::faults::Fault;
@@ -16,7 +15,7 @@ use super::super::member::Loss;
 use super::super::repair::{Mailbox, RepairTransfer, Repairing};
 use super::super::settings::{Canary, MILLISECOND};
 use super::super::violation::{ClusterChecker, ClusterViolation};
-use super::super::world::{PeerCall, PeerReply};
+use super::super::world::{OutgoingSnapshot, PeerCall, PeerReply};
 use super::{ScheduledEvent, SimulatedCluster};
 
 /// Ticks without faults after which a cluster that was damaged on all members counts as stopped.
@@ -196,11 +195,18 @@ impl SimulatedCluster {
     }
 
     /// A snapshot arrives at a member under repair.
-    pub(super) fn offer(&mut self, mailbox: &Mailbox, message: Message, view: View) {
+    pub(super) fn offer(
+        &mut self,
+        mailbox: &Mailbox,
+        message: Message,
+        snapshot: OutgoingSnapshot,
+    ) {
         let from = message.from;
         let to = message.to;
-        let transfer =
-            self.members.get(&to).map(|it| RepairTransfer::new(message, view, &it.damage.verdicts));
+        let transfer = self
+            .members
+            .get(&to)
+            .map(|it| RepairTransfer::new(message, snapshot, &it.damage.verdicts));
         mailbox.state.borrow_mut().transfer = match transfer {
             Some(transfer) if !self.network.is_cut(from, to, self.now) => Some(transfer),
             _ => None,

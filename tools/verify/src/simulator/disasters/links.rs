@@ -30,7 +30,7 @@ pub(super) fn send(site: &mut DisasterSite, from: usize, effects: Effects) {
     let snapshots = effects
         .snapshots
         .into_iter()
-        .map(|(it, view)| (it.to, Packet::Message(Box::new(it), Some(view))));
+        .map(|(it, snapshot)| (it.to, Packet::Message(Box::new(it), Some(snapshot))));
     let calls = effects.calls.into_iter().map(|call| (call.to, Packet::Call(call)));
     let replies = effects.replies.into_iter().map(|reply| (reply.to, Packet::Reply(reply)));
     // One delay for all keeps most messages of a link in order.
@@ -126,7 +126,7 @@ fn arrive(site: &mut DisasterSite, to: usize, transit: Transit) -> Result<(), Vi
     let Some(process) = receiver.process_mut() else { return Ok(()) };
     process.set_disks(disks.unwrap_or_default());
     match transit.packet {
-        Packet::Message(message, Some(view)) => process.receive(*message, &view),
+        Packet::Message(message, Some(snapshot)) => process.receive(*message, snapshot),
         Packet::Message(message, None) => {
             let program = process.program();
             if let Err(end) = process.step(*message, program) {

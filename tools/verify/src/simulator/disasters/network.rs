@@ -6,12 +6,11 @@ use raft::eraftpb::Message;
 use urd_base::history::Timeline;
 use urd_base::ids::MemberId;
 use urd_member::admission::Card;
-use urd_store::View;
 
-use crate::simulator::world::{PeerCall, PeerReply};
+use crate::simulator::world::{OutgoingSnapshot, PeerCall, PeerReply};
 
 pub(super) enum Packet {
-    Message(Box<Message>, Option<View>),
+    Message(Box<Message>, Option<OutgoingSnapshot>),
     Call(PeerCall),
     Reply(PeerReply),
 }

@@ -1,15 +1,13 @@
 //! An operator who follows `docs/histories.md`.
 
-use urd_base::identity::added_member_id;
 use urd_member::admission::NewcomerRole;
-use urd_proto::etcdserverpb::MemberRemoveRequest;
-use urd_store::command::{Command, MemberAdd};
 
 use super::checks::{Check, Violation};
 use super::directory::MachineDirectory;
 use super::faults::exchange;
 use super::site::{DisasterSite, MachineState, TICK};
 use super::steps;
+use crate::simulator::operator_calls::OperatorCall;
 
 /// Steps within which a cluster must recover, by itself or after each help of the operator.
 const PATIENCE: u64 = 400 * TICK;
@@ -28,7 +26,7 @@ pub(super) fn act(site: &mut DisasterSite) {
     };
     let change = match view.members().iter().find(|member| member.peer_ur_ls == peer_urls) {
         Some(member) if site.machines[machine].refused_as.is_some_and(|id| id.0 == member.id) => {
-            Command::MemberRemove(MemberRemoveRequest { id: member.id })
+            OperatorCall::remove_member(member.id)
         }
         None if !site.machines[machine].directory.has_data() => {
             if site.machines[machine].role != NewcomerRole::Joiner {
@@ -36,21 +34,13 @@ pub(super) fn act(site: &mut DisasterSite) {
                 site.kill(machine, TICK);
             }
             let is_learner = site.rng.bool();
-            Command::MemberAdd(MemberAdd {
-                id: added_member_id(&peer_urls, site.now + 1_000_000).0,
-                peer_urls,
-                is_learner,
-                learners_max: 5,
-                auto_promotes: is_learner,
-                ..MemberAdd::default()
-            })
+            OperatorCall::add_member(peer_urls, is_learner, is_learner)
         }
         _ => return,
     };
-    site.machines[leader]
-        .process_mut()
-        .into_iter()
-        .for_each(|process| process.change_members(&change));
+    if let Some(process) = site.machines[leader].process_mut() {
+        process.shards.operate(change);
+    }
 }
 
 /// Ends the faults, and runs until all machines are ready.

@@ -1,6 +1,7 @@
 //! The start of a machine: runs its [`Newcomer`], stores what the server stores, in the same order, and opens the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::time::Duration;
 
 use urd_base::history::DiskId;
@@ -11,6 +12,7 @@ use urd_member::admission::{
     AdmissionRequest, AdmissionResponse, Admitted, DiskRecord, Newcomer, NewcomerPlan,
     NewcomerRole, NewcomerStep, RunningMember, TermMarks,
 };
+use urd_member::repair::RestartFacts;
 use urd_server::admission::wire;
 use urd_server::start::bootstrap;
 use urd_store::command::Command;
@@ -21,6 +23,7 @@ use super::links;
 use super::site::{self, DisasterSite, MachineState, StartingMachine, TICK};
 use crate::simulator::member::drive;
 use crate::simulator::process::{Process, ProcessStart};
+use crate::simulator::restarter::SimulatedRestarter;
 
 /// One in so many steps of a start is its last.
 const KILL_ODDS: u32 = 60;
@@ -196,8 +199,8 @@ fn ask_leader(site: &mut DisasterSite, from: usize, peer: usize, request: &Rejoi
     let change = leader.decide(&request);
     let Some(process) = site.machines[peer].process_mut() else { return };
     match change {
-        Ok(RejoinChange::Replace(add)) => process.change_members(&Command::MemberAdd(add)),
-        Ok(RejoinChange::Record(disk)) => process.propose(&Command::Identify(disk)),
+        Ok(RejoinChange::Replace(add)) => process.shards.replace_member(add),
+        Ok(RejoinChange::Record(disk)) => process.shards.propose(&Command::Identify(disk)),
         Ok(RejoinChange::RemoveAndAdd(..)) => {
             unreachable!("a founded cluster has the newest version")
         }
@@ -281,12 +284,15 @@ fn open(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
     site.links.used.extend(record.log.map(|log| (log.timeline, own)));
     let disks = record.card(own, TermMarks::default()).disks;
     directory.record = Some(record);
+    let facts = RestartFacts::default();
     let start = ProcessStart {
         id: own.0,
         settings: &site.manifest.settings,
         sites: &site.manifest.sites,
         disk: directory.disk.clone(),
+        restarter: Rc::new(SimulatedRestarter::new(directory.disk.clone(), facts)),
         understands: UNDERSTOOD.highest,
+        learners_max: 5,
         now: clock,
     };
     match Process::new(start, driver, entries, &mut site.rng) {
