@@ -454,7 +454,7 @@ fn member_settings(
             campaigns_at_start: settings.has_given_timeout(),
         },
         v2_history: settings.space.v2_history,
-        checkpoint_entries: if is_due { 1 } else { settings.checkpoint_entries },
+        checkpoint_entries: if is_due { 1 } else { settings.entries_between_checkpoints() },
         quota: member::Quota {
             bytes: space.quota_bytes,
             // A transaction has a few puts.

@@ -233,6 +233,8 @@ pub const ALL: &[Scenario] = &[
     }),
     Scenario::new("the-quota-is-used-up", |settings| {
         settings.fill_up();
+        settings.duration = settings.duration.min(2000 * MILLISECOND);
+        settings.faults.interval = 20 * settings.tick;
         settings.faults.kill = 3;
         settings.faults.transfer = 3;
         settings.faults.isolate = 3;

@@ -282,6 +282,15 @@ impl Settings {
         if is_small { 16 << 10 } else { self.scale.bounds.heap_bytes }
     }
 
+    /// Entries after which a checkpoint is due. Files that decay are written often, so that they have data which are still read.
+    pub(super) fn entries_between_checkpoints(&self) -> u64 {
+        if self.faults.decay > 0 {
+            self.checkpoint_entries.min(30)
+        } else {
+            self.checkpoint_entries
+        }
+    }
+
     /// Whether the members have `--election-timeout`, and so tolerate a longer silence.
     pub(super) fn has_given_timeout(&self) -> bool {
         self.seed % 5 == 4 && self.faults.outage.is_none()

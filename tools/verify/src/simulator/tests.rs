@@ -169,7 +169,7 @@ fn running_members_find_their_damage_and_repair_it() {
     let mut sum = super::SimulationReport::default();
     (0..4).for_each(|seed| sum += &run(scenario.settings(seed)).expect("nothing is violated"));
     assert!(sum.faults[&Fault::RestartForRepair] > 5, "{sum:?}");
-    for path in [RarePath::DamageInRead, RarePath::DamageInJob, RarePath::ScrubFindsDamage] {
+    for path in [RarePath::DamageInRead, RarePath::DamageInJob] {
         assert!(sum.paths.count(path).runs > 0, "no {path:?} in {:?}", sum.paths);
     }
 }

@@ -15,6 +15,8 @@ use super::{ScheduledEvent, SimulatedCluster};
 impl SimulatedCluster {
     /// Flips bits in a file of a running member, if the others are a majority. A single member can only rebuild its index.
     pub(super) fn decay(&mut self, id: u64) -> bool {
+        // A planned flip whose file never comes would prevent all later ones.
+        self.members.values().for_each(|member| member.damage.decay.cancel_plan());
         let is_alone = self.settings.members == 1;
         if !is_alone && !self.may_lose(id) {
             return false;
