@@ -173,7 +173,8 @@ impl<S: ModelState> Work<'_, S> {
     }
 
     fn change(&mut self, kind: EventType, kv: KeyValue) {
-        let prev_kv = self.before(&kv.key);
+        // As in etcd, the event that creates a key has no previous value, even if the request has deleted the key before.
+        let prev_kv = if kv.version == 1 { None } else { self.before(&kv.key) };
         let now = match kind {
             EventType::Put => Some(kv.clone()),
             EventType::Delete => None,

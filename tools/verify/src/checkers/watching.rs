@@ -274,7 +274,9 @@ pub fn bookmarkable(record: &WatchRecord, truth: &ExpectedEvents<'_>) -> Result<
 pub fn prev_kv_right(record: &WatchRecord, truth: &ExpectedEvents<'_>) -> Result<(), Violation> {
     for event in record.events() {
         let previous = revision_of(event) - 1;
-        let before = truth.model.find(key_of(event), previous);
+        // As in etcd, a key that a transaction has deleted and created again has no previous version.
+        let is_created = event.kv.as_ref().is_some_and(|kv| kv.version == 1);
+        let before = if is_created { None } else { truth.model.find(key_of(event), previous) };
         let right = match (&event.prev_kv, before) {
             (Some(_), _) if !record.prev_kv => false,
             (Some(given), before) => before == Some(given),
