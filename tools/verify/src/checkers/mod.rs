@@ -6,17 +6,21 @@
 //! | [`execute`] | etcd's key-value semantics in simple code |
 //! | [`model`] | all states of a store, and the result of a request at any of them |
 //! | [`linearizability`] | the order of operations |
+//! | [`validity`] | the requests that are refused at any state |
 //! | [`watching`] | each guarantee of watches |
+//! | [`hashes`] | the result of `HashKV` |
 //! | [`leases`] | the lifetime of leases |
 //!
 //! The checkers are deterministic and without I/O, so a simulator may call them at every step. They share only the wire
 //! messages with the store, so that they do not share its errors.
 
 pub(crate) mod execute;
+pub mod hashes;
 pub mod history;
 pub mod leases;
 pub mod linearizability;
 pub mod model;
+pub mod validity;
 pub mod watching;
 
 use std::fmt;

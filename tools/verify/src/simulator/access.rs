@@ -10,6 +10,7 @@
 
 mod deletions;
 mod model;
+pub(super) mod unusual;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -24,7 +25,7 @@ use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest,
     AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserDeleteRequest,
-    AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
+    AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest, TxnRequest,
 };
 use urd_proto::mvccpb::Event;
 use urd_rpc::Method;
@@ -127,6 +128,29 @@ pub(super) struct Judged {
     pub(super) is_answered: bool,
 }
 
+impl Judged {
+    /// The reads of a transaction without writes that has succeeded. It needs permission for both branches.
+    pub(super) fn of_txn(user: &'static str, index: Index, txn: &TxnRequest) -> Vec<Self> {
+        let read = |key: &Bytes, range_end: &Bytes| Self {
+            user,
+            index,
+            key: key.clone(),
+            range_end: range_end.clone(),
+            is_answered: true,
+        };
+        let mut reads: Vec<Self> =
+            txn.compare.iter().map(|it| read(&it.key, &it.range_end)).collect();
+        for op in txn.success.iter().chain(&txn.failure) {
+            match &op.request {
+                Some(Op::RequestRange(it)) => reads.push(read(&it.key, &it.range_end)),
+                Some(Op::RequestTxn(nested)) => reads.extend(Self::of_txn(user, index, nested)),
+                _ => {}
+            }
+        }
+        reads
+    }
+}
+
 pub(super) struct Judge {
     model: AccessModel,
     /// Index of the next entry to follow.
@@ -182,6 +206,8 @@ impl Judge {
         if let Command::Auth(request) = command {
             return self.model.apply(caller, request);
         }
+        let plain = command.decompressed();
+        let command = plain.as_ref().unwrap_or(command);
         let is_allowed = self.model.allows(caller, command);
         self.deletions.record_request(self.next, command, caller, &self.model, is_allowed);
         if !is_allowed {

@@ -7,6 +7,7 @@ use urd_base::error::Unavailable;
 use urd_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse,
 };
+use urd_rpc::status::CANCELLED;
 use urd_rpc::{Method, Status};
 use urd_store::CommandResponse;
 use urd_store::command::{Command, CommandKind};
@@ -63,6 +64,10 @@ impl ClientCall {
         if *status == Status::OK {
             let message = message.expect("a call that succeeds has a response");
             return self.decode(message).expect("a response can be decoded");
+        }
+        // A service cancels a call after its deadline, when no client waits any more.
+        if *status == CANCELLED {
+            return ClientReply::Unknown;
         }
         let open =
             [Unavailable::TimedOut, Unavailable::LeaderFailed, Unavailable::TransferTimedOut];

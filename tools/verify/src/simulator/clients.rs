@@ -18,6 +18,7 @@ use urd_store::command::Command;
 use super::calls::{CallId, ClientCall, ClientReply};
 use super::load::{self, BackgroundLoad};
 use super::settings::{SECOND, Settings, Time};
+use super::varied::{ClientKnowledge, VariedRequests};
 use super::violation::{ClusterChecker, ClusterViolation};
 use crate::checkers::history::{ClientOperation, ClientOutcome, ClientRequest, ClientResponse};
 
@@ -70,6 +71,7 @@ pub(super) struct Clients {
     load: Option<BackgroundLoad>,
     /// The last call of the load.
     load_call: CallId,
+    varied: Option<VariedRequests>,
     /// Requests and responses.
     pub(super) history: Vec<ClientOperation>,
     pub(super) under_way: BTreeMap<CallId, UnderWay>,
@@ -92,6 +94,11 @@ impl Clients {
             padding: settings.space.padding,
             load: settings.scale.load.map(|shape| BackgroundLoad::new(shape, settings.seed)),
             load_call: 0,
+            varied: if settings.scale.is_varied {
+                Some(VariedRequests::new(settings))
+            } else {
+                None
+            },
             history: Vec::new(),
             under_way: BTreeMap::new(),
             next: 1,
@@ -108,6 +115,9 @@ impl Clients {
     pub(super) fn ask(&mut self, client: u32, now: Time, rng: &mut Rng) -> (CallId, ClientCall) {
         if let Some(request) = self.request_of_load() {
             self.load_call = self.next;
+            return self.operate(client, request, now);
+        }
+        if let Some(request) = self.varied_request() {
             return self.operate(client, request, now);
         }
         let id = self.next;
@@ -132,6 +142,14 @@ impl Clients {
             return None;
         }
         self.load.as_mut()?.next_request(self.newest)
+    }
+
+    fn varied_request(&mut self) -> Option<ClientRequest> {
+        let varied = self.varied.as_mut().filter(|it| !self.under_way.contains_key(&it.call))?;
+        let known = ClientKnowledge { revision: self.newest, lease: self.next_lease - 1 };
+        let request = varied.next_request(known)?;
+        varied.call = self.next;
+        Some(request)
     }
 
     /// The operator deletes all keys, also those of the load.

@@ -374,6 +374,7 @@ impl SimulatedCluster {
         }
         self.operator.alarms += results.alarms;
         self.truth.v2_answered.extend(results.v2);
+        self.truth.probes.extend(results.probes);
         for (call, reply) in results.replies {
             let delay = self.rng.u64(20..500);
             let is_lost = self.rng.u32(0..200) < self.settings.links.lost_replies;

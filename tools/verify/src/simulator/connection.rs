@@ -5,9 +5,10 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use fastrand::Rng;
 use urd_api::node::StateAccess;
 use urd_api::shard::{Shard, ShardHost};
 use urd_base::ids::Index;
@@ -42,8 +43,18 @@ struct Wire {
     status: Option<CallStatus>,
     /// The client does not read, so that the service cannot send.
     is_stalled: bool,
+    /// `None` if the client reads as fast as the service sends.
+    lag: Option<Lag>,
     is_cancelled: bool,
     service: WakerSlot,
+}
+
+/// The effects of a client that is slow in reading earlier responses.
+#[derive(Clone, Copy, Debug)]
+struct Lag {
+    congested_until: Instant,
+    /// Replaces [`PART_BYTES`].
+    part_bytes: usize,
 }
 
 /// The client's end of a call.
@@ -92,6 +103,16 @@ impl ClientEnd {
     pub(super) fn stall(&self, is_stalled: bool) {
         if self.0.borrow().is_stalled != is_stalled {
             self.change(|wire| wire.is_stalled = is_stalled);
+        }
+    }
+
+    /// Makes the client of one call in three lag. The service sends it the response to a write in parts, and delays a read.
+    pub(super) fn lag_at_times(&self, now: Instant, seed: u64) {
+        let mut rng = Rng::with_seed(seed);
+        if rng.u32(0..3) == 0 {
+            let congested_until = now + Duration::from_millis(rng.u64(1..30));
+            let part_bytes = 1 << rng.u32(6..14);
+            self.0.borrow_mut().lag = Some(Lag { congested_until, part_bytes });
         }
     }
 
@@ -185,7 +206,7 @@ impl Reply for ServiceEnd {
     }
 
     fn congested(&self) -> bool {
-        false
+        self.wire.borrow().lag.is_some_and(|lag| self.shard.host().now() < lag.congested_until)
     }
 }
 
@@ -224,7 +245,8 @@ impl ReplyStream for ServiceEnd {
     }
 
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
-        self.poll_ready(context).map_ok(|()| PART_BYTES)
+        let bytes = self.wire.borrow().lag.map_or(PART_BYTES, |lag| lag.part_bytes);
+        self.poll_ready(context).map_ok(|()| bytes)
     }
 
     fn send_part(&mut self, part: Bytes) {

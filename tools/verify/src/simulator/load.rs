@@ -10,13 +10,13 @@ use urd_proto::etcdserverpb::{
 };
 
 use super::scale::LoadShape;
+use super::settings::TXN_OPS;
 use crate::checkers::history::ClientRequest;
 
 /// All keys of the load are below this one.
 pub(super) const KEYS_END: &str = "n";
 /// Upper bound of the keys and values in a request. It must fit into the smallest segment of the log, with a batch of others.
 const REQUEST_BYTES: usize = 12 << 10;
-const PUTS_MAX: usize = 48;
 /// The ids of the load's leases are above this, and those of the clients below.
 const LEASES_FROM: i64 = 1 << 32;
 
@@ -83,7 +83,7 @@ impl BackgroundLoad {
     /// Puts consecutive keys, in half of the cases with the load's lease.
     fn many_puts(&mut self) -> TxnRequest {
         let padding = self.rng.usize(..100);
-        let count = (REQUEST_BYTES / (self.shape.prefix_bytes + padding + 32)).min(PUTS_MAX);
+        let count = (REQUEST_BYTES / (self.shape.prefix_bytes + padding + 32)).min(TXN_OPS);
         let first = self.rng.u32(0..self.shape.keys);
         let lease = if self.has_lease && self.rng.bool() { self.lease } else { 0 };
         let mut success = Vec::new();

@@ -27,6 +27,9 @@
 //! Most seeds shrink the thresholds of engine and member, and some have a load of hundreds of keys ([`Scale`]). So little data
 //! reach the code that only large stores reach in production. A report counts the marked rare paths ([`PathCoverage`]).
 //!
+//! In a quarter of the seeds, clients also send [`varied`] requests, with compressed values and responses in parts, and
+//! [`probes`] read leases and v2's keys, and log in.
+//!
 //! The simulator leaves out connections (except for their frames and refusals) and the shards' sockets; `torture` has those.
 //! Disks do not write durable data to a wrong place.
 
@@ -48,6 +51,7 @@ mod member;
 mod network;
 mod operator_calls;
 mod planted;
+mod probes;
 mod process;
 mod repair;
 mod report;
@@ -62,6 +66,7 @@ pub(crate) mod sites;
 mod tests;
 mod truth;
 mod v2;
+mod varied;
 mod versions;
 mod violation;
 mod watchers;

@@ -240,6 +240,9 @@ impl Process {
         for request in v2::requests(&mut self.requests) {
             self.shards.request_v2(request);
         }
+        if self.settings.scale.is_varied && self.requests.u32(0..4) == 0 {
+            self.shards.probe(self.requests.fork());
+        }
     }
 
     /// Gives the member its events, and runs its pass.

@@ -15,6 +15,8 @@ pub struct Scale {
     /// The member's bounds, unless another setting of the run replaces them.
     pub bounds: WorkBounds,
     pub load: Option<LoadShape>,
+    /// Whether clients also send varied requests and probes, and lag in reading responses. Members then compress long values.
+    pub is_varied: bool,
 }
 
 /// The size of a background load.
@@ -45,6 +47,7 @@ impl Scale {
         if scale.load.is_some() && rng.bool() {
             scale.bounds.heap_bytes = rng.u64(4 << 10..32 << 10);
         }
+        scale.is_varied = rng.u32(0..4) == 0;
         scale
     }
 }

@@ -9,6 +9,8 @@ use super::violation::ClusterChecker;
 
 pub(super) const BLOCK: u32 = 4096;
 pub(super) const SEGMENT_BYTES_MIN: u32 = 16 * BLOCK;
+/// `--max-txn-ops`. The transactions of the load have so many puts.
+pub(super) const TXN_OPS: usize = 48;
 
 /// A run with more requests gets no load. The checkers hash all data every few entries, so it would take too long.
 const REQUESTS_WITH_LOAD_MAX: u64 = 6000;

@@ -23,19 +23,21 @@ use urd_member::defragmentation::DefragmentationRequests;
 use urd_member::repair::StartStage;
 use urd_member::{MemberEvent, MemberSettings, ShardRequest, ShardResponse};
 use urd_proto::etcdserverpb::{HashKvResponse, Member as Record, RangeRequest};
-use urd_rpc::{ClientInfo, Method, Scope, Status};
+use urd_rpc::{Method, Status};
 use urd_store::auth::ROOT;
 use urd_store::command::{BatchBuilder, Command, MemberAdd};
+use urd_store::has_writes;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::access::Judged;
 use super::calls::{self, CallId, ClientCall, ClientReply};
 use super::connection::{CallStatus, ClientEnd};
 use super::operator_calls::OperatorCall;
+use super::probes::{Probe, ProbeResult, ProbeResults};
 use super::restarter::SimulatedRestarter;
-use super::settings::{Canary, Settings};
+use super::settings::{Canary, Settings, TXN_OPS};
 use super::sites::{Site, Sites};
-use super::v2::AcknowledgedChange;
+use super::v2::{AcknowledgedChange, serve_as_root};
 use crate::host::{HostedShard, LIMITS, ShardParts};
 
 /// The sender of a request.
@@ -70,6 +72,7 @@ pub(super) struct ShardResults {
     /// Events of requests about v2's keys.
     pub(super) v2: Vec<AcknowledgedChange>,
     pub(super) hashes: Vec<HashKvResponse>,
+    pub(super) probes: Vec<ProbeResult>,
     /// Reads that were served or refused.
     pub(super) reads: Vec<Judged>,
     /// Alarms that were raised because the quota is used up.
@@ -85,6 +88,8 @@ pub(super) struct Shards {
     has_name: bool,
     /// The tasks of v2's requests leave their results here.
     v2_changes: Rc<RefCell<Vec<AcknowledgedChange>>>,
+    /// The tasks of probes leave their results here.
+    probes: Rc<RefCell<Vec<ProbeResults>>>,
     /// The shards split their responses to watchers that accept fragments.
     pub(super) splits_responses: bool,
     pub(super) scrubs: Arc<Scrubs>,
@@ -106,10 +111,10 @@ impl Shards {
         let limits = ServiceLimits {
             watch_progress_interval: 5 * tick,
             quota_bytes: settings.space.quota_bytes,
-            // The padding of values must use up the quota.
-            compresses_values: false,
+            compresses_values: settings.scale.is_varied,
             roles: Roles { learner_serves_clients: true, learners_max, ..LIMITS.roles },
             lease_ttl_min: 1,
+            txn_ops: TXN_OPS,
             election_timeout: of_member.election_timeout,
             v2_history: of_member.v2_history,
             ..LIMITS
@@ -145,6 +150,7 @@ impl Shards {
             results: ShardResults::default(),
             has_name: false,
             v2_changes: Rc::default(),
+            probes: Rc::default(),
             splits_responses,
             scrubs,
             defragmentations,
@@ -180,6 +186,9 @@ impl Shards {
         let (method, message) = call.encode();
         let client = ClientEnd::call(&linked.shard, admitted, method, message);
         client.close_sending();
+        if self.settings.scale.is_varied {
+            client.lag_at_times(linked.shard.host().now(), self.settings.seed ^ id.rotate_left(32));
+        }
         linked.calls.push((Requester::Client { id, user, call: Box::new(call) }, client));
         self.run();
     }
@@ -218,11 +227,21 @@ impl Shards {
     pub(super) fn request_v2(&self, request: http::Request<Bytes>) {
         let shard = Rc::clone(self.first());
         let changes = Rc::clone(&self.v2_changes);
-        let client = ClientInfo { common_name: Some(Arc::from(ROOT)), ..ClientInfo::default() };
         self.first().spawn(async move {
-            let client = Rc::new(client);
-            let response = urd_api::http::serve(&shard, Scope::Clients, &client, request).await;
+            let response = serve_as_root(&shard, request).await;
             changes.borrow_mut().extend(AcknowledgedChange::of(&response));
+        });
+    }
+
+    /// A probe arrives at some shard.
+    pub(super) fn probe(&self, mut rng: Rng) {
+        let shard = &self.shards[rng.usize(..self.shards.len())].shard;
+        let settings = Rc::clone(&self.settings);
+        let probe = Probe { shard: Rc::clone(shard), settings, rng, results: Default::default() };
+        let probes = Rc::clone(&self.probes);
+        shard.spawn(async move {
+            let results = probe.run().await;
+            probes.borrow_mut().push(results);
         });
     }
 
@@ -326,6 +345,10 @@ impl Shards {
             self.end_call(requester, &client);
         }
         self.results.v2.append(&mut self.v2_changes.borrow_mut());
+        for ProbeResults { responses, reads } in self.probes.take() {
+            self.results.probes.extend(responses);
+            self.results.reads.extend(reads);
+        }
     }
 
     fn end_call(&mut self, requester: Requester, client: &ClientEnd) {
@@ -345,8 +368,14 @@ impl Shards {
             }
             Requester::Operator(_) | Requester::Nobody => return,
         };
+        let response = client.receive();
+        // A response in parts may end after later entries.
+        let index = response.as_ref().map_or(index, |(_, begun)| *begun);
         match &*call {
             ClientCall::Read(request) => self.judge_read(user, request, &status, index),
+            ClientCall::Write(Command::Txn(txn)) if status == Status::OK && !has_writes(txn) => {
+                self.results.reads.extend(Judged::of_txn(user, index, txn));
+            }
             ClientCall::Write(command)
                 if self.settings.canary == Some(Canary::CarryOutRefused)
                     && status == Unavailable::NoSpace.into() =>
@@ -355,11 +384,11 @@ impl Shards {
             }
             ClientCall::Write(_) | ClientCall::KeepAlive(_) => {}
         }
-        let message = client.receive().map(|(message, _)| message);
+        let message = response.map(|(message, _)| message);
         self.results.replies.push((id, call.reply(&status, message)));
     }
 
-    /// Reports a read whose permission was checked. A read ends in the run that checks it, so `index` is that of its view.
+    /// Reports a read whose permission was checked. A response begins in the run that checks it, so `index` is that of its view.
     fn judge_read(&mut self, user: &'static str, it: &RangeRequest, status: &Status, index: Index) {
         let of_permitted =
             [Status::OK, Rejected::Compacted.into(), Rejected::FutureRevision.into()];

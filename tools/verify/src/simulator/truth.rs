@@ -11,6 +11,7 @@ use urd_proto::mvccpb::{Event, KeyValue};
 use urd_store::watch::{event, for_each_change};
 use urd_store::{Checked, View};
 
+use super::probes::ProbeResult;
 use super::v2::AcknowledgedChange;
 
 /// The data of members are compared at indexes that are multiples of this.
@@ -25,7 +26,8 @@ pub(super) struct ObservedHistory {
     /// Events of v2 that were acknowledged.
     pub(super) v2_answered: Vec<AcknowledgedChange>,
     /// The first response to `HashKV`, by its compacted and its hashed revision.
-    hashes: BTreeMap<(i64, i64), HashKvResponse>,
+    pub(super) hashes: BTreeMap<(i64, i64), HashKvResponse>,
+    pub(super) probes: Vec<ProbeResult>,
     /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
     /// The terms whose leader has served requests.

@@ -3,16 +3,25 @@
 //! The data of v2 are compared like those of v3 ([`truth`](super::truth)). Each process has a Unix clock that starts at the same
 //! time. The leader's clock decides which nodes expire. Members must have equal data although their clocks differ.
 
+pub(super) mod invalid;
+pub(super) mod reads;
+
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use fastrand::Rng;
 use http::{Method, Request, Response};
 use serde_json::{Map, Value, json};
+use urd_api::shard::Shard;
 use urd_base::rfc3339::Rfc3339Time;
-use urd_rpc::Body;
+use urd_rpc::{Body, ClientInfo, Scope};
 use urd_store::View;
+use urd_store::auth::ROOT;
 use urd_store::v2::{Node, V2Event};
+
+use crate::host::SteppedHost;
 
 /// All events are kept, so that each acknowledged one can be found; unless there is a quota.
 pub(super) const HISTORY: u64 = 1 << 20;
@@ -76,6 +85,15 @@ fn request(method: &Method, path: &str, query: &str) -> Request<Bytes> {
     request.body(Bytes::new()).expect("the URI is valid")
 }
 
+/// Serves a request with the certificate of `root`.
+pub(super) async fn serve_as_root(
+    shard: &Rc<Shard<SteppedHost>>,
+    request: Request<Bytes>,
+) -> Response<Body> {
+    let client = ClientInfo { common_name: Some(Arc::from(ROOT)), ..ClientInfo::default() };
+    urd_api::http::serve(shard, Scope::Clients, &Rc::new(client), request).await
+}
+
 /// The response to a change that has succeeded.
 #[derive(Debug)]
 pub(super) struct AcknowledgedChange {
@@ -108,7 +126,7 @@ fn event_json(event: &V2Event) -> Value {
 /// A node without its children. Fields with a default value are left out.
 fn node_json(node: &Node) -> Value {
     let fields = [
-        ("key", json!(node.key)),
+        ("key", if node.key.is_empty() { Value::Null } else { json!(node.key) }),
         ("value", json!(node.value.as_deref().map(String::from_utf8_lossy))),
         ("dir", json!(node.dir)),
         ("expiration", json!(node.expiration.map(|time| Rfc3339Time(time).to_string()))),

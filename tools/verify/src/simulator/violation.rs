@@ -6,7 +6,7 @@ use std::fmt;
 pub enum ClusterChecker {
     /// The clients' requests are linearizable: no acknowledged write is lost, and no refused one is applied.
     Linearizability,
-    /// A client gets a response of the kind that it has requested.
+    /// A client gets a response of the kind that it has requested. Invalid requests are refused, and hashes and probes are right.
     Responses,
     /// Watchers get their events in order, once, and by whole revisions.
     Watches,

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use urd_proto::authpb::permission::Type;
 use urd_proto::etcdserverpb::request_op::Request as Op;
@@ -18,13 +20,15 @@ pub(super) struct AccessModel {
     pub(super) users: BTreeMap<String, BTreeSet<String>>,
     /// Roles with their permissions: the type by key and range end.
     pub(super) roles: BTreeMap<String, BTreeMap<(Bytes, Bytes), i32>>,
+    /// The hashes of passwords in base64, by user.
+    passwords: BTreeMap<String, String>,
 }
 
 impl AccessModel {
     pub(super) fn new() -> Self {
         let users = BTreeMap::new();
         let roles = BTreeMap::new();
-        Self { is_enabled: false, revision: 1, users, roles }
+        Self { is_enabled: false, revision: 1, users, roles, passwords: BTreeMap::new() }
     }
 
     /// The users and roles of a member.
@@ -38,7 +42,11 @@ impl AccessModel {
             let permissions = permissions.map(|it| ((it.key, it.range_end), it.perm_type));
             (role.name().to_string(), permissions.collect())
         });
+        let passwords = auth.users().filter(|user| !user.has_no_password());
+        let passwords =
+            passwords.map(|user| (user.name().to_string(), BASE64.encode(user.password_hash())));
         Self {
+            passwords: passwords.collect(),
             is_enabled: auth.is_enabled(),
             revision: auth.revision(),
             users: users.collect(),
@@ -67,11 +75,32 @@ impl AccessModel {
     /// Returns whether the request counts as a change.
     fn change(&mut self, request: &AuthRequest) -> bool {
         match request {
+            AuthRequest::Disable(_) => std::mem::take(&mut self.is_enabled),
+            AuthRequest::UserAdd(it) if it.name.is_empty() => false,
+            AuthRequest::RoleAdd(it) if it.name.is_empty() => false,
+            AuthRequest::UserDelete(it) if self.is_enabled && it.name == ROOT => false,
+            AuthRequest::UserRevokeRole(it)
+                if self.is_enabled && it.name == ROOT && it.role == ROOT =>
+            {
+                false
+            }
+            AuthRequest::UserChangePassword(it) => {
+                if let Some(password) = self.passwords.get_mut(&it.name) {
+                    password.clone_from(&it.hashed_password);
+                }
+                self.users.contains_key(&it.name)
+            }
             AuthRequest::UserAdd(it) if !self.users.contains_key(&it.name) => {
+                if !it.options.is_some_and(|options| options.no_password) {
+                    self.passwords.insert(it.name.clone(), it.hashed_password.clone());
+                }
                 self.users.insert(it.name.clone(), BTreeSet::new());
                 true
             }
-            AuthRequest::UserDelete(it) => self.users.remove(&it.name).is_some(),
+            AuthRequest::UserDelete(it) => {
+                self.passwords.remove(&it.name);
+                self.users.remove(&it.name).is_some()
+            }
             AuthRequest::UserGrantRole(it) => {
                 let Some(roles) = self.users.get_mut(&it.user) else { return false };
                 let exists = it.role == ROOT || self.roles.contains_key(&it.role);
@@ -95,6 +124,10 @@ impl AccessModel {
             AuthRequest::RoleGrantPermission(it) => {
                 let Some(permissions) = self.roles.get_mut(&it.name) else { return false };
                 let Some(granted) = &it.perm else { return false };
+                // A range must contain its first key.
+                if !is_in(&granted.key, &granted.key, &granted.range_end) {
+                    return false;
+                }
                 let range = (granted.key.clone(), granted.range_end.clone());
                 permissions.insert(range, granted.perm_type);
                 true

@@ -6,13 +6,16 @@ use urd_base::ids::Index;
 use urd_proto::etcdserverpb::AlarmType;
 
 use super::super::member::{Loss, SimulatedMember};
-use super::super::settings::{MILLISECOND, SECOND, Time};
+use super::super::probes::ProbeResult;
+use super::super::settings::{MILLISECOND, SECOND, TXN_OPS, Time};
 use super::super::truth;
+use super::super::v2::reads::V2Model;
 use super::super::violation::{ClusterChecker, ClusterViolation};
 use super::super::{MemberCounts, PathCoverage, SimulationFailure, SimulationReport, v2};
 use super::SimulatedCluster;
 use crate::checkers::history::EventTimeline;
-use crate::checkers::{linearizability, watching};
+use crate::checkers::model::StoreModel;
+use crate::checkers::{hashes, linearizability, validity, watching};
 
 /// How long the cluster may take to recover.
 const RECOVERY: Time = 120 * SECOND;
@@ -168,6 +171,24 @@ impl SimulatedCluster {
         }
     }
 
+    /// Checks the responses that linearizability does not cover: refusals of invalid requests, hashes and probes.
+    fn judge_responses(&self, timeline: &EventTimeline) -> Result<(), String> {
+        let history = &self.clients.history;
+        validity::check(history, TXN_OPS).map_err(|violation| violation.text)?;
+        for response in self.truth.hashes.values() {
+            hashes::check(response, timeline).map_err(|violation| violation.text)?;
+        }
+        let mut processes = self.members.values().filter_map(|member| member.process.as_ref());
+        let process = processes.next().expect("the cluster has recovered");
+        let of_v2 = V2Model::of(&process.view, &self.settings)?;
+        let of_v3 = StoreModel::of(timeline);
+        self.truth.probes.iter().try_for_each(|result| match result {
+            ProbeResult::V2(answered) => of_v2.check(answered),
+            ProbeResult::NotRefused(text) => Err(text.clone()),
+            ProbeResult::V3(response) => response.check(&of_v3, history),
+        })
+    }
+
     fn judge(&mut self) -> Result<SimulationReport, ClusterViolation> {
         self.watchers.end();
         let mut states: BTreeMap<Index, (u64, [u32; 2])> = BTreeMap::new();
@@ -196,6 +217,7 @@ impl SimulatedCluster {
         ClusterChecker::Linearizability
             .check(linearizability::check(&self.clients.history, &timeline))?;
         ClusterChecker::Quota.check(linearizability::refusals_by_quota(&self.clients.history))?;
+        ClusterChecker::Responses.check(self.judge_responses(&timeline))?;
         let truth = watching::ExpectedEvents::new(&timeline, self.clients.compacted);
         ClusterChecker::Watches.check(watching::check(&self.watchers.records, &truth))?;
         let watched = self.watchers.records.iter().flat_map(|record| &record.responses);
