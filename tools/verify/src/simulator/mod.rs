@@ -15,12 +15,20 @@
 //!   members were damaged, the cluster may stop; then it gets the sound files back. A member whose disk has reported writes as
 //!   durable and lost them is replaced: that member may lose data, the cluster may not.
 //!
+//! Clients, watchers and operators call the API's services. Only a member's own requests go straight to its shard.
+//!
+//! Bits also flip in the files of running members (`decay`). The member must find that itself, give no wrong answer, and restart
+//! for a repair as the product decides (`cluster/restarts`). A member with sound files must find no damage.
+//!
 //! Some seeds draw a small quota. The services refuse writes and raise the alarm, and the
 //! operator frees space (`cluster/operator`). In the end a put must succeed, as in every run. Half of the seeds draw [`sites`],
 //! where rare decisions of the product become frequent. A report counts both.
 //!
 //! Most seeds shrink the thresholds of engine and member, and some have a load of hundreds of keys ([`Scale`]). So little data
 //! reach the code that only large stores reach in production. A report counts the marked rare paths ([`PathCoverage`]).
+//!
+//! In a quarter of the seeds, clients also send [`varied`] requests, with compressed values and responses in parts, and
+//! [`probes`] read leases and v2's keys, and log in.
 //!
 //! The simulator leaves out connections (except for their frames and refusals) and the shards' sockets; `torture` has those.
 //! Disks do not write durable data to a wrong place.
@@ -34,19 +42,24 @@ mod cluster;
 mod connection;
 mod coverage;
 mod damage;
+mod decay;
 pub mod disasters;
 mod faults;
 mod job;
 mod load;
 mod member;
 mod network;
+mod operator_calls;
 mod planted;
+mod probes;
 mod process;
 mod real_files;
 mod repair;
 mod report;
+mod restarter;
 mod scale;
 pub mod scenarios;
+mod scrub;
 mod settings;
 mod shards;
 pub(crate) mod sites;
@@ -54,6 +67,7 @@ pub(crate) mod sites;
 mod tests;
 mod truth;
 mod v2;
+mod varied;
 mod versions;
 mod violation;
 mod watchers;

@@ -9,6 +9,8 @@ use super::violation::ClusterChecker;
 
 pub(super) const BLOCK: u32 = 4096;
 pub(super) const SEGMENT_BYTES_MIN: u32 = 16 * BLOCK;
+/// `--max-txn-ops`. The transactions of the load have so many puts.
+pub(super) const TXN_OPS: usize = 48;
 
 /// A run with more requests gets no load. The checkers hash all data every few entries, so it would take too long.
 const REQUESTS_WITH_LOAD_MAX: u64 = 6000;
@@ -146,6 +148,8 @@ pub struct Faults {
     pub wipes: bool,
     /// A bit flips on every member.
     pub damage_all: u32,
+    /// Bits flip in a file of a running member.
+    pub decay: u32,
     /// A disk reports writes as durable, and loses them with its power.
     pub lie: u32,
     /// The alarm NOSPACE is raised.
@@ -280,6 +284,15 @@ impl Settings {
         if is_small { 16 << 10 } else { self.scale.bounds.heap_bytes }
     }
 
+    /// Entries after which a checkpoint is due. Files that decay are written often, so that they have data which are still read.
+    pub(super) fn entries_between_checkpoints(&self) -> u64 {
+        if self.faults.decay > 0 {
+            self.checkpoint_entries.min(30)
+        } else {
+            self.checkpoint_entries
+        }
+    }
+
     /// Whether the members have `--election-timeout`, and so tolerate a longer silence.
     pub(super) fn has_given_timeout(&self) -> bool {
         self.seed % 5 == 4 && self.faults.outage.is_none()
@@ -331,6 +344,7 @@ impl Settings {
             settings.sites = sites::draw(&mut rng);
             settings.users = rng.u32(0..3) == 0;
             settings.scale = Scale::of(seed);
+            settings.faults.decay = if seed % 3 == 1 { 40 } else { 0 };
         }
         if u64::from(settings.clients) * settings.duration / settings.think > REQUESTS_WITH_LOAD_MAX
         {
@@ -486,6 +500,7 @@ impl Faults {
             damage: weight(),
             wipes: false,
             damage_all: 0,
+            decay: 0,
             lie: 0,
             no_space: 0,
             transfer: weight(),

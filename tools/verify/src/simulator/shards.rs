@@ -1,36 +1,43 @@
 //! The shards of a member. Each is the product's [`Shard`](urd_api::shard::Shard), with the services of the API. They exchange
 //! messages with the member over a mesh whose channels are independent of each other.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use fastrand::Rng;
-use tokio::sync::oneshot;
-use tokio::sync::oneshot::error::TryRecvError;
+use prost::Message;
 use urd_api::limits::{Roles, ServiceLimits};
-use urd_api::node::{LeaderAccess, LogAccess, StateAccess, Tasks, V2Response};
+use urd_api::node::{LogAccess, StateAccess, Tasks};
 use urd_api::quota;
+use urd_api::scrubs::Scrubs;
 use urd_api::shard::{Publication, ShardHost};
 use urd_api::v3::watch::WatchHub;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::{Index, MemberId, Revision};
+use urd_member::defragmentation::DefragmentationRequests;
+use urd_member::repair::StartStage;
 use urd_member::{MemberEvent, MemberSettings, ShardRequest, ShardResponse};
-use urd_proto::etcdserverpb::{Member as Record, RangeRequest};
-use urd_rpc::reply::callback;
+use urd_proto::etcdserverpb::{HashKvResponse, Member as Record, RangeRequest};
 use urd_rpc::{Method, Status};
-use urd_store::auth::{Caller, ROOT};
-use urd_store::command::{BatchBuilder, Command};
-use urd_store::v2;
+use urd_store::auth::ROOT;
+use urd_store::command::{BatchBuilder, Command, MemberAdd};
+use urd_store::has_writes;
 use urd_wal::disk::memory::MemoryDisk;
 
-use super::access::{self, Judged};
+use super::access::Judged;
 use super::calls::{self, CallId, ClientCall, ClientReply};
 use super::connection::{CallStatus, ClientEnd};
-use super::settings::{Canary, Settings};
+use super::operator_calls::OperatorCall;
+use super::probes::{Probe, ProbeResult, ProbeResults};
+use super::restarter::SimulatedRestarter;
+use super::settings::{Canary, Settings, TXN_OPS};
 use super::sites::{Site, Sites};
+use super::v2::{AcknowledgedChange, serve_as_root};
 use crate::host::{HostedShard, LIMITS, ShardParts};
 
 /// The sender of a request.
@@ -42,7 +49,9 @@ enum Requester {
     },
     /// The member publishes its name.
     Name,
-    /// An operator or an administrator, who ignores the response.
+    /// An operator or an administrator, who looks at the members instead of most responses.
+    Operator(Method),
+    /// The member itself, which ignores the response.
     Nobody,
 }
 
@@ -61,7 +70,9 @@ struct LinkedShard {
 pub(super) struct ShardResults {
     pub(super) replies: Vec<(CallId, ClientReply)>,
     /// Events of requests about v2's keys.
-    pub(super) v2: Vec<v2::V2Event>,
+    pub(super) v2: Vec<AcknowledgedChange>,
+    pub(super) hashes: Vec<HashKvResponse>,
+    pub(super) probes: Vec<ProbeResult>,
     /// Reads that were served or refused.
     pub(super) reads: Vec<Judged>,
     /// Alarms that were raised because the quota is used up.
@@ -75,10 +86,15 @@ pub(super) struct Shards {
     pub(super) results: ShardResults,
     /// The member has published its name, or is about to.
     has_name: bool,
-    /// The member's own requests about v2's keys that are under way.
-    v2_requests: Vec<oneshot::Receiver<V2Response>>,
+    /// The tasks of v2's requests leave their results here.
+    v2_changes: Rc<RefCell<Vec<AcknowledgedChange>>>,
+    /// The tasks of probes leave their results here.
+    probes: Rc<RefCell<Vec<ProbeResults>>>,
     /// The shards split their responses to watchers that accept fragments.
     pub(super) splits_responses: bool,
+    pub(super) scrubs: Arc<Scrubs>,
+    pub(super) defragmentations: Arc<DefragmentationRequests>,
+    restarter: Rc<SimulatedRestarter>,
 }
 
 impl Shards {
@@ -87,23 +103,28 @@ impl Shards {
         settings: &Rc<Settings>,
         sites: &Sites,
         publication: &Arc<Publication>,
+        restarter: &Rc<SimulatedRestarter>,
+        learners_max: u64,
         now: Instant,
     ) -> Self {
         let tick = Duration::from_micros(settings.tick);
         let limits = ServiceLimits {
             watch_progress_interval: 5 * tick,
             quota_bytes: settings.space.quota_bytes,
-            // The padding of values must use up the quota.
-            compresses_values: false,
-            roles: Roles { learner_serves_clients: true, ..LIMITS.roles },
+            compresses_values: settings.scale.is_varied,
+            roles: Roles { learner_serves_clients: true, learners_max, ..LIMITS.roles },
             lease_ttl_min: 1,
+            txn_ops: TXN_OPS,
             election_timeout: of_member.election_timeout,
             v2_history: of_member.v2_history,
             ..LIMITS
         };
         let splits_responses = sites.acts(Site::Fragments);
         let has_small_outboxes = sites.acts(Site::SmallOutbox);
+        let scrubs = Arc::<Scrubs>::default();
+        let defragmentations = Arc::<DefragmentationRequests>::default();
         let start = |_| {
+            let restarter = Rc::clone(restarter);
             let mut hub = WatchHub::new(if splits_responses { 1 } else { usize::MAX });
             if has_small_outboxes {
                 hub.bound_outboxes(1);
@@ -116,6 +137,9 @@ impl Shards {
                 now,
                 request_timeout: of_member.request_timeout,
                 tick,
+                scrubs: Arc::clone(&scrubs),
+                defragmentations: Some(Arc::clone(&defragmentations)),
+                on_damage: Box::new(move |damage| restarter.read_failed(damage)),
             });
             LinkedShard { shard, calls: Vec::new(), responses: VecDeque::new(), has_drained: false }
         };
@@ -125,8 +149,12 @@ impl Shards {
             shards: (0..of_member.shards).map(start).collect(),
             results: ShardResults::default(),
             has_name: false,
-            v2_requests: Vec::new(),
+            v2_changes: Rc::default(),
+            probes: Rc::default(),
             splits_responses,
+            scrubs,
+            defragmentations,
+            restarter: Rc::clone(restarter),
         }
     }
 
@@ -158,12 +186,15 @@ impl Shards {
         let (method, message) = call.encode();
         let client = ClientEnd::call(&linked.shard, admitted, method, message);
         client.close_sending();
+        if self.settings.scale.is_varied {
+            client.lag_at_times(linked.shard.host().now(), self.settings.seed ^ id.rotate_left(32));
+        }
         linked.calls.push((Requester::Client { id, user, call: Box::new(call) }, client));
         self.run();
     }
 
     /// A user opens a watch stream at some shard, with its first request.
-    pub(super) fn watch(&self, user: &str, request: bytes::Bytes, rng: &mut Rng) -> ClientEnd {
+    pub(super) fn watch(&self, user: &str, request: Bytes, rng: &mut Rng) -> ClientEnd {
         let linked = &self.shards[rng.usize(..self.shards.len())];
         ClientEnd::call(&linked.shard, user, Method::Watch, request)
     }
@@ -186,10 +217,38 @@ impl Shards {
         }
     }
 
-    fn propose_for(&mut self, requester: Requester, caller: Option<Caller>, command: &Command) {
+    /// An operator's call arrives.
+    pub(super) fn operate(&mut self, call: OperatorCall) {
+        let client = ClientEnd::call(self.first(), ROOT, call.method, call.message);
+        self.shards[0].calls.push((Requester::Operator(call.method), client));
+    }
+
+    /// A request of v2 arrives, with the certificate of `root`.
+    pub(super) fn request_v2(&self, request: http::Request<Bytes>) {
+        let shard = Rc::clone(self.first());
+        let changes = Rc::clone(&self.v2_changes);
+        self.first().spawn(async move {
+            let response = serve_as_root(&shard, request).await;
+            changes.borrow_mut().extend(AcknowledgedChange::of(&response));
+        });
+    }
+
+    /// A probe arrives at some shard.
+    pub(super) fn probe(&self, mut rng: Rng) {
+        let shard = &self.shards[rng.usize(..self.shards.len())].shard;
+        let settings = Rc::clone(&self.settings);
+        let probe = Probe { shard: Rc::clone(shard), settings, rng, results: Default::default() };
+        let probes = Rc::clone(&self.probes);
+        shard.spawn(async move {
+            let results = probe.run().await;
+            probes.borrow_mut().push(results);
+        });
+    }
+
+    fn propose_for(&mut self, requester: Requester, command: &Command) {
         let client = ClientEnd::default();
         let (kind, message) = calls::encode(command);
-        let reply = client.reply(self.first(), caller);
+        let reply = client.reply(self.first());
         match command {
             Command::Put(_) | Command::Txn(_) => self.first().propose_write(kind, &message, reply),
             _ => self.first().propose(kind, &message, reply),
@@ -197,46 +256,17 @@ impl Shards {
         self.shards[0].calls.push((requester, client));
     }
 
-    /// Proposes a request of the member itself, or of an operator.
+    /// Proposes a request of the member itself.
     pub(super) fn propose(&mut self, command: &Command) {
-        self.propose_for(Requester::Nobody, None, command);
+        self.propose_for(Requester::Nobody, command);
     }
 
-    /// An administrator changes users or roles. The service would draw salts that no seed decides.
-    pub(super) fn change_users(&mut self, command: &Command) {
-        let caller = access::caller(&self.first().published().view, ROOT);
-        self.propose_for(Requester::Nobody, caller, command);
-    }
-
-    /// Proposes a request about v2's keys, unless the quota forbids it.
-    pub(super) fn propose_v2(&mut self, command: Command) {
-        self.count_alarm(&command);
-        if quota::is_exceeded(self.first(), quota::cost(&command)) {
-            return quota::refuse(self.first(), callback(drop));
-        }
-        let Command::V2(request) = command else { unreachable!("{command:?} is not of v2") };
-        self.v2_requests.push(self.first().propose_v2(request));
-    }
-
-    /// An operator changes the members.
-    pub(super) fn change_members(&mut self, command: &Command) {
+    /// The leader itself replaces a member that rejoins.
+    pub(super) fn replace_member(&mut self, add: MemberAdd) {
         let mut batch = BatchBuilder::default();
-        batch.append_command(command);
+        batch.append_command(&Command::MemberAdd(add));
         let client = ClientEnd::default();
-        self.first().reconfigure(batch.finish(), client.reply(self.first(), None));
-        self.shards[0].calls.push((Requester::Nobody, client));
-    }
-
-    /// An operator wants another leader.
-    pub(super) fn move_leader(&mut self, to: MemberId) {
-        let client = ClientEnd::default();
-        let reply = client.reply(self.first(), None);
-        let moved = self.first().move_leader(to);
-        self.first().spawn(async move {
-            if let Ok(outcome) = moved.await {
-                reply.fail(outcome.map_or_else(Status::from, |()| Status::OK));
-            }
-        });
+        self.first().reconfigure(batch.finish(), client.reply(self.first()));
         self.shards[0].calls.push((Requester::Nobody, client));
     }
 
@@ -245,7 +275,7 @@ impl Shards {
         let published = self.first().published();
         if !self.has_name && published.leader.is_some() && !published.view.members().is_empty() {
             self.has_name = true;
-            self.propose_for(Requester::Name, None, &publication(self.member.0));
+            self.propose_for(Requester::Name, &publication(self.member.0));
         }
     }
 
@@ -314,15 +344,11 @@ impl Shards {
         for (requester, client) in ended {
             self.end_call(requester, &client);
         }
-        self.v2_requests.retain_mut(|request| {
-            match request.try_recv() {
-                Ok(Ok(outcome)) => self.results.v2.extend(outcome),
-                Ok(Err(_)) => {}
-                Err(TryRecvError::Empty) => return true,
-                Err(TryRecvError::Closed) => panic!("a request of v2 has no outcome"),
-            }
-            false
-        });
+        self.results.v2.append(&mut self.v2_changes.borrow_mut());
+        for ProbeResults { responses, reads } in self.probes.take() {
+            self.results.probes.extend(responses);
+            self.results.reads.extend(reads);
+        }
     }
 
     fn end_call(&mut self, requester: Requester, client: &ClientEnd) {
@@ -331,11 +357,25 @@ impl Shards {
         };
         let (id, user, call) = match requester {
             Requester::Client { id, user, call } => (id, user, call),
-            Requester::Name => return self.has_name = status == Status::OK,
-            Requester::Nobody => return,
+            Requester::Name if status == Status::OK => {
+                return self.restarter.set_stage(StartStage::Serving);
+            }
+            Requester::Name => return self.has_name = false,
+            Requester::Operator(Method::HashKv) => {
+                let response = client.receive().map(|(message, _)| HashKvResponse::decode(message));
+                let response = response.transpose().expect("a response can be decoded");
+                return self.results.hashes.extend(response);
+            }
+            Requester::Operator(_) | Requester::Nobody => return,
         };
+        let response = client.receive();
+        // A response in parts may end after later entries.
+        let index = response.as_ref().map_or(index, |(_, begun)| *begun);
         match &*call {
             ClientCall::Read(request) => self.judge_read(user, request, &status, index),
+            ClientCall::Write(Command::Txn(txn)) if status == Status::OK && !has_writes(txn) => {
+                self.results.reads.extend(Judged::of_txn(user, index, txn));
+            }
             ClientCall::Write(command)
                 if self.settings.canary == Some(Canary::CarryOutRefused)
                     && status == Unavailable::NoSpace.into() =>
@@ -344,11 +384,11 @@ impl Shards {
             }
             ClientCall::Write(_) | ClientCall::KeepAlive(_) => {}
         }
-        let message = client.receive().map(|(message, _)| message);
+        let message = response.map(|(message, _)| message);
         self.results.replies.push((id, call.reply(&status, message)));
     }
 
-    /// Reports a read whose permission was checked. A read ends in the run that checks it, so `index` is that of its view.
+    /// Reports a read whose permission was checked. A response begins in the run that checks it, so `index` is that of its view.
     fn judge_read(&mut self, user: &'static str, it: &RangeRequest, status: &Status, index: Index) {
         let of_permitted =
             [Status::OK, Rejected::Compacted.into(), Rejected::FutureRevision.into()];
@@ -384,7 +424,7 @@ fn arrivals(rng: &mut Rng, messages: usize) -> usize {
 
 /// The name and URLs that a member publishes.
 fn publication(id: u64) -> Command {
-    let client_ur_ls = vec![format!("http://127.0.0.1:{}", 10_000 + id)];
+    let client_ur_ls = vec![format!("http://m{id}:2379")];
     let name = format!("m{id}");
     Command::MemberPublish(Record { id, name, client_ur_ls, ..Record::default() })
 }

@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use urd_base::ids::MemberId;
-use urd_base::ids::{Index, Revision};
+use urd_base::ids::{Index, MemberId};
 use urd_proto::etcdserverpb::AlarmType;
 
-use super::super::settings::{MILLISECOND, SECOND, Time};
+use super::super::member::{Loss, SimulatedMember};
+use super::super::probes::ProbeResult;
+use super::super::settings::{MILLISECOND, SECOND, TXN_OPS, Time};
+use super::super::truth;
+use super::super::v2::reads::V2Model;
 use super::super::violation::{ClusterChecker, ClusterViolation};
-use super::super::{
-    MemberCounts, PathCoverage, SimulationFailure, SimulationReport, member::Loss, v2,
-};
+use super::super::{MemberCounts, PathCoverage, SimulationFailure, SimulationReport, v2};
 use super::SimulatedCluster;
 use crate::checkers::history::EventTimeline;
-use crate::checkers::{linearizability, watching};
+use crate::checkers::model::StoreModel;
+use crate::checkers::{hashes, linearizability, validity, watching};
 use crate::simulator::real_files::{MovedMember, RealWriter};
 
 /// How long the cluster may take to recover.
@@ -88,6 +90,7 @@ impl SimulatedCluster {
             member.paused_until = member.paused_until.min(now);
             member.slow = (1, 0);
             member.stalled_until = 0;
+            member.damage.decay.cancel_plan();
         }
     }
 
@@ -125,7 +128,7 @@ impl SimulatedCluster {
         )))
     }
 
-    /// Whether there is a leader, and all members run, vote and have applied the same entries.
+    /// Whether there is a leader, and all members run, vote, have applied the same entries and have sound files.
     fn is_well(&self) -> bool {
         let processes = || self.members.values().filter_map(|it| it.process.as_ref());
         let Some(leader) = processes().find(|process| process.leads()) else { return false };
@@ -138,6 +141,7 @@ impl SimulatedCluster {
         known.len() == wanted
             && known.voters().count() == wanted
             && all_run
+            && self.members.values().all(SimulatedMember::is_checked)
             && processes().count() == wanted
             && leader.view.alarms(AlarmType::None).is_empty()
             && leader.driver().node().last_index() == leader.view.applied()
@@ -189,15 +193,32 @@ impl SimulatedCluster {
         }
     }
 
+    /// Checks the responses that linearizability does not cover: refusals of invalid requests, hashes and probes.
+    fn judge_responses(&self, timeline: &EventTimeline) -> Result<(), String> {
+        let history = &self.clients.history;
+        validity::check(history, TXN_OPS).map_err(|violation| violation.text)?;
+        for response in self.truth.hashes.values() {
+            hashes::check(response, timeline).map_err(|violation| violation.text)?;
+        }
+        let mut processes = self.members.values().filter_map(|member| member.process.as_ref());
+        let process = processes.next().expect("the cluster has recovered");
+        let of_v2 = V2Model::of(&process.view, &self.settings)?;
+        let of_v3 = StoreModel::of(timeline);
+        self.truth.probes.iter().try_for_each(|result| match result {
+            ProbeResult::V2(answered) => of_v2.check(answered),
+            ProbeResult::NotRefused(text) => Err(text.clone()),
+            ProbeResult::V3(response) => response.check(&of_v3, history),
+        })
+    }
+
     fn judge(&mut self) -> Result<SimulationReport, ClusterViolation> {
         self.watchers.end();
         let mut states: BTreeMap<Index, (u64, [u32; 2])> = BTreeMap::new();
         for (id, member) in &self.members {
             let Some(process) = &member.process else { continue };
             let view = &process.view;
-            let hash = view.hash_kv(Revision(0)).expect("the files are sound");
-            let hash = ClusterChecker::EqualData.check(hash)?.hash;
-            let hash = [hash, view.v2_hash().expect("the files are sound")];
+            let hash = ClusterChecker::Consistency.check(truth::hashes(view))?;
+            let hash = ClusterChecker::EqualData.check(hash)?;
             let (other, expected) = *states.entry(view.applied()).or_insert((*id, hash));
             if hash != expected {
                 return Err(ClusterChecker::EqualData.violation(format!(
@@ -218,6 +239,7 @@ impl SimulatedCluster {
         ClusterChecker::Linearizability
             .check(linearizability::check(&self.clients.history, &timeline))?;
         ClusterChecker::Quota.check(linearizability::refusals_by_quota(&self.clients.history))?;
+        ClusterChecker::Responses.check(self.judge_responses(&timeline))?;
         let truth = watching::ExpectedEvents::new(&timeline, self.clients.compacted);
         ClusterChecker::Watches.check(watching::check(&self.watchers.records, &truth))?;
         let watched = self.watchers.records.iter().flat_map(|record| &record.responses);
