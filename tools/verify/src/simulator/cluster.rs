@@ -4,10 +4,13 @@ mod ending;
 mod event;
 mod failover;
 mod injection;
+mod offline;
 mod operator;
 mod operator_progress;
 mod repairs;
+mod take_over;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -37,6 +40,7 @@ use super::process::{Process, ProcessEnd};
 use super::settings::{Canary, MILLISECOND, Settings, Time};
 use super::shards::ShardResults;
 use super::sites::{Site, Sites};
+use super::standby::source::SourceCluster;
 use super::truth::ObservedHistory;
 use super::versions::ProgramVersions;
 use super::violation::{ClusterChecker, ClusterViolation};
@@ -59,6 +63,8 @@ pub(super) struct SimulatedCluster {
     clients: Clients,
     watchers: Watchers,
     truth: ObservedHistory,
+    /// The cluster that this one copies as a standby.
+    source: Option<Rc<RefCell<SourceCluster>>>,
     judge: Judge,
     admin: Admin,
     operator: Operator,
@@ -95,6 +101,7 @@ impl SimulatedCluster {
             clients: Clients::new(&settings),
             watchers: Watchers::new(settings.watchers, splits, &mut rng),
             truth: ObservedHistory::default(),
+            source: None,
             judge: Judge::new(),
             admin: Admin::new(settings.members),
             operator: Operator::default(),
@@ -252,7 +259,10 @@ impl SimulatedCluster {
         let read = self.watchers.open_and_read(id, life, process, now, &mut self.rng);
         ClusterChecker::Protocol.check(read)?;
         let entries = process.take_entries();
-        let (effects, results) = process.take_effects();
+        let (mut effects, results) = process.take_effects();
+        if let Some(source) = &self.source {
+            source.borrow_mut().judge(id, &mut effects, now)?;
+        }
         ClusterChecker::Permissions.check(self.judge_access(id, entries, &effects, &results))?;
         self.carry_out(id, effects)?;
         self.schedule_results(results);

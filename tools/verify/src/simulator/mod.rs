@@ -22,16 +22,21 @@
 //! Most seeds shrink the thresholds of engine and member, and some have a load of hundreds of keys ([`Scale`]). So little data
 //! reach the code that only large stores reach in production. A report counts the marked rare paths ([`PathCoverage`]).
 //!
+//! Half of the seeds have a [`Sequel`]: a restore from a backup, a conversion to the format of release 0.1.0 and back, or a
+//! standby cluster that copies the run and takes over. Each copy must have the changes that the run has published (`contents`).
+//!
 //! The simulator leaves out connections (except for their frames and refusals) and the shards' sockets; `torture` has those.
 //! Disks do not write durable data to a wrong place.
 
 mod access;
 mod admin;
+mod backup;
 pub mod bucket;
 mod calls;
 mod clients;
 mod cluster;
 mod connection;
+mod contents;
 mod coverage;
 mod damage;
 pub mod disasters;
@@ -46,9 +51,11 @@ mod repair;
 mod report;
 mod scale;
 pub mod scenarios;
+mod sequel;
 mod settings;
 mod shards;
 pub(crate) mod sites;
+mod standby;
 #[cfg(test)]
 mod tests;
 mod truth;
@@ -63,6 +70,7 @@ pub use self::faults::{Fault, FaultCounts};
 pub use self::planted::{PlantedBug, SeedVerdict};
 pub use self::report::{MemberCounts, SimulationFailure, SimulationReport};
 pub use self::scale::{LoadShape, Scale};
+pub use self::sequel::Sequel;
 pub use self::settings::{Canary, Faults, Links, Outage, Settings, Space, Time};
 pub use self::sites::Site;
 pub use self::violation::ClusterChecker;

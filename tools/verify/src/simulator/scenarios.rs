@@ -6,7 +6,8 @@
 use urd_engine::EngineSizes;
 
 use super::scale::{LoadShape, Scale};
-use super::settings::{Faults, Links, MILLISECOND, Outage, Settings, Space};
+use super::sequel::Sequel;
+use super::settings::{Faults, Links, MILLISECOND, Outage, SECOND, Settings, Space};
 use super::sites;
 
 /// A named scenario.
@@ -38,6 +39,7 @@ impl Scenario {
         settings.scale = Scale::default();
         settings.sites = sites::Odds::new();
         settings.users = false;
+        settings.sequel = None;
         (self.shape)(&mut settings);
         settings
     }
@@ -254,6 +256,21 @@ pub const ALL: &[Scenario] = &[
         settings.faults.interval = 40 * settings.tick;
         settings.faults.kill = 3;
         settings.faults.defragment = 3;
+    }),
+    Scenario::new("a-backup-is-restored", |settings| {
+        settings.duration = settings.duration.min(2 * SECOND);
+        settings.users = true;
+        settings.sequel = Some(Sequel::Restore);
+    }),
+    Scenario::new("files-go-back-to-the-first-release", |settings| {
+        settings.duration = settings.duration.min(SECOND);
+        settings.checkpoint_entries = 20;
+        settings.sequel = Some(Sequel::Downgrade);
+    }),
+    Scenario::new("a-standby-takes-over", |settings| {
+        settings.duration = settings.duration.min(SECOND);
+        settings.space.padding = 1000;
+        settings.sequel = Some(Sequel::Standby);
     }),
     Scenario::new("what-is-rare-happens-all-the-time", |settings| {
         busy(settings);

@@ -3,6 +3,7 @@
 use fastrand::Rng;
 
 use super::scale::Scale;
+use super::sequel::Sequel;
 use super::sites;
 use super::v2::HISTORY;
 use super::violation::ClusterChecker;
@@ -222,6 +223,7 @@ pub struct Settings {
     pub sites: sites::Odds,
     /// Whether clients are users whose roles change. Then all members run the newest program.
     pub users: bool,
+    pub sequel: Option<Sequel>,
 }
 
 /// The quota, and the size of the data.
@@ -323,6 +325,7 @@ impl Settings {
             scale: Scale::default(),
             sites: sites::Odds::new(),
             users: canary == Some(Canary::ReadWithoutPermission),
+            sequel: if canary.is_none() { Sequel::of(seed) } else { None },
         };
         settings.faults.draw_later_kinds(&mut rng);
         // Planted bugs are found sooner without these.

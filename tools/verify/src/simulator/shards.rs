@@ -131,7 +131,7 @@ impl Shards {
     }
 
     /// The shard for the requests of the member itself, and of operators.
-    fn first(&self) -> &HostedShard {
+    pub(super) fn first(&self) -> &HostedShard {
         &self.shards[0].shard
     }
 

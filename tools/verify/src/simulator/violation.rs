@@ -20,6 +20,8 @@ pub enum ClusterChecker {
     EqualData,
     /// In the end each store is consistent in itself, and has the acknowledged events of v2.
     Consistency,
+    /// Backups, converted files and standby clusters have the data of their original.
+    Copies,
     /// A term has one leader.
     OneLeader,
     /// After a fault of the leader, another member leads in time.

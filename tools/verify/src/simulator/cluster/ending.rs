@@ -32,13 +32,16 @@ impl SimulatedCluster {
         self.recover()?;
         self.restart_all()?;
         self.recover()?;
+        self.work_offline()?;
         self.put_again()?;
         self.recover()?;
-        self.judge()
+        let report = self.judge()?;
+        self.run_standby()?;
+        Ok(report)
     }
 
     /// In the end a put must succeed.
-    fn put_again(&mut self) -> Result<(), ClusterViolation> {
+    pub(super) fn put_again(&mut self) -> Result<(), ClusterViolation> {
         let end = self.now + RECOVERY;
         while self.now < end {
             let (call, what) = self.clients.try_put(self.now);
@@ -56,7 +59,7 @@ impl SimulatedCluster {
         )))
     }
 
-    fn calm(&mut self) {
+    pub(super) fn calm(&mut self) {
         self.is_calm = true;
         self.network.heal();
         let now = self.now;
@@ -76,7 +79,7 @@ impl SimulatedCluster {
         self.run_until(self.now + self.settings.tick)
     }
 
-    fn recover(&mut self) -> Result<(), ClusterViolation> {
+    pub(super) fn recover(&mut self) -> Result<(), ClusterViolation> {
         let time = if self.settings.pre_vote { RECOVERY } else { RECOVERY_WITHOUT_PRE_VOTE };
         let end = self.now + time;
         let mut step = 10 * self.settings.tick;
@@ -121,7 +124,7 @@ impl SimulatedCluster {
             && self.clients.under_way.is_empty()
     }
 
-    fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let mut texts = Vec::new();
         for (id, member) in &self.members {
             let text = match (&member.process, &member.hurt) {
