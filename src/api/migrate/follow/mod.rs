@@ -290,6 +290,10 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
         if !self.member.leads() {
             return Err(Interruption::NotLeading);
         }
+        // The store accepts `Copied` even if an earlier step was refused or lost: it takes the missing revisions for compacted.
+        if matches!(step, Step::Copied(_)) {
+            self.end().await?;
+        }
         while self.under_way.len() >= UNDER_WAY_MAX {
             self.next().await?;
         }
@@ -333,4 +337,62 @@ fn is_compacted(status: &Status) -> bool {
 /// Whether etcd refuses to read a revision because it does not exist yet.
 fn is_future(status: &Status) -> bool {
     status.code() == Code::OutOfRange && status.message().contains("future revision")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use futures_lite::future::block_on;
+    use urd_store::Store;
+    use urd_store::mirror::{Changes, Copied};
+
+    use super::*;
+
+    /// A leader whose log has space for all steps but those with changes.
+    #[derive(Default)]
+    struct NearlyFullLeader {
+        applied: Mutex<Vec<Step>>,
+    }
+
+    impl MigratingMember for NearlyFullLeader {
+        fn view(&self) -> View {
+            Store::new().view()
+        }
+
+        fn leads(&self) -> bool {
+            true
+        }
+
+        fn is_stopping(&self) -> bool {
+            false
+        }
+
+        fn propose(&self, step: Step) -> oneshot::Receiver<Result<(), String>> {
+            let (sender, receiver) = oneshot::channel();
+            if matches!(step, Step::Changes(_)) {
+                sender.send(Err("the disk is full".to_owned())).unwrap();
+            } else {
+                self.applied.lock().unwrap().push(step);
+                sender.send(Ok(())).unwrap();
+            }
+            receiver
+        }
+
+        fn report_damage(&self, _: &Damage) {}
+        fn record_failure(&self, _: String) {}
+        fn record_caught_up(&self, _: SystemTime) {}
+        fn record_held(&self, _: usize) {}
+        fn record_watchers(&self, _: i64) {}
+    }
+
+    #[test]
+    fn a_copy_does_not_end_after_refused_changes() {
+        let leader = NearlyFullLeader::default();
+        let mut proposals = Proposals::new(&leader);
+        block_on(proposals.add(Step::Changes(Changes::default()))).unwrap();
+        let ended = block_on(proposals.add(Step::Copied(Copied {})));
+        assert!(matches!(ended, Err(Interruption::Refused(_))));
+        assert!(leader.applied.lock().unwrap().is_empty());
+    }
 }
