@@ -23,6 +23,8 @@ use super::{ScheduledEvent, SimulatedCluster};
 const POWER: &str = "the disk has power";
 /// Upper bound of the disk operations before a conversion loses power.
 const OPERATIONS_MAX: u64 = 24;
+/// Upper bound of the attempts to find the cluster without an election.
+const RECOVERIES_MAX: u32 = 20;
 
 impl SimulatedCluster {
     /// The view of the member that has applied the most entries.
@@ -55,13 +57,14 @@ impl SimulatedCluster {
 
     /// Waits until no member has an entry or a term that a backup would lack.
     fn come_to_rest(&mut self) -> Result<(), ClusterViolation> {
-        loop {
+        for _ in 0..RECOVERIES_MAX {
             self.recover()?;
             let mut processes = self.members.values().filter_map(|it| it.process.as_ref());
             if processes.all(|process| process.driver().node().term() == process.view.term()) {
                 return Ok(());
             }
         }
+        Err(ClusterChecker::Recovery.violation(format!("elections go on: {}", self.describe())))
     }
 
     fn save_backup(&self) -> Checking<Backup> {

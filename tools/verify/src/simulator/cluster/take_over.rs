@@ -62,9 +62,7 @@ impl StandbyRun {
     fn run(&mut self) -> Result<(), ClusterViolation> {
         // A migration waits for the cluster version, which rises only while all members run.
         self.cluster.is_calm = true;
-        while !self.has(|view| view.members().version() == UNDERSTOOD.highest) {
-            self.cluster.recover()?;
-        }
+        self.reach("raise its version", |view| view.members().version() == UNDERSTOOD.highest)?;
         self.cluster.is_calm = false;
         self.cluster.plan_fault();
         for ticks_left in (1..=FOLLOWING_TICKS).rev() {

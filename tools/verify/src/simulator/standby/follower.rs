@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use urd_api::node::{LogAccess, StateAccess, Tasks};
 use urd_api::shard::Shard;
 use urd_base::ids::{Index, Revision};
+use urd_base::version::UNDERSTOOD;
 use urd_rpc::reply::callback;
 use urd_store::View;
 use urd_store::command::CommandKind;
@@ -85,6 +86,9 @@ impl Follower {
     /// Takes the steps that the phase and the source's stage need now.
     async fn work(&mut self) -> Result<(), Interrupted> {
         let view = self.view();
+        if view.members().version() < UNDERSTOOD.highest {
+            return Ok(());
+        }
         let Some(mirror) = view.mirror().copied() else {
             if view.revision() == Revision(1) {
                 return self.propose_all([Step::Begin(Begin { cluster_id: 1 })]).await;

@@ -51,7 +51,7 @@ pub(in crate::simulator) struct SourceCluster {
 
 /// The TTL of a lease at the source, in seconds.
 pub(super) fn ttl(lease: i64) -> i64 {
-    1 + lease % 2
+    1 + lease.rem_euclid(2)
 }
 
 impl SourceCluster {
