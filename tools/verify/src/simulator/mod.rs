@@ -30,16 +30,21 @@
 //! In a quarter of the seeds, clients also send [`varied`] requests, with compressed values and responses in parts, and
 //! [`probes`] read leases and v2's keys, and log in.
 //!
+//! Half of the seeds have a [`Sequel`]: a restore from a backup, a conversion to the format of release 0.1.0 and back, or a
+//! standby cluster that copies the run and takes over. Each copy must have the changes that the run has published (`contents`).
+//!
 //! The simulator leaves out connections (except for their frames and refusals) and the shards' sockets; `torture` has those.
 //! Disks do not write durable data to a wrong place.
 
 mod access;
 mod admin;
+mod backup;
 pub mod bucket;
 mod calls;
 mod clients;
 mod cluster;
 mod connection;
+mod contents;
 mod coverage;
 mod damage;
 mod decay;
@@ -60,9 +65,11 @@ mod restarter;
 mod scale;
 pub mod scenarios;
 mod scrub;
+mod sequel;
 mod settings;
 mod shards;
 pub(crate) mod sites;
+mod standby;
 #[cfg(test)]
 mod tests;
 mod truth;
@@ -78,6 +85,7 @@ pub use self::faults::{Fault, FaultCounts};
 pub use self::planted::{PlantedBug, SeedVerdict};
 pub use self::report::{MemberCounts, SimulationFailure, SimulationReport};
 pub use self::scale::{LoadShape, Scale};
+pub use self::sequel::Sequel;
 pub use self::settings::{Canary, Faults, Links, Outage, Settings, Space, Time};
 pub use self::sites::Site;
 pub use self::violation::ClusterChecker;

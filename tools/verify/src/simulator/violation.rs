@@ -22,6 +22,8 @@ pub enum ClusterChecker {
     Consistency,
     /// In the end a member's files give the same data on a real disk.
     RealDisk,
+    /// Backups, converted files and standby clusters have the data of their original.
+    Copies,
     /// A term has one leader.
     OneLeader,
     /// After a fault of the leader, another member leads in time.

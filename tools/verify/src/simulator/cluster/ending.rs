@@ -36,10 +36,12 @@ impl SimulatedCluster {
         self.recover()?;
         self.restart_all()?;
         self.recover()?;
+        self.work_offline()?;
         self.put_again()?;
         self.recover()?;
         let mut report = self.judge()?;
         report.members.moved = self.move_to_real_disk()?;
+        self.run_standby()?;
         Ok(report)
     }
 
@@ -63,7 +65,7 @@ impl SimulatedCluster {
     }
 
     /// In the end a put must succeed.
-    fn put_again(&mut self) -> Result<(), ClusterViolation> {
+    pub(super) fn put_again(&mut self) -> Result<(), ClusterViolation> {
         let end = self.now + RECOVERY;
         while self.now < end {
             let (call, what) = self.clients.try_put(self.now);
@@ -81,7 +83,7 @@ impl SimulatedCluster {
         )))
     }
 
-    fn calm(&mut self) {
+    pub(super) fn calm(&mut self) {
         self.is_calm = true;
         self.network.heal();
         let now = self.now;
@@ -102,7 +104,7 @@ impl SimulatedCluster {
         self.run_until(self.now + self.settings.tick)
     }
 
-    fn recover(&mut self) -> Result<(), ClusterViolation> {
+    pub(super) fn recover(&mut self) -> Result<(), ClusterViolation> {
         let time = if self.settings.pre_vote { RECOVERY } else { RECOVERY_WITHOUT_PRE_VOTE };
         let end = self.now + time;
         let mut step = 10 * self.settings.tick;
@@ -148,7 +150,7 @@ impl SimulatedCluster {
             && self.clients.under_way.is_empty()
     }
 
-    fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let mut texts = Vec::new();
         for (id, member) in &self.members {
             let text = match (&member.process, &member.hurt) {

@@ -41,7 +41,8 @@ impl SimulatedCluster {
     /// Now and then the operator requests hashes, a scrub or a downgrade. After the faults, each member whose files have decayed
     /// is scrubbed.
     fn inspect(&mut self) {
-        if self.settings.is_for_canary {
+        // During a copy, the members of a standby hash different parts of one revision.
+        if self.settings.is_for_canary || self.source.is_some() {
             return;
         }
         let downgrades =
