@@ -151,4 +151,18 @@ mod tests {
             "{firsts:?}"
         );
     }
+
+    #[test]
+    fn changes_in_memory_first_throttle_proposals_and_then_stop_them() {
+        let bounds = WorkBounds { heap_bytes: 100, ..WorkBounds::default() };
+        let checkpoints = Checkpoints::new(u64::MAX, bounds, 0);
+        let limits_at = |unwritten_bytes, flushing_bytes| {
+            let sizes =
+                EngineStatistics { unwritten_bytes, flushing_bytes, ..EngineStatistics::default() };
+            (checkpoints.pause(&sizes), checkpoints.is_memory_full(&sizes))
+        };
+        assert_eq!(limits_at(150, 100), (None, false));
+        assert_eq!(limits_at(275, 100), (Some(PAUSE / 2), false));
+        assert_eq!(limits_at(400, 100), (Some(PAUSE), true));
+    }
 }

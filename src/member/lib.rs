@@ -78,6 +78,8 @@ pub mod snapshots;
 pub mod stages;
 mod stopping;
 mod suspicion;
+#[cfg(test)]
+mod tests;
 mod timings;
 mod transfers;
 mod upkeep;

@@ -265,6 +265,9 @@ impl HistoryHash {
 
 #[cfg(test)]
 mod tests {
+    use urd_base::ids::{Index, Term};
+    use urd_engine::ChangeId;
+
     use super::*;
 
     #[test]
@@ -295,6 +298,30 @@ mod tests {
         assert_eq!(decode_change_response(&lost), Some(Err(Unavailable::TimedOut)));
         assert_eq!(decode_change_response(&[200]), Some(Err(Unavailable::NoLeader)));
         assert_eq!(decode_change_response(&[1, 1]), None);
+    }
+
+    #[test]
+    fn requests_and_responses_of_a_repair_survive_the_wire() {
+        let pieces = [
+            WantedPiece::Change(ChangeId { revision: 7, sub: 2 }),
+            WantedPiece::EntryBefore { index: Index(7), term: Term(2) },
+            WantedPiece::Snapshot { floor: Index(7), of_leader: false },
+            WantedPiece::Snapshot { floor: Index(7), of_leader: true },
+            WantedPiece::FreshSnapshot,
+        ];
+        for wanted in pieces {
+            let request = PeerRequest::Repair(MemberId(3), wanted);
+            let (kind, bytes) = request.clone().encode();
+            assert_eq!(PeerRequest::decode(kind, bytes.slice(..bytes.len() - 1)), None);
+            assert_eq!(PeerRequest::decode(kind, bytes), Some(request));
+        }
+        for piece in [None, Some(Bytes::from_static(b"piece"))] {
+            let response = PeerResponse::Repair(piece);
+            assert_eq!(
+                PeerResponse::decode(PeerRequestKind::Repair, response.encode()),
+                Some(response)
+            );
+        }
     }
 
     #[test]

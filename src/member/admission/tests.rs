@@ -29,17 +29,21 @@ fn marks(applied: u64, term: u64, newest: &[(u64, u64, u64)]) -> TermMarks {
     TermMarks { applied, term, newest: newest.collect() }
 }
 
-/// The founder `id` of three, with the disk `disk`.
-fn newcomer(id: u64, disk: u64, rejoins: bool) -> Newcomer {
+/// The plan of the founder `id` of three.
+fn plan(id: u64, rejoins: bool) -> NewcomerPlan {
     let founder = |id| InitialMember { id, name: format!("m{id}"), peer_urls: urls(id) };
-    let plan = NewcomerPlan {
+    NewcomerPlan {
         identity: MemberIdentity { cluster: ClusterId(9), member: MemberId(id) },
         founders: [1, 2, 3].map(founder).into(),
         role: NewcomerRole::Founder,
         rejoins,
         patience: Duration::ZERO,
-    };
-    Newcomer::new(plan, DiskRecord::new(DiskId(disk)), disk)
+    }
+}
+
+/// The founder `id` of three, with the disk `disk`.
+fn newcomer(id: u64, disk: u64, rejoins: bool) -> Newcomer {
+    Newcomer::new(plan(id, rejoins), DiskRecord::new(DiskId(disk)), disk)
 }
 
 /// Sends the request of `step` to those of `others` that it names. `others` are the founders 2 and 3.
@@ -207,6 +211,27 @@ fn an_empty_disk_takes_no_id_that_is_known_with_another_one() {
         after(true, [running(2, &[(1, 10)]), Err(String::new())]),
         NewcomerStep::Admitted(_)
     ));
+}
+
+#[test]
+fn a_founder_does_not_join_another_cluster() {
+    let mut own = newcomer(1, 10, false);
+    let Ok(AdmissionResponse::Running(member)) = running(2, &[]) else { panic!("it does not run") };
+    let foreign = AdmissionResponse::Running(RunningMember { cluster: ClusterId(8), ..member });
+    own.begin();
+    let step = own.receive(vec![Ok(foreign), Err(String::new())], Duration::ZERO, |_| None);
+    let NewcomerStep::Wait(wait) = step else { panic!("{step:?}") };
+    assert_eq!(wait.cluster_mismatch(), Some("cluster ID mismatch"));
+}
+
+#[test]
+fn a_restored_member_does_not_join_a_log_with_other_data() {
+    let record = DiskRecord::of_restored(DiskId(10), &store(None)).unwrap();
+    let mut own = Newcomer::new(plan(1, false), record, 10);
+    own.begin();
+    let step = own.receive(vec![running(2, &[]), running(3, &[])], Duration::ZERO, |_| None);
+    let NewcomerStep::Wait(wait) = step else { panic!("{step:?}") };
+    assert!(wait.to_string().contains("it runs with other data"), "{wait}");
 }
 
 #[test]

@@ -367,6 +367,16 @@ fn all_are_checkpointed_before_a_stop() {
 }
 
 #[test]
+fn an_entry_has_a_bounded_number_of_checkpoints() {
+    let mut bench = Bench::new();
+    bench.grant_many(limits::LEASE_CHECKPOINTS_PER_ENTRY as i64 + 1, 60);
+    bench.sleep(3500);
+    bench.lessor.checkpoint_all();
+    let entries = [1, 2].map(|_entry| bench.lessor.next_checkpoints(bench.now).1.len());
+    assert_eq!(entries, [limits::LEASE_CHECKPOINTS_PER_ENTRY, 1]);
+}
+
+#[test]
 fn the_interval_grows_with_the_number_of_leases() {
     let mut bench = Bench::new();
     let leases = LEASE_CHECKPOINTS_PER_SECOND as i64 * 8;

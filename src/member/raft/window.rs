@@ -271,4 +271,11 @@ mod tests {
         let old = window.entries(2, 4, None, context()).unwrap_err();
         assert_eq!(old, raft::Error::Store(StorageError::Compacted));
     }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic(expected = "indexes are consecutive")]
+    fn a_gap_between_appended_entries_is_noticed() {
+        window().append(&[entry(1, 1, 1), entry(3, 1, 1)]);
+    }
 }

@@ -205,3 +205,42 @@ async fn examine_log<D: Disk>(
     };
     Ok(checked.map(|()| base))
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_lite::future::block_on;
+    use raft::eraftpb::Entry;
+    use urd_engine::EngineSizes;
+    use urd_wal::disk::memory::MemoryDisk;
+    use urd_wal::{Log, LogOptions, LogPosition, NewEntry};
+
+    use super::*;
+
+    /// Examines a founding member that has no checkpoint yet. Its log has one entry, at `index`.
+    async fn examine_founder(index: u64) -> Findings {
+        let files = RepairFiles {
+            store: MemoryDisk::new(4096),
+            log: MemoryDisk::new(4096),
+            log_options: LogOptions { segment_bytes: 64 << 10, salt: 1 },
+            engine_sizes: EngineSizes::default(),
+            known_end: LogPosition::default(),
+            first: Index(1),
+        };
+        let (mut log, _) = Log::open(files.log.clone(), files.log_options).await.unwrap();
+        log.restart(index - 1);
+        let hard_state =
+            entry::encode_hard_state(&HardState { term: 2, commit: index, ..HardState::default() });
+        let head = entry::encode_head(&Entry { index, term: 2, ..Entry::default() });
+        let write =
+            log.append(Some(&hard_state), &[NewEntry { index, payload: [&head, &[]] }]).unwrap();
+        log.completed(write.done.await.unwrap());
+        log.close().await.unwrap();
+        examine(&files).await.unwrap().0
+    }
+
+    #[test]
+    fn without_a_checkpoint_the_log_of_a_founder_must_begin_after_its_first_store() {
+        assert_eq!(block_on(examine_founder(2)).describe(), None);
+        assert!(matches!(block_on(examine_founder(3)).log, LogState::Partial { .. }));
+    }
+}

@@ -479,3 +479,16 @@ fn a_forced_new_cluster_keeps_its_sole_member() {
     lead(&mut group, 1);
     group.check_acknowledged();
 }
+
+#[test]
+fn each_member_records_the_mark_of_a_new_leader() {
+    let mut group = led_by_1_of(3);
+    group.raise_version(1);
+    group.settle();
+    group.crash(1);
+    group.settle();
+    let term = group.driver(2).node().term();
+    let marks = [2, 3].map(|id| group.driver(id).members().recorded().marks.clone());
+    assert_eq!(marks[0].last().map(|mark| mark.term), Some(term.0));
+    assert_eq!(marks[0], marks[1]);
+}

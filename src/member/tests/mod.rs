@@ -1,0 +1,211 @@
+//! Single rules of whole members. The simulator runs them together, with faults.
+
+mod cluster;
+mod world;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_lite::future::block_on;
+use raft::eraftpb::{Entry, Message, MessageType};
+use urd_base::ids::{MemberId, Revision};
+use urd_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use urd_store::View;
+use urd_store::command::{BatchBuilder, Command, MemberAdd};
+
+use self::cluster::{ELECTION_TIMEOUT, Node, SEGMENT_BYTES, deliver, led_by_1, sole_leader};
+use crate::condition::{Condition, DiskState};
+use crate::defragmentation::DefragmentationStatus;
+use crate::peer_request::PeerResponse;
+use crate::peers::PeerEvents;
+use crate::{Member, MemberEvent, PeerEvent, ShardRequest, ShardResponse, World, snapshots};
+
+/// Longer than a commit notice waits, and than a write takes to be late.
+const MOMENT: Duration = Duration::from_millis(50);
+
+/// A put with the lease `lease`, or with none for 0.
+fn put(lease: i64) -> Command {
+    Command::Put(PutRequest { key: Bytes::from_static(b"key"), lease, ..PutRequest::default() })
+}
+
+fn revision(node: &Node) -> Revision {
+    node.member.driver.published().revision()
+}
+
+/// Takes the messages that the member has sent, and returns their types.
+fn take_sent(node: &Node) -> Vec<MessageType> {
+    node.world().messages.take().iter().map(Message::get_msg_type).collect()
+}
+
+#[test]
+fn followers_apply_the_last_put_without_a_heartbeat() {
+    let mut nodes = led_by_1();
+    nodes[0].propose(&put(0));
+    deliver(&mut nodes);
+    nodes[0].advance(MOMENT);
+    deliver(&mut nodes);
+    assert_eq!(nodes.each_ref().map(revision), [Revision(2); 3]);
+}
+
+#[test]
+fn a_leader_with_a_late_write_is_ahead_of_its_disk_until_that_completes() {
+    let mut nodes = led_by_1();
+    let state = |node: &Node| (revision(node), node.member.driver.is_ahead_of_disk());
+    nodes[0].world().holds_writes.set(true);
+    nodes[0].propose(&put(0));
+    deliver(&mut nodes);
+    let [leader, ..] = &mut nodes;
+    assert_eq!(state(leader), (Revision(1), false));
+    leader.advance(MOMENT);
+    assert_eq!(state(leader), (Revision(2), true));
+    leader.world().holds_writes.set(false);
+    leader.work();
+    assert_eq!(state(leader), (Revision(2), false));
+}
+
+#[test]
+fn the_leader_proposes_a_membership_change_that_a_follower_forwards() {
+    let mut nodes = led_by_1();
+    let add = Command::MemberAdd(MemberAdd {
+        id: 4,
+        peer_urls: vec!["http://127.0.0.1:4".to_owned()],
+        is_learner: true,
+        learners_max: 1,
+        ..MemberAdd::default()
+    });
+    let change = BatchBuilder::of_command(&add).finish();
+    let request = ShardRequest::ChangeMembers { key: 5, change };
+    nodes[1].receive(MemberEvent::Request { shard: 0, request });
+    let (to, _, request) = nodes[1].world().requests.take().pop().unwrap();
+    assert_eq!(to, MemberId(1));
+
+    nodes[0].receive(MemberEvent::Peer(PeerEvent::Request { ticket: 7, request }));
+    assert_eq!(nodes[0].world().peer_responses.take(), [(7, PeerResponse::ChangeMembers(Ok(())))]);
+    deliver(&mut nodes);
+    assert!(nodes[1].member.driver.members().is_learner(MemberId(4)));
+    let responses = nodes[1].world().shard_responses.take();
+    assert!(matches!(responses[..], [ShardResponse::Applied { key: 5, .. }]));
+}
+
+#[test]
+fn an_append_without_space_delays_later_ones_unless_the_disk_is_full() {
+    let append = |index, bytes| {
+        let entry = Entry { data: vec![0; bytes].into(), ..Entry::default() };
+        let mut message = Message { term: 9, index, ..Message::default() };
+        message.set_msg_type(MessageType::MsgAppend);
+        message.entries.push(entry);
+        PeerEvent::Message(message)
+    };
+    let first_stepped = |node: &mut Node| {
+        node.work();
+        let mut events = PeerEvents::default();
+        events.push(append(1, 2 * SEGMENT_BYTES as usize));
+        events.push(append(2, 1));
+        match events.next(&node.member.driver, &node.member.upkeep, usize::MAX) {
+            Some(PeerEvent::Message(message)) => Some(message.index),
+            _ => None,
+        }
+    };
+    let mut node = Node::new(2, 3);
+    assert_eq!(first_stepped(&mut node), None, "both wait for the log");
+    let mut node = Node::new(2, 3);
+    node.disk.set_capacity(0);
+    assert_eq!(first_stepped(&mut node), Some(2), "no segment will come, so the first is dropped");
+}
+
+#[test]
+fn either_a_stuck_disk_or_a_lack_of_space_sheds_clients_that_wait() {
+    let sheds = |condition, waited| {
+        let Member { world, settings, driver, upkeep, health, .. } = &mut Node::new(2, 3).member;
+        health.survey(world, settings, driver, upkeep);
+        health.condition = condition;
+        [1, 2].map(|_tick| {
+            health.judge(world.now() + waited, settings, driver, Some(world.now()));
+            health.sheds_clients()
+        })
+    };
+    let healthy = Condition::default();
+    assert_eq!(sheds(healthy, ELECTION_TIMEOUT), [false, false]);
+    let stuck = Condition { disk: DiskState::Stuck, ..healthy };
+    let full = Condition { lacks_space: true, ..healthy };
+    for faulty in [stuck, full] {
+        assert_eq!(sheds(faulty, ELECTION_TIMEOUT), [false, true], "{faulty:?}");
+        assert_eq!(sheds(faulty, Duration::ZERO), [false, false], "{faulty:?}");
+    }
+}
+
+#[test]
+fn a_member_campaigns_at_its_start_for_one_election_timeout_only() {
+    // Of members with equal ranks, the one with the highest id campaigns first.
+    let mut node = Node::new(3, 3);
+    node.member.settings.failover.campaigns_at_start = true;
+    for time in [Duration::ZERO, MOMENT] {
+        node.advance(time);
+        assert_eq!(take_sent(&node), [MessageType::MsgRequestPreVote; 2]);
+    }
+    for time in [ELECTION_TIMEOUT, MOMENT] {
+        node.advance(time);
+        assert_eq!(take_sent(&node), [], "raft's own timers take over");
+    }
+}
+
+/// Lets `node` receive `view` as a snapshot of member 1. `is_for_repair` sets `reject` in the announcement.
+fn receive_snapshot(node: &mut Node, view: &View, is_for_repair: bool) {
+    let to = node.member.settings.member.0;
+    let term = view.term().0;
+    let mut message = Message { from: 1, to, term, reject: is_for_repair, ..Message::default() };
+    message.set_msg_type(MessageType::MsgSnapshot);
+    let metadata = message.mut_snapshot().mut_metadata();
+    metadata.index = view.applied().0;
+    metadata.term = term;
+    metadata.mut_conf_state().voters = vec![1, 2, 3];
+    let mut export = view.export();
+    let next = async || Ok(export.next_chunk().unwrap().map(Bytes::from));
+    let arrived = block_on(snapshots::receive(node.disk.clone(), message, next, async || {}));
+    node.receive(MemberEvent::SnapshotArrived(Box::new(arrived.unwrap())));
+}
+
+#[test]
+fn a_needless_snapshot_is_discarded_and_acknowledged_unless_it_is_for_a_repair() {
+    let mut nodes = led_by_1();
+    nodes[0].advance(MOMENT);
+    deliver(&mut nodes);
+    let [leader, follower, _] = &mut nodes;
+    let view = leader.member.driver.published();
+    receive_snapshot(follower, view, false);
+    assert_eq!(take_sent(follower), [MessageType::MsgAppendResponse]);
+    receive_snapshot(follower, view, true);
+    assert_eq!(take_sent(follower), []);
+    assert!(matches!(follower.world().snapshot_outcomes.take()[..], [Err(_), Err(_)]));
+}
+
+#[test]
+fn a_defragmentation_is_done_after_its_last_job() {
+    let mut node = sole_leader();
+    node.propose(&put(0));
+    let request = node.defragmentations.ask();
+    let mut jobs = 0;
+    node.member.pass().unwrap();
+    while node.defragmentations.status(request) == DefragmentationStatus::Running {
+        let done = node.world().next_event().expect("a job of the defragmentation");
+        node.member.receive(done).unwrap();
+        node.member.pass().unwrap();
+        jobs += 1;
+    }
+    assert_eq!(node.defragmentations.status(request), DefragmentationStatus::Done);
+    assert!(jobs > 1, "the first job only writes the changes that are in memory");
+}
+
+#[test]
+fn a_lease_expires_with_and_without_memory_pressure() {
+    for has_memory_pressure in [false, true] {
+        let mut node = sole_leader();
+        node.world().has_memory_pressure.set(has_memory_pressure);
+        node.propose(&Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 3 }));
+        node.propose(&put(7));
+        node.advance(Duration::from_secs(2));
+        assert_eq!(revision(&node), Revision(2));
+        node.advance(Duration::from_secs(2));
+        assert_eq!(revision(&node), Revision(3), "the lease's key is deleted");
+    }
+}
