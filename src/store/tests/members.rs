@@ -1,6 +1,7 @@
 //! The members of a new cluster, their changes, and rejected changes.
 
 use urd_base::error::Rejected;
+use urd_base::history::DiskId;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::{ETCD_CLUSTER_VERSION, FIRST, UNDERSTOOD, Version};
 use urd_proto::etcdserverpb::{
@@ -8,8 +9,9 @@ use urd_proto::etcdserverpb::{
     ResponseHeader,
 };
 
-use super::{Feed, bytes, ok, put};
+use super::{Feed, bytes, compact, ok, put};
 use crate::command::{ClusterVersion, Command, Downgrade, MemberAdd};
+use crate::history::Identify;
 use crate::keys::VERSION_KEY;
 use crate::members::is_started;
 use crate::{CommandResponse, Store, StoreHash};
@@ -103,6 +105,41 @@ fn all_first_members_begin_with_the_same_bytes() {
     let mut elsewhere = Store::new();
     elsewhere.bootstrap(&[first(1, "a"), first(2, "b"), first(4, "c")]).unwrap();
     assert_ne!(hash(&three()), hash(&elsewhere));
+}
+
+#[test]
+fn founders_with_other_members_have_another_seed() {
+    let seed = |store: &Store| store.view().seed().unwrap();
+    let mut elsewhere = Store::new();
+    elsewhere.bootstrap(&[first(1, "a"), first(2, "b"), first(4, "c")]).unwrap();
+    assert_eq!(seed(&three()), seed(&three()));
+    assert_ne!(seed(&three()), seed(&elsewhere));
+}
+
+#[test]
+fn the_removal_of_compacted_changes_keeps_the_seed() {
+    let mut feed = feed();
+    for value in ["1", "2", "3"] {
+        ok(feed.apply(&Command::Put(put("a", value))));
+    }
+    ok(feed.apply(&compact(4)));
+    let before = feed.view().seed().unwrap();
+    while !feed.store.run_compaction() {}
+    assert_eq!(feed.view().seed().unwrap(), before);
+}
+
+#[test]
+fn only_the_first_disk_of_a_member_is_recorded() {
+    let mut feed = feed();
+    let identify = |member, disk| {
+        Command::Identify(Identify::default().with_disks([(MemberId(member), DiskId(disk))]))
+    };
+    ok(feed.apply(&identify(1, 7)));
+    ok(feed.apply(&identify(1, 8)));
+    ok(feed.apply(&identify(2, 9)));
+    let expected = [(MemberId(1), DiskId(7)), (MemberId(2), DiskId(9))];
+    assert_eq!(feed.view().members().recorded().disks, expected.into());
+    feed.finish();
 }
 
 /// Before the version is raised, there is no record of it, because the first release would take it for damage.

@@ -15,7 +15,7 @@ use crate::command::{Batch, BatchBuilder, Command, DecodeError};
 use crate::history::Identify;
 use crate::mirror::{
     Begin, Change, Changes, Clear, Compaction, Copied, End, Failover, Finish, Lease, Leases,
-    MirrorRequest, Phase, SetPhase, Settled, Snapshot, Source, Step, TakeOver, Users,
+    MirrorRequest, Phase, Release, SetPhase, Settled, Snapshot, Source, Step, TakeOver, Users,
 };
 use crate::record::Live;
 use crate::tree::Format;
@@ -390,6 +390,24 @@ fn clients_write_only_before_and_after_a_migration() {
     copy.finish();
 }
 
+#[test]
+fn copied_leases_are_held_until_they_are_released() {
+    let mut copy = follower();
+    let set = [7, 8].map(|id| Lease { id, ttl: 60, remaining: 0 }).to_vec();
+    ok(copy.apply(&step(Step::Leases(Leases { set, gone: Vec::new() }))));
+    ok(copy.apply(&set_phase(Phase::Switching)));
+    ok(copy.apply(&step(Step::Settled(Settled {}))));
+    ok(copy.apply(&step(Step::Finish(Finish { revision: 1, holds_leases: true }))));
+    ok(copy.apply(&Command::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 60 })));
+    assert_eq!(copy.view().hold().map(|hold| hold.cluster_id), Some(CLUSTER));
+    assert_eq!(copy.view().held_leases().unwrap(), [LeaseId(7), LeaseId(8)]);
+    ok(copy.apply(&step(Step::Release(Release { leases: vec![7], ends_hold: false }))));
+    assert_eq!(copy.view().held_leases().unwrap(), [LeaseId(8)]);
+    ok(copy.apply(&step(Step::Release(Release { leases: Vec::new(), ends_hold: true }))));
+    assert_eq!(copy.view().hold(), None);
+    copy.finish();
+}
+
 /// A copy at revision 2 that has the history `own`.
 fn standby(own: &ClusterHistory) -> Feed {
     let mut copy = follower();
@@ -409,6 +427,10 @@ fn a_take_over_branches_from_the_source_or_changes_nothing() {
     let mut copy = standby(&own);
     let log = copy.view().members().log();
     assert_eq!(copy.apply(&step(Step::Source(Source::default()))), Err(Rejected::MirrorMismatch));
+    let pending = ClusterHistory::new(Origin(3), Timeline::PENDING);
+    for invalid in [Source::new(&pending, Index(50)), Source::new(&source, Index(u64::MAX))] {
+        assert_eq!(copy.apply(&step(Step::Source(invalid))), Err(Rejected::MirrorMismatch));
+    }
     ok(copy.apply(&step(Step::Source(Source::new(&source, Index(50))))));
     assert_sound(&copy.view());
     let lost = |revision| take_over(End::Failover(Failover { revision, raised: 100 }));

@@ -1,14 +1,15 @@
 //! Work in slices keeps to its budget, and has the same result as in one piece.
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use prost::Message;
 use urd_base::ids::Revision;
-use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use urd_proto::etcdserverpb::request_op::Request;
+use urd_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 
 use super::model::{range_in_parts, range_in_slices};
-use super::{Feed, delete, ok, put, range};
+use super::{Feed, delete, ok, put, range, txn_of};
 use crate::command::Command;
-use crate::{HashScan, RangeScan, RangeStep, StoreHash};
+use crate::{HashScan, HistoryMeasure, LargeRead, RangeScan, RangeStep, StoreHash, watch};
 
 const KEYS: usize = 200;
 const VERSIONS: usize = 40;
@@ -87,6 +88,62 @@ fn a_slice_keeps_to_its_budget() {
         assert!(steps > 5, "{steps} steps");
     }
     feed.finish();
+}
+
+#[test]
+fn a_part_of_a_large_response_fills_its_space() {
+    const SPACE: usize = 500;
+    // One key-value may exceed the space, and none here is larger than this.
+    const BYTES_MAX: usize = SPACE + 64;
+    let scan = RangeScan::new(feed().view(), &range("key", "\0")).unwrap().expect("readable");
+    let mut read = LargeRead::range(scan, Bytes::new());
+    while !read.measure(usize::MAX).unwrap() {}
+    let mut message = read.into_message(ResponseHeader::default());
+    assert!(message.left() > 3 * SPACE as u64);
+    while message.left() > BYTES_MAX as u64 {
+        let bytes = message.part(SPACE).unwrap().len();
+        assert!((SPACE..=BYTES_MAX).contains(&bytes), "{bytes} bytes");
+    }
+}
+
+#[test]
+fn a_slice_of_changes_ends_only_between_revisions() {
+    let mut feed = Feed::new();
+    for _ in 0..2 {
+        let puts = ["a", "b", "c"].map(|key| Request::RequestPut(put(key, "1")));
+        ok(feed.apply(&Command::Txn(txn_of(puts.to_vec()))));
+    }
+    let mut revisions = Vec::new();
+    let next = watch::for_each_change(&feed.view(), Revision(2)..Revision(4), 1, |change| {
+        revisions.push(change.revision());
+        Ok(0)
+    });
+    assert_eq!(revisions, [Revision(2); 3]);
+    assert_eq!(next.unwrap(), Revision(3));
+}
+
+/// An export to etcd's format announces its length first, and omits compacted changes that the member has not removed yet.
+#[test]
+fn blocks_of_the_history_are_read_as_they_were_measured() {
+    let mut feed = feed();
+    let newest = feed.view().revision().0;
+    ok(feed.apply(&super::compact(newest / 2)));
+    let view = feed.view();
+    let blocks = HistoryMeasure::new(view.clone(), 1000).step(usize::MAX).unwrap();
+    let mut revisions = Vec::new();
+    for block in blocks.expect("an unbounded step ends it") {
+        let mut out = BytesMut::new();
+        view.for_each_change(block.first, block.changes, |place, key_value| {
+            revisions.push(place.main.0.cast_unsigned());
+            key_value.encode(&mut out);
+        })
+        .unwrap();
+        assert_eq!(out.len() as u64, block.bytes, "{block:?}");
+    }
+    while !feed.store.run_compaction() {}
+    let compacted = feed.view();
+    let kept = super::history(compacted.snapshot().changes(Default::default()));
+    assert_eq!(revisions, kept.map(|change| change.id.revision).collect::<Vec<_>>());
 }
 
 /// Leaves with creations from both before and after the revision are read, and cost budget.

@@ -5,7 +5,7 @@ use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{LeaseGrantRequest, RangeRequest, RequestOp, TxnRequest};
 
 use super::{bytes, delete, op, put, range, txn_of};
-use crate::validate;
+use crate::{is_read_only, validate};
 
 fn puts(keys: std::ops::Range<usize>) -> Vec<RequestOp> {
     keys.map(|key| op(Request::RequestPut(put(&key.to_string(), "")))).collect()
@@ -25,6 +25,14 @@ fn the_number_of_operations_is_limited() {
     let txn = TxnRequest { compare: compares, ..TxnRequest::default() };
     // This error comes before those of keys.
     assert_eq!(validate::txn(&txn, 128), Err(Rejected::TooManyOps));
+}
+
+#[test]
+fn a_transaction_is_read_only_if_both_branches_have_only_ranges() {
+    let reading = txn_of(vec![Request::RequestRange(range("a", ""))]);
+    assert!(is_read_only(&reading));
+    assert!(!is_read_only(&TxnRequest { failure: puts(0..1), ..reading.clone() }));
+    assert!(!is_read_only(&txn_of(vec![Request::RequestTxn(reading)])), "as in etcd");
 }
 
 /// A nested transaction may have as many operations as the outer ones leave.
