@@ -9,8 +9,9 @@ use urd_wal::disk::memory::{MemoryDisk, Survival};
 
 use super::generator::Generator;
 use super::load::Changes;
-use super::{Feed, STEP_BYTES, open, receive};
+use super::{Feed, STEP_BYTES, ok, open, put, receive};
 use crate::Store;
+use crate::command::Command;
 use crate::storage::{self, CHECKPOINT_FILE, EngineError, SnapshotExport};
 
 fn random_feed(seed: u64, entries: u64) -> Feed {
@@ -77,6 +78,38 @@ fn files_and_streams_keep_all_data() {
             assert_eq!(contents(&mut store), expected, "seed {seed}");
         }
     }
+}
+
+/// A leaf holds keys of up to 1024 bytes, and records of up to half a page. Longer ones have pages of their own.
+#[test]
+fn long_keys_and_values_are_kept() {
+    let mut feed = Feed::new();
+    // The tree adds some bytes to a key, so try all lengths near the limit.
+    for key_bytes in (1000..1030).chain([5000]) {
+        ok(feed.apply(&Command::Put(put(&"k".repeat(key_bytes), "short"))));
+    }
+    for value_bytes in [3000, 20_000] {
+        ok(feed.apply(&Command::Put(put("key", &"v".repeat(value_bytes)))));
+    }
+    let view = feed.view();
+    let disk = tree_of(&feed);
+    let of_tree =
+        block_on(SnapshotExport::for_version(&MemoryDisk::new(512), &view, FIRST, 1)).unwrap();
+    let expected = contents(&mut feed.store);
+    assert_eq!(contents(&mut open(&disk)), expected);
+    assert_eq!(contents(&mut receive(of_tree)), expected);
+}
+
+#[test]
+fn a_conversion_needs_the_space_of_the_values_once() {
+    const VALUE_BYTES: u64 = 100_000;
+    let mut feed = Feed::new();
+    ok(feed.apply(&Command::Put(put("key", &"v".repeat(VALUE_BYTES as usize)))));
+    feed.view();
+    let disk = tree_of(&feed);
+    let failure = block_on(storage::open(&disk, VALUE_BYTES)).unwrap_err();
+    assert!(matches!(failure, EngineError::Full { .. }), "{failure}");
+    block_on(storage::open(&disk, VALUE_BYTES * 3 / 2)).unwrap();
 }
 
 #[test]

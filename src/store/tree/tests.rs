@@ -1,6 +1,7 @@
-//! Compares the tables and examples of `FORMAT.md` with the code.
+//! Compares the tables, examples and rules of `FORMAT.md` with the code.
 
-use crate::tree::assemble::RUN_BYTES_MAX;
+use crate::meta::Stamp;
+use crate::tree::assemble::{Assembly, RUN_BYTES_MAX};
 use crate::tree::cell::{
     BRANCH_HEAD_BYTES, BranchCell, CHILD_AT, COUNTED_AT, CellKey, CellValue, FLAG_COUNTED,
     FLAG_KEY_IN_RUN, FLAG_VALUE_IN_RUN, KEY_LEN_AT, KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, LeafCell,
@@ -23,7 +24,7 @@ use crate::tree::page::{
 };
 use crate::tree::page_id::PageId;
 use crate::tree::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, write_run};
-use crate::tree::stream;
+use crate::tree::{stream, untrusted};
 
 const FORMAT: &str = include_str!("FORMAT.md");
 
@@ -193,6 +194,50 @@ fn a_page_is_valid_only_in_its_place() {
     }
 }
 
+/// A branch whose children are the pages 5 and 6.
+fn branch_of_two() -> Node {
+    let mut branch = Node::new(Kind::Branch, 9);
+    branch.push_child(&BranchCell { key: CellKey::EMPTY, child: PageId(5), counted: 10 });
+    branch.push_child(&BranchCell { key: CellKey::Inline(b"kv/m"), child: PageId(6), counted: 7 });
+    branch
+}
+
+#[test]
+fn a_separator_ends_within_its_page() {
+    let branch = branch_of_two();
+    let mut body = *branch.body();
+    assert!(untrusted::node(FIRST_PAGE, &body).is_ok());
+    // The first cell is at the end of the page.
+    body[branch.slot(0) + KEY_LEN_AT] = 1;
+    let damage = untrusted::node(FIRST_PAGE, &body).err().expect("one byte too long");
+    assert_eq!(damage.expected, "a child within the page");
+}
+
+#[test]
+fn only_the_root_may_be_an_empty_leaf() {
+    let receive = |pages: &[(PageId, &Node)]| {
+        let header = stream::Header {
+            format: Format::V1,
+            version: 9,
+            root: pages[0].0,
+            depth: pages.len() as u64,
+            records: 0,
+            pages: 0,
+            stamp: Stamp::default(),
+        };
+        let mut chunk = vec![0; stream::CHUNK_HEAD_BYTES];
+        chunk.extend(header.encode());
+        for (id, node) in pages {
+            node.write(*id, &mut chunk);
+        }
+        Assembly::default().take(&chunk)
+    };
+    let empty = Node::new(Kind::Leaf, 9);
+    receive(&[(PageId(5), &empty)]).unwrap();
+    let error = receive(&[(PageId(7), &branch_of_two()), (PageId(5), &empty)]).unwrap_err();
+    assert!(error.to_string().contains("page 5: expected 1 cells or more"), "{error}");
+}
+
 /// The parts of a page that are not zero, as offset and hexadecimal bytes.
 fn dump(bytes: &[u8], parts: &[(usize, usize)]) -> String {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!(" {byte:02x}")).collect::<String>();
@@ -220,14 +265,7 @@ fn example_leaf() {
 
 #[test]
 fn example_branch() {
-    let mut branch = Node::new(Kind::Branch, 9);
-    let cells = [
-        BranchCell { key: CellKey::EMPTY, child: PageId(5), counted: 10 },
-        BranchCell { key: CellKey::Inline(b"kv/m"), child: PageId(6), counted: 7 },
-    ];
-    for cell in &cells {
-        branch.push_child(cell);
-    }
+    let branch = branch_of_two();
     let start = branch.heap_start();
     let parts =
         [(0, 8), (8, 26), (26, 32), (32, 38), (start, start + 23), (start + 23, BODY_BYTES)];

@@ -3,6 +3,7 @@
 mod auth;
 mod damage;
 mod history;
+mod listing;
 mod model;
 mod oracle;
 mod paths;
