@@ -10,6 +10,7 @@ use std::process::Command;
 
 use futures_lite::future::block_on;
 use rustix::fs::OFlags;
+use urd_wal::disk::Disk;
 use urd_wal::disk::real::{RealDisk, Threads};
 use urd_wal::{AppendError, Log, LogOptions, LogSummary, NewEntry, Offline, Recovered};
 
@@ -133,6 +134,16 @@ fn a_directory_on_the_build_disk() {
     block_on(async move {
         exercise(&directory.path().join("deeper/wal")).await;
     });
+}
+
+#[test]
+fn a_file_that_is_removed_gradually_loses_its_name_at_once() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let disk = block_on(RealDisk::open(directory.path(), Calls)).expect("opens the directory");
+    let path = directory.path().join("file");
+    std::fs::write(&path, "bytes").expect("writes");
+    block_on(disk.remove_gradually("file")).expect("removes");
+    assert!(!path.exists());
 }
 
 #[test]

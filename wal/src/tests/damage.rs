@@ -1,10 +1,12 @@
 //! Damaged bytes are reported wherever a later sync marker covers them. They are never returned as
 //! data, and never cut silently.
 
+use std::io::Write;
+
 use super::*;
-use crate::OpenError;
 use crate::disk::memory::InjectedFault;
 use crate::format::{Frame, FrameKind, LogPosition, SegmentHeader, SegmentId, WriteHead};
+use crate::{OpenError, salvage};
 
 fn segments(disk: &MemoryDisk) -> Vec<String> {
     disk.names().into_iter().filter(|name| name.ends_with(".segment")).collect()
@@ -77,6 +79,25 @@ fn any_flipped_bit_before_the_last_write_is_refused() {
         }
     }
     assert!(tried > 400, "{tried}");
+}
+
+#[test]
+fn the_segments_of_an_open_log_are_verified_up_to_their_durable_end() {
+    let disk = filled(false);
+    let (log, _) = open(&disk);
+    let end = log.durable_parts()[0];
+    let name = &segments(&disk)[0];
+    let verify = |bytes: &[u8]| {
+        let mut chunks = bytes.chunks(1000);
+        let read = |buffer: &mut Vec<u8>| buffer.write(chunks.next().unwrap_or_default());
+        salvage::verify(name, end, read).map_err(|damage| damage.offset as usize)
+    };
+    let (last, length) = writes(&disk, name).pop().expect("a write");
+    let sound = disk.bytes(name);
+    assert_eq!(verify(&sound[..end.offset as usize]), Ok(()));
+    assert_eq!(verify(&sound[..last]), Err(last), "the file is too short");
+    disk.corrupt(name, last + length - 1, 1);
+    assert_eq!(verify(&disk.bytes(name)), Err(last));
 }
 
 #[test]

@@ -185,6 +185,18 @@ fn an_entry_larger_than_any_segment_is_refused() {
 }
 
 #[test]
+fn pieces_are_written_up_to_the_first_short_write() {
+    let disk = MemoryDisk::new(BLOCK);
+    let file = block_on(disk.open_cached("file")).expect("opens");
+    let pieces = [(0, vec![1; 1024]), (1024, vec![2; 1024])];
+    block_on(file.write_pieces(pieces.clone().into_iter(), usize::MAX)).expect("writes");
+    assert_eq!(disk.bytes("file"), [[1; 1024], [2; 1024]].concat());
+    disk.fail_at(disk.operations() + 1, InjectedFault::Short);
+    let (offset, error) = block_on(file.write_pieces(pieces.into_iter(), usize::MAX)).unwrap_err();
+    assert_eq!((offset, error.kind()), (1024, std::io::ErrorKind::WriteZero));
+}
+
+#[test]
 fn a_failed_write_ends_the_log() {
     for fault in [InjectedFault::Fail, InjectedFault::Short] {
         let disk = MemoryDisk::new(BLOCK);
