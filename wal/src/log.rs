@@ -599,9 +599,12 @@ impl<D: Disk> Log<D> {
             return Ok(Target::Tail);
         }
         self.files.is_awaited.set(true);
-        RarePath::LogFull.mark_if(self.files.full);
-        RarePath::SegmentNotReady.mark_if(!self.files.full);
-        Err(if self.files.full { AppendError::Full } else { AppendError::NotReady })
+        if self.files.full {
+            RarePath::LogFull.mark();
+            return Err(AppendError::Full);
+        }
+        RarePath::SegmentNotReady.mark();
+        Err(AppendError::NotReady)
     }
 
     /// Switches to the next segment, which must be ready.
