@@ -35,8 +35,8 @@ pub(crate) struct CommonArgs {
     #[arg(long, global = true)]
     pub(crate) target_leader: bool,
     /// Continue when members fail. After a transient error, such as a lost connection, a request is sent again on a new
-    /// connection (with --target-leader to the new leader, otherwise to the next endpoint). These errors are counted separately.
-    /// Endpoints may also be down at the start. Only for put, range and kubernetes
+    /// connection to the next endpoint. With --target-leader, put and range go to the new leader instead. These errors are
+    /// counted separately. Endpoints may also be down at the start. Only for put, range and kubernetes
     #[arg(long, global = true)]
     pub(crate) survive_failover: bool,
     /// Timeout for connecting or reconnecting to an endpoint; 0 means 5s
