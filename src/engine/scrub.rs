@@ -58,7 +58,7 @@ impl EngineReader {
 }
 
 /// Verifies all bytes of an index, history or manifest file, and returns the checksum of its page checksums.
-fn verify_file(
+pub(crate) fn verify_file(
     file: &str,
     last: &[u8],
     mut read: impl FnMut(&mut Vec<u8>) -> io::Result<usize>,

@@ -9,9 +9,10 @@ use urd_wal::disk::memory::{MemoryDisk, Survival};
 use super::model::{Model, transfer};
 use super::{open_small, small_engine};
 use crate::blob::{PAGE_BYTES, Sealer};
+use crate::scrub::verify_file;
 use crate::{
     AllowedJobs, Checked, Engine, EngineError, EngineExport, EngineImport, EngineSizes, JobKind,
-    Replacements, StoreSalvage, has_trailer, verify_file,
+    Replacements, StoreSalvage, has_trailer,
 };
 
 const KEYS: usize = 30;
