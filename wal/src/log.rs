@@ -507,7 +507,12 @@ impl<D: Disk> Log<D> {
 
     /// Closes the log with a sync marker, so that the next opening detects any damage. All writes must
     /// have completed, unless some wait for space: those are abandoned, as in a crash.
-    pub async fn close(mut self) -> Result<(), CloseError> {
+    pub async fn close(self) -> Result<(), CloseError> {
+        self.close_with(None).await
+    }
+
+    /// Closes the log as [`Log::close`] does, and first writes `hard_state` if there is space for it.
+    pub async fn close_with(mut self, hard_state: Option<&[u8]>) -> Result<(), CloseError> {
         if self.failed.get() {
             return Err(CloseError::Failed);
         }
@@ -517,15 +522,11 @@ impl<D: Disk> Log<D> {
         if self.in_flight() > 0 {
             return Err(CloseError::InFlight(self.in_flight()));
         }
-        // Write a final sync marker if it fits. Without it, recovery takes damage to the last write for a torn tail.
-        let last = WriteBatch { restart: self.pending_restart(), ..WriteBatch::default() };
-        if self.space_for(last.bytes(), Use::Kept) == Ok(Target::Tail) {
-            let is_awaited = self.space.is_awaited.replace(false);
-            match self.encode(None, &[]).done.await {
-                Ok(completed) => drop(self.window.complete(completed.number)),
-                Err(error) if is_awaited && error.is_full() => {}
-                Err(error) => return Err(error.into()),
-            }
+        // From here on nobody repeats a write, so none may wait for space.
+        let is_awaited = self.space.is_awaited.replace(false);
+        match self.write_last(hard_state).await {
+            Err(error) if is_awaited && error.is_full() => {}
+            written => written?,
         }
         let ready = self.files.ready.take().map(|ready| ready.file);
         let files = self.segments.iter_mut().filter_map(|segment| segment.file.take());
@@ -534,6 +535,22 @@ impl<D: Disk> Log<D> {
         }
         if let Some(filling) = self.files.filling.take() {
             filling.discard(&self.disk).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes `hard_state` and a final sync marker, as far as they fit. Without the marker, recovery takes damage to the last
+    /// write for a torn tail.
+    async fn write_last(&mut self, hard_state: Option<&[u8]>) -> Result<(), WriteError> {
+        if hard_state.is_some()
+            && let Ok(write) = self.append(hard_state, &[])
+        {
+            self.completed(write.done.await?);
+        }
+        let marker = WriteBatch { restart: self.pending_restart(), ..WriteBatch::default() };
+        if self.space_for(marker.bytes(), Use::Kept) == Ok(Target::Tail) {
+            let completed = self.encode(None, &[]).done.await?;
+            self.window.complete(completed.number);
         }
         Ok(())
     }

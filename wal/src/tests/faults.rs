@@ -80,6 +80,21 @@ fn a_write_that_waits_for_space_is_durable_only_after_it_was_repeated() {
     check(&log);
 }
 
+#[test]
+fn a_log_closes_although_its_last_hard_state_finds_no_space() {
+    for is_full in [false, true] {
+        let disk = MemoryDisk::new(BLOCK);
+        let (mut log, _) = open(&disk);
+        log.let_writes_wait_for_space();
+        disk.set_copy_on_write(is_full);
+        disk.set_capacity(0);
+        let closed = block_on(poll_once(log.close_with(Some(b"commit"))));
+        closed.expect("no write waits").unwrap();
+        let (_, recovered) = open(&disk.copy());
+        assert_eq!(recovered.hard_state.is_none(), is_full);
+    }
+}
+
 /// Tests the simulated disk: a flush covers only what was written before it began.
 #[test]
 fn a_flush_covers_what_was_written_before_it_began() {

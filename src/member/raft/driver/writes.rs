@@ -211,16 +211,14 @@ impl<D: Disk> LogWriter<D> {
     }
 
     /// Closes the log. With `writes_commit`, first writes the hard state if the log lacks it.
-    pub(super) async fn close(mut self, writes_commit: bool) -> Result<(), CloseError> {
-        if writes_commit && let Some(state) = self.unwritten.take() {
-            let state = entry::encode_hard_state(&state);
-            // If the log refuses it, as on a full disk, close anyway: a crash also leaves an older commit index.
-            if let Ok(write) = self.log.append(Some(&state), &[]) {
-                let completed = write.done.await?;
-                self.log.completed(completed);
+    pub(super) async fn close(self, writes_commit: bool) -> Result<(), CloseError> {
+        // A full disk may refuse the hard state. That does no harm: a crash also leaves an older commit index.
+        match self.unwritten {
+            Some(state) if writes_commit => {
+                self.log.close_with(Some(&entry::encode_hard_state(&state))).await
             }
+            _ => self.log.close().await,
         }
-        self.log.close().await
     }
 }
 

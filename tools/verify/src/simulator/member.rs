@@ -37,6 +37,8 @@ const META_KEY: &[u8] = &[3];
 const MESSAGE_BYTES: u64 = SEGMENT_BYTES_MIN as u64 / 32;
 
 const FLUSH_POLLS: u32 = 100;
+/// Far more polls than the slowest disk needs for a start.
+const DRIVE_POLLS_MAX: u32 = 10_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Loss {
@@ -328,7 +330,7 @@ fn log_end(disk: MemoryDisk, settings: &Settings) -> Option<Result<LogEnd, Strin
 pub(super) fn drive<F: Future>(disk: &MemoryDisk, future: F) -> Option<F::Output> {
     let mut future = pin!(future);
     let mut context = Context::from_waker(Waker::noop());
-    loop {
+    for _ in 0..DRIVE_POLLS_MAX {
         if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
             return Some(output);
         }
@@ -336,6 +338,7 @@ pub(super) fn drive<F: Future>(disk: &MemoryDisk, future: F) -> Option<F::Output
             return None;
         }
     }
+    panic!("a start or a stop waits for something other than its disk");
 }
 
 struct Opening<'a> {
