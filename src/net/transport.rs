@@ -95,7 +95,7 @@ impl Transport {
             || (inner.writer_waits && inner.unsent.len() < SEND_BUFFER_BYTES_SHORT)
     }
 
-    /// Polls `step` until it is ready, or the connection is told to close. Each poll may read up to the limit of bytes.
+    /// Polls `step` until it is ready, or the connection must close. Each poll may read up to the limit of bytes.
     pub(super) async fn drive(&self, mut step: impl FnMut(&mut Context<'_>) -> Poll<()>) {
         poll_fn(|context| {
             self.control.register(context);

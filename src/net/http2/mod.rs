@@ -101,7 +101,8 @@ pub(super) async fn serve<S: Service>(
         session.fail(failure);
     }
     let unsent = std::mem::take(&mut session.sender.out);
-    transport.leave_unsent(unsent, session.sender.sent);
+    let sent = std::mem::take(&mut session.sender.sent);
+    transport.leave_unsent(unsent, sent);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
