@@ -21,8 +21,8 @@ use super::auth::access;
 use super::guard::Admission;
 use super::refusal::{V2Refusal, V2Result, finish, refusal};
 use super::{form, json};
+use crate::member_changes;
 use crate::node::{LogAccess, StateAccess};
-use crate::v3::cluster;
 
 /// Answers a request to `/v2/members`. `rest` is the path after that prefix.
 pub(super) async fn serve<N: LogAccess>(
@@ -89,7 +89,7 @@ async fn add<N: LogAccess>(
 ) -> V2Result {
     let peer_urls = peer_urls(request)?;
     check_permission(&**node, admission)?;
-    let change = Command::MemberAdd(cluster::new_voter(&**node, peer_urls));
+    let change = Command::MemberAdd(member_changes::new_voter(&**node, peer_urls));
     let added = reconfigure(node, change).await.map_err(|status| failure(&status, ""))?;
     let added = MemberAddResponse::decode(added).ok().and_then(|added| added.member);
     let added = added.expect("invariant: the response has the new member");
@@ -191,7 +191,7 @@ fn listed(body: &[u8]) -> Result<Vec<String>, String> {
 }
 
 async fn reconfigure<N: LogAccess>(node: &Rc<N>, change: Command) -> Result<Bytes, Status> {
-    response_to(|reply| cluster::reconfigure(node, Ok(change), reply))
+    response_to(|reply| member_changes::reconfigure(node, Ok(change), reply))
         .await
         .map(Encoded::into_payload)
 }

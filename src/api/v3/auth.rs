@@ -33,6 +33,7 @@ use super::requests::decode;
 use super::waits::await_feature;
 use crate::auth::{Passwords, Tokens, new_token};
 use crate::node::{LogAccess, Tasks, linearizable};
+use crate::password_check::verify;
 
 /// Most attempts of one login. A login starts again if users or roles change meanwhile.
 const LOGIN_ATTEMPTS: usize = 16;
@@ -279,22 +280,4 @@ pub(crate) async fn is_password<N: Tasks>(
     let known = &node.state().authenticator.passwords;
     let verified = verify(&**node, known, user.name(), user.password_hash(), &password.0).await;
     Ok(verified.ok_or(Unavailable::TooManyRequests)?)
-}
-
-/// Compares `password` with the bcrypt `hash` of a v2 or v3 user, unless it is among the `known` ones. `None` if the queue for
-/// bcrypt is full.
-pub(crate) async fn verify<N: Tasks>(
-    node: &N,
-    known: &Passwords,
-    user: &str,
-    hash: &Bytes,
-    password: &Bytes,
-) -> Option<bool> {
-    let given = password.clone();
-    let expected = hash.clone();
-    let compare = move || {
-        let expected = std::str::from_utf8(&expected).unwrap_or_default();
-        bcrypt::verify(&given, expected).unwrap_or(false)
-    };
-    known.verify(user, hash, password, node.unix_seconds(), || node.compute(compare)).await
 }

@@ -9,7 +9,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
-use urd_base::identity::added_member_id;
 use urd_base::ids::{MemberId, Revision};
 use urd_base::url;
 use urd_base::version::Feature;
@@ -17,15 +16,16 @@ use urd_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberUpdateRequest,
 };
 use urd_rpc::encoded::Encoded;
-use urd_rpc::reply::{Reply, Respond};
+use urd_rpc::reply::Reply;
 use urd_rpc::status::{Code, Status};
-use urd_store::command::{BatchBuilder, Command, CommandKind, MemberAdd};
+use urd_store::command::{Command, CommandKind, MemberAdd};
 use urd_store::members::Members;
 
 use super::kv::check_size;
 use super::requests::decode;
 use super::waits::await_feature;
-use crate::node::{LogAccess, StateAccess, Tasks};
+use crate::member_changes::{new_voter, reconfigure};
+use crate::node::{LogAccess, StateAccess};
 use crate::read::WaitingRead;
 
 /// The error for a request that asks for automatic promotion, but adds the member as a voter.
@@ -58,41 +58,12 @@ pub fn member_add<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Re
     });
 }
 
-/// The change that adds a voter with these sorted peer URLs, under a new id.
-pub(crate) fn new_voter<N: Tasks>(node: &N, peer_urls: Vec<String>) -> MemberAdd {
-    MemberAdd {
-        id: added_member_id(&peer_urls, node.unix_seconds()).0,
-        peer_urls,
-        learners_max: node.state().limits.roles.learners_max,
-        ..MemberAdd::default()
-    }
-}
-
 pub fn member_remove<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     reconfigure(node, decode(message).map(Command::MemberRemove), reply);
 }
 
 pub fn member_promote<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     reconfigure(node, decode(message).map(Command::MemberPromote), reply);
-}
-
-/// Proposes a change of the members on behalf of the user of `reply`, or sends the error in `checked`.
-pub(crate) fn reconfigure<N: LogAccess>(
-    node: &Rc<N>,
-    checked: Result<Command, Status>,
-    reply: Box<dyn Respond>,
-) {
-    match checked {
-        Ok(change) => {
-            let mut batch = BatchBuilder::default();
-            if let Some(caller) = reply.caller() {
-                batch.append_caller(caller);
-            }
-            batch.append_command(&change);
-            node.reconfigure(batch.finish(), reply);
-        }
-        Err(status) => reply.fail(status),
-    }
 }
 
 /// Proposes `MemberUpdate` as an ordinary entry, since it changes no voter or learner. As in etcd, the URLs are not sorted.

@@ -11,8 +11,8 @@ use super::model::{GUEST, ROOT, V2User};
 use super::records;
 use crate::http::user::basic;
 use crate::node::{Tasks, intact};
+use crate::password_check::verify;
 use crate::v2::refusal::V2Refusal;
-use crate::v3::auth::verify;
 
 /// Hashes a v2 user's password with bcrypt, on another thread.
 pub(super) async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, V2Refusal> {

@@ -1,0 +1,39 @@
+//! Proposes changes of the members, for both v2 and v3.
+
+use std::rc::Rc;
+
+use urd_base::identity::added_member_id;
+use urd_rpc::reply::Respond;
+use urd_rpc::status::Status;
+use urd_store::command::{BatchBuilder, Command, MemberAdd};
+
+use crate::node::{LogAccess, Tasks};
+
+/// The change that adds a voter with these sorted peer URLs, under a new id.
+pub(crate) fn new_voter<N: Tasks>(node: &N, peer_urls: Vec<String>) -> MemberAdd {
+    MemberAdd {
+        id: added_member_id(&peer_urls, node.unix_seconds()).0,
+        peer_urls,
+        learners_max: node.state().limits.roles.learners_max,
+        ..MemberAdd::default()
+    }
+}
+
+/// Proposes a change of the members on behalf of the user of `reply`, or sends the error in `checked`.
+pub(crate) fn reconfigure<N: LogAccess>(
+    node: &Rc<N>,
+    checked: Result<Command, Status>,
+    reply: Box<dyn Respond>,
+) {
+    match checked {
+        Ok(change) => {
+            let mut batch = BatchBuilder::default();
+            if let Some(caller) = reply.caller() {
+                batch.append_caller(caller);
+            }
+            batch.append_command(&change);
+            node.reconfigure(batch.finish(), reply);
+        }
+        Err(status) => reply.fail(status),
+    }
+}
