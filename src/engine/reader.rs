@@ -222,7 +222,7 @@ impl EngineReader {
         keys: impl Iterator<Item = &'a [u8]>,
         from: Residence,
     ) -> Checked<CachedLookUps> {
-        CachedLookUps::new(&self.keys, keys, from)
+        CachedLookUps::new(&self.keys.runs, &self.keys.lineage, keys, from)
     }
 
     /// Prefetches from the disk the index leaves that have the newest changes of `keys`, without waiting for them.

@@ -6,11 +6,10 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::Index;
 use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::run::filter::KeyHash;
-use crate::run::{IndexEntry, Residence, descend, newest_entries};
+use crate::run::{IndexEntry, Residence, Run, descend, newest_entries};
 
 /// The newest index entries of some keys, looked up in advance. A later write of such a key searches only the changes since then.
 pub struct CachedLookUps {
@@ -60,13 +59,14 @@ impl CachedLookUps {
         Some(CachedEntry { since: self.since, entry: found.entry.map(entry) })
     }
 
-    /// Looks up a few dozen keys in the runs of `index`, to speed up later writes of them. Does not search the write buffer.
+    /// Looks up a few dozen keys in an index's `runs`, to speed up later writes of them. `lineage` identifies that index.
     pub(crate) fn new<'a>(
-        index: &Index,
+        runs: &[Arc<Run>],
+        lineage: &Arc<()>,
         keys: impl Iterator<Item = &'a [u8]>,
         from: Residence,
     ) -> Checked<Self> {
-        let descents = descend(&index.runs, keys, from)?;
+        let descents = descend(runs, keys, from)?;
         let mut bytes = Vec::with_capacity(descents.iter().map(|it| it.key.len() + 16).sum());
         let mut keys = Vec::with_capacity(descents.len());
         newest_entries(&descents, from, |key, entry| {
@@ -78,8 +78,8 @@ impl CachedLookUps {
             keys.push(Key { key, end: bytes.len(), entry });
         })?;
         Ok(Self {
-            lineage: Arc::clone(&index.lineage),
-            since: index.runs.last().map_or(0, |run| run.footer.newest),
+            lineage: Arc::clone(lineage),
+            since: runs.last().map_or(0, |run| run.footer.newest),
             hashes: descents.iter().map(|it| it.hash).collect(),
             keys,
             bytes,

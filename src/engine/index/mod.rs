@@ -31,7 +31,7 @@ pub(crate) struct Index {
     /// The number of live keys.
     pub(crate) live: u64,
     /// Identifies this index and its snapshots by pointer equality, so that key look-ups made in another index are not reused.
-    lineage: Arc<()>,
+    pub(crate) lineage: Arc<()>,
     pub(crate) found: Option<CachedLookUps>,
 }
 
