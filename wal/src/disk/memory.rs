@@ -143,6 +143,14 @@ struct Latency {
 }
 
 #[derive(Default)]
+struct Space {
+    /// Upper bound of the bytes in all files. `None` if there is none.
+    capacity: Option<u64>,
+    /// Whether a write into existing blocks needs free space, too.
+    copies_on_write: bool,
+}
+
+#[derive(Default)]
 struct State {
     block: u32,
     files: BTreeMap<Inode, Content>,
@@ -155,9 +163,7 @@ struct State {
     operations: u64,
     crash_at: Option<u64>,
     faults: BTreeMap<u64, InjectedFault>,
-    capacity: u64,
-    /// Whether a write into existing blocks needs free space, too.
-    copies_on_write: bool,
+    space: Space,
     latency: Latency,
     random: Random,
     /// At each operation, a killed process's write in flight reaches the disk with a chance of one in this many.
@@ -199,12 +205,12 @@ impl MemoryDisk {
 
     /// Limits the total size of the files.
     pub fn set_capacity(&self, bytes: u64) {
-        self.state.borrow_mut().capacity = bytes;
+        self.state.borrow_mut().space.capacity = Some(bytes);
     }
 
     /// Makes every write need free space, as on btrfs or ZFS.
     pub fn set_copy_on_write(&self, enabled: bool) {
-        self.state.borrow_mut().copies_on_write = enabled;
+        self.state.borrow_mut().space.copies_on_write = enabled;
     }
 
     /// Delays each write by up to `polls` polls of its future, drawn from `seed`, so that writes may complete out of order.
@@ -369,7 +375,7 @@ async fn wait(state: &Rc<RefCell<State>>, mut polls: u64) {
 
 impl State {
     fn new(block: u32) -> State {
-        State { block, capacity: u64::MAX, orphan_odds: 1, ..State::default() }
+        State { block, orphan_odds: 1, ..State::default() }
     }
 
     /// Draws the simulated latency of a file's next sync: how often its future returns `Pending`.
@@ -429,7 +435,7 @@ impl State {
     /// Fails if the files would exceed the capacity after growing by `bytes`.
     fn check_space(&self, bytes: u64) -> io::Result<()> {
         let used: u64 = self.names.values().map(|inode| self.length(inode)).sum();
-        if used + bytes > self.capacity {
+        if self.space.capacity.is_some_and(|capacity| used + bytes > capacity) {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is full"));
         }
         Ok(())
@@ -649,7 +655,7 @@ impl MemoryFile {
         }
         let length = data.len();
         let grows = (offset + length as u64).saturating_sub(state.length(&self.inode));
-        if state.copies_on_write {
+        if state.space.copies_on_write {
             state.check_space(length as u64)?;
         }
         if grows > 0 {
