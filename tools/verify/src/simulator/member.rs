@@ -36,6 +36,10 @@ const META_KEY: &[u8] = &[3];
 /// product's own limits guarantee that for its segments.
 const MESSAGE_BYTES: u64 = SEGMENT_BYTES_MIN as u64 / 32;
 
+/// Every proposal must fit a segment, and a varied transaction may have many long values. For the product's sizes,
+/// `urd_base::limits` asserts that.
+const VARIED_SEGMENT_BYTES_MIN: u32 = 256 << 10;
+
 const FLUSH_POLLS: u32 = 100;
 /// Far more polls than the slowest disk needs for a start.
 const DRIVE_POLLS_MAX: u32 = 10_000_000;
@@ -240,6 +244,10 @@ impl SimulatedMember {
         let segment_bytes = match self.sites.acts(Site::SmallSegments) {
             true => SEGMENT_BYTES_MIN,
             false => settings.segment_bytes,
+        };
+        let segment_bytes = match settings.scale.is_varied {
+            true => segment_bytes.max(VARIED_SEGMENT_BYTES_MIN),
+            false => segment_bytes,
         };
         let has_peers = settings.members > 1;
         let facts =
