@@ -4,8 +4,8 @@
 //!
 //! # What it may know
 //!
-//! The crates whose counters it shows, up to `urd_api`, and the calls of `urd_rpc`. It knows neither `urd_net`, nor the server,
-//! nor the proxies, which pass their counters as arguments.
+//! The crates whose counters it shows, up to `urd_api`, and the calls of `urd_rpc`. It does not depend on `urd_net`, the server
+//! or the proxies. These crates pass their counters to it as arguments.
 //!
 //! # What always holds
 //!
