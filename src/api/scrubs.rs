@@ -1,6 +1,7 @@
 //! The progress of scrubs on this member, and the damage found in its files.
 
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 #[derive(Clone, Debug, Default)]
 pub struct ScrubState {
@@ -14,9 +15,10 @@ pub struct ScrubState {
     pub ended: u64,
     /// Bytes that the last scrub has read.
     pub bytes: u64,
-    /// Unix time, in seconds, of the last scrub without damage; 0 for none. `repaired` is the time of the last repair.
+    /// Unix time, in seconds, of the last scrub without damage; 0 for none.
     pub scrubbed: u64,
-    pub repaired: u64,
+    /// Unix time of the last repair; zero for none.
+    pub repaired: Duration,
 }
 
 impl ScrubState {

@@ -158,10 +158,11 @@ async fn scrub<N: Tasks + Upkeep>(
     let ScrubRequest {} = decode(message)?;
     let number = node.state().scrubs.request();
     while !reply.cancelled() {
-        let ScrubState { ended, bytes, damage, .. } = node.state().scrubs.get();
+        let ScrubState { ended, bytes, damage, repaired, .. } = node.state().scrubs.get();
         if ended >= number || damage.is_some() {
             let published = node.published();
             let history = published.view.members().history();
+            let now = Duration::from_nanos(node.unix_nanoseconds().unsigned_abs());
             return Ok(Encoded::new(&ScrubResponse {
                 header: Some(node.header(&published)),
                 bytes,
@@ -169,6 +170,7 @@ async fn scrub<N: Tasks + Upkeep>(
                 origin: history.map_or(0, |history| history.origin.0),
                 timeline: history.map_or(0, |history| history.timeline.0),
                 conflicts: node.conflicts().into_iter().map(|(_, text)| text).collect(),
+                milliseconds_since_repair: now.saturating_sub(repaired).as_millis() as u64,
             }));
         }
         if node.is_draining() {

@@ -13,5 +13,5 @@ pub(super) fn show(page: &mut MetricsPage, scrubs: &Scrubs) {
     page.gauge("urd_scrub_last_time_seconds", help, state.scrubbed);
     let help =
         "Unix time of the last repair of this member's files, in seconds; 0 if there was none.";
-    page.gauge("urd_repair_last_time_seconds", help, state.repaired);
+    page.gauge("urd_repair_last_time_seconds", help, state.repaired.as_secs());
 }

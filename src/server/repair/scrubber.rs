@@ -8,7 +8,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_lite::future::zip;
 use urd_api::node::StateAccess;
@@ -63,7 +63,9 @@ impl Scrubber {
         }
         let was_scrubbed = fs::metadata(state.join(SCRUBBED)).is_ok_and(|file| file.len() == 0);
         scrubs.update(|it| {
-            it.repaired = time(REPAIRED).map_or(0, unix_seconds);
+            it.repaired = time(REPAIRED)
+                .and_then(|it| it.duration_since(UNIX_EPOCH).ok())
+                .unwrap_or_default();
             it.scrubbed = if was_scrubbed { time(SCRUBBED).map_or(0, unix_seconds) } else { 0 };
         });
         let last = time(SCRUBBED).unwrap_or_else(SystemTime::now);

@@ -90,7 +90,7 @@ fn upkeep(shared: &MemberShared) -> UpkeepReport {
     UpkeepReport {
         is_scrubbing: scrubs.is_scrubbing(),
         scrubbed: scrubs.scrubbed,
-        repaired: scrubs.repaired,
+        repaired: scrubs.repaired.as_secs(),
         has_archive: archive.is_on.load(Relaxed),
         is_archive_failing: archive.is_failing.load(Relaxed),
         archived_revision: archive.revision.load(Relaxed),

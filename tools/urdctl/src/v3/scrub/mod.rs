@@ -2,7 +2,7 @@
 
 mod agreement;
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use urd_proto::etcdserverpb::{Member, StatusRequest};
@@ -37,12 +37,13 @@ pub(crate) async fn run(global: &Global, args: ScrubArgs) -> Result<(), Failure>
 
 /// Returns whether all of `--endpoints` are sound.
 async fn scrub_endpoints(client: &Client) -> Result<bool, Failure> {
+    let started = Instant::now();
     let mut is_well = true;
     for endpoint in client.endpoints() {
         let client = client.only(endpoint)?;
         // Check with a status request that the member responds, because the scrub request has no timeout.
         is_well &= match client.call(&STATUS, &StatusRequest {}).await {
-            Ok(_) => scrub(&client, endpoint).await?.is_some(),
+            Ok(_) => scrub(&client, endpoint, started).await?.is_some(),
             Err(failure) => {
                 eprintln!("cannot scrub {endpoint}: {failure}");
                 false
@@ -54,13 +55,14 @@ async fn scrub_endpoints(client: &Client) -> Result<bool, Failure> {
 
 /// Returns whether every member was reached, is sound, and agrees with the others.
 async fn scrub_cluster(global: &Global, cluster: &Client) -> Result<bool, Failure> {
+    let started = Instant::now();
     let list = members(cluster).await?;
     let cluster_id = list.header.unwrap_or_default().cluster_id;
     let mut sound = Vec::new();
     for member in &list.members {
         let Some(client) = reach(cluster, cluster_id, member).await else { continue };
         let endpoint = client.endpoint();
-        if let Some(response) = scrub(&client, &endpoint).await? {
+        if let Some(response) = scrub(&client, &endpoint, started).await? {
             sound.push(Scrubbed { endpoint, is_learner: member.is_learner, response });
         }
     }
@@ -68,6 +70,7 @@ async fn scrub_cluster(global: &Global, cluster: &Client) -> Result<bool, Failur
     let missing = list.members.len() - sound.len();
     if missing > 0 {
         eprintln!("{missing} of {} members are damaged or were not scrubbed", list.members.len());
+        eprintln!("a member that meets damage closes its connections until it has repaired it");
     }
     Ok(agree && missing == 0)
 }
@@ -108,23 +111,33 @@ async fn connect(
     Ok(client)
 }
 
-/// Scrubs one member, and prints the result. Returns its response if it is sound.
-async fn scrub(client: &Client, endpoint: &str) -> Result<Option<ScrubResponse>, Failure> {
+/// Scrubs one member, and prints the result. Returns its response if it has been sound since the command `started`.
+///
+/// A scrub has the other members hash their keys. So a member can meet its damage, and repair it, before its own turn.
+async fn scrub(
+    client: &Client,
+    endpoint: &str,
+    started: Instant,
+) -> Result<Option<ScrubResponse>, Failure> {
     let begin = Instant::now();
-    match client.call_within(None, &SCRUB, &ScrubRequest {}).await {
-        Ok(response) if response.damage.is_empty() && !response.conflicts.is_empty() => {
-            report(format!(
-                "{endpoint} refuses other members: {}\n",
-                response.conflicts.join("\n")
-            ))?;
+    let response = match client.call_within(None, &SCRUB, &ScrubRequest {}).await {
+        Ok(response) => response,
+        Err(failure) => {
+            eprintln!("cannot scrub {endpoint}: {failure}");
+            return Ok(None);
         }
-        Ok(response) if response.damage.is_empty() => {
-            let took = go::GoDuration(begin.elapsed());
-            report(format!("{endpoint} has no damage: read {} bytes in {took}\n", response.bytes))?;
-            return Ok(Some(response));
-        }
-        Ok(response) => report(format!("{endpoint} is damaged: {}\n", response.damage))?,
-        Err(failure) => eprintln!("cannot scrub {endpoint}: {failure}"),
+    };
+    let since_repair = Duration::from_millis(response.milliseconds_since_repair);
+    if !response.damage.is_empty() {
+        report(format!("{endpoint} is damaged: {}\n", response.damage))?;
+    } else if !response.conflicts.is_empty() {
+        report(format!("{endpoint} refuses other members: {}\n", response.conflicts.join("\n")))?;
+    } else if !since_repair.is_zero() && since_repair < started.elapsed() {
+        report(format!("{endpoint} was damaged, and has just repaired its files; see its log\n"))?;
+    } else {
+        let took = go::GoDuration(begin.elapsed());
+        report(format!("{endpoint} has no damage: read {} bytes in {took}\n", response.bytes))?;
+        return Ok(Some(response));
     }
     Ok(None)
 }

@@ -1,8 +1,9 @@
 //! Members whose files are damaged or missing repair them, or say what is lost.
 
+use std::net::TcpListener;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use super::load::Load;
@@ -121,6 +122,17 @@ async fn a_running_member_repairs_what_a_scrub_or_a_read_finds() {
     let hurt = cluster.wait_for_leader().await;
     let data = cluster.data(&hurt);
     let path = flip(&data, HISTORY, &value("first"));
+    // This command waits for a silent endpoint, and comes to the member after its repair.
+    let silent = TcpListener::bind("127.0.0.1:0").expect("listen");
+    let endpoints =
+        format!("{},{}", silent.local_addr().expect("an address"), cluster.endpoint(&hurt));
+    let late = Command::new(built("urdctl"))
+        .args(["scrub", "--dial-timeout=60s", "--command-timeout=60s", "--endpoints", &endpoints])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("run urdctl");
+    let (waiting, _) = silent.accept().expect("accept");
     let (is_sound, output) = urdctl(&cluster, &hurt, &["scrub"]);
     assert!(
         !is_sound && output.contains(&format!("{}: damaged at offset 0", path.display())),
@@ -128,6 +140,11 @@ async fn a_running_member_repairs_what_a_scrub_or_a_read_finds() {
     );
     await_repairs(&cluster, &hurt, 1);
     assert_whole(&mut cluster).await;
+    drop(waiting);
+    drop(silent);
+    let output = late.wait_with_output().expect("wait for urdctl").stdout;
+    let output = String::from_utf8_lossy(&output);
+    assert!(output.contains("has just repaired its files"), "{output}");
 
     // These pages were read before.
     flip(&data, INDEX, b"second");
