@@ -111,12 +111,12 @@ enum Plan {
 }
 
 impl Plan {
-    fn of(arguments: &Arguments) -> Result<Plan, ()> {
-        let Some(name) = &arguments.scenario else { return Ok(Plan::Drawn(arguments.canary)) };
-        Scenario::find(name).map(Plan::Scenario).ok_or_else(|| {
-            eprintln!("scenarios:");
-            scenarios::ALL.iter().for_each(|scenario| eprintln!("  {}", scenario.name));
-        })
+    /// `None` if the scenario is unknown.
+    fn of(arguments: &Arguments) -> Option<Plan> {
+        match &arguments.scenario {
+            Some(name) => Scenario::find(name).map(Plan::Scenario),
+            None => Some(Plan::Drawn(arguments.canary)),
+        }
     }
 
     fn settings(self, seed: u64) -> Settings {
@@ -139,7 +139,14 @@ struct Shared {
 
 fn main() -> ExitCode {
     let arguments = urd_tools::flags::parse::<Arguments>();
-    let Ok(plan) = Plan::of(&arguments) else { return ExitCode::FAILURE };
+    if arguments.scenario.as_deref() == Some("list") {
+        scenarios::ALL.iter().for_each(|scenario| println!("{}", scenario.name));
+        return ExitCode::SUCCESS;
+    }
+    let Some(plan) = Plan::of(&arguments) else {
+        eprintln!("no scenario has that name; `--scenario list` prints the names");
+        return ExitCode::FAILURE;
+    };
     if arguments.settings {
         println!("{:#?}", plan.settings(arguments.seed));
         return ExitCode::SUCCESS;
@@ -248,7 +255,7 @@ fn print(seeds: u64, report: &SimulationReport, took: Duration) {
         simulated.as_secs_f64() / took.as_secs_f64().max(0.001)
     );
     println!(
-        "{} requests, {} revisions, {} changes of v2, {} events watched, {} starts, {} states taken over, {} changes of members",
+        "{} requests, {} revisions, {} changes of v2, {} events watched, {} starts, {} snapshots installed, {} changes of members",
         report.operations,
         report.revisions,
         report.v2_changes,
