@@ -5,7 +5,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_lite::future::or;
@@ -150,32 +150,77 @@ pub enum MeasuredRead {
 
 /// Maintenance of this member, and its metrics.
 pub trait Upkeep: Tasks {
-    /// Starts to defragment the member's store. Returns a number with which [`Upkeep::defragmentation_status`] polls.
+    fn upkeep(&self) -> &dyn HostUpkeep;
+    /// Starts to defragment the member's store. Returns a number with which [`HostUpkeep::defragmentation_status`] polls.
     fn defragment(&self) -> u64;
-    /// The state of the defragmentation for which `defragment` returned `number`.
-    fn defragmentation_status(&self, number: u64) -> DefragmentationStatus;
+}
+
+/// The probes, metrics and maintenance that only a server has. The defaults record and report nothing.
+pub trait HostUpkeep {
+    /// Lets the audit log and traces follow an admitted call.
+    fn observe(&self, call: Call) -> Call {
+        call
+    }
+    /// Whether calls are traced, so that writes must report their stages.
+    fn is_traced(&self) -> bool {
+        false
+    }
+    /// Records that the shard has written the responses to an entry, which readers first saw at `published`.
+    fn record_responses(&self, _published: Instant, _responses: usize) {}
+    /// Registers a request for a defragmentation, and returns its number.
+    fn add_defragmentation(&self) -> u64 {
+        0
+    }
+    /// The state of the defragmentation for which [`Upkeep::defragment`] returned `number`.
+    fn defragmentation_status(&self, _number: u64) -> DefragmentationStatus {
+        DefragmentationStatus::Done
+    }
+    /// The source of [`StateAccess::is_starting`].
+    fn is_starting(&self) -> bool {
+        false
+    }
+    /// The source of [`StateAccess::longest_stop`].
+    fn longest_stop(&self) -> Duration {
+        Duration::ZERO
+    }
     /// The `HashKV` result recorded for the compaction at `revision`. `None` unless that is one of the last compactions.
-    fn compaction_hash(&self, revision: Revision) -> Option<HashKv>;
-    fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>>;
+    fn compaction_hash(&self, _revision: Revision) -> Option<HashKv> {
+        None
+    }
+    fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>> {
+        Arc::default()
+    }
     /// The members that this one refuses for their history or their disk, each with the explanation.
-    fn conflicts(&self) -> Vec<(MemberId, String)>;
+    fn conflicts(&self) -> Vec<(MemberId, String)> {
+        Vec::new()
+    }
     /// Counts a range request in the metrics.
-    fn count_range(&self);
+    fn count_range(&self) {}
     /// Records the duration of a read in the metrics.
-    fn measure(&self, read: MeasuredRead, took: Duration);
-    /// Records in the metrics that a client begins to download a snapshot. Returns an id for [`Upkeep::snapshot_ended`].
-    fn snapshot_begun(&self) -> u64;
-    fn snapshot_ended(&self, number: u64);
+    fn measure(&self, _read: MeasuredRead, _took: Duration) {}
+    /// Records in the metrics that a client begins to download a snapshot. Returns an id for [`HostUpkeep::snapshot_ended`].
+    fn snapshot_begun(&self) -> u64 {
+        0
+    }
+    fn snapshot_ended(&self, _number: u64) {}
     /// Counts a health check's result in the metrics. `check` names a check of `/livez` or `/readyz`, and is empty for `/health`.
-    fn count_check(&self, endpoint: &'static str, check: &'static str, passes: bool);
+    fn count_check(&self, _endpoint: &'static str, _check: &'static str, _passes: bool) {}
     /// The newest status report of each member. A call requests newer ones, so there are none until shortly after the first call.
-    fn member_reports(&self) -> Arc<Vec<Reported>>;
+    fn member_reports(&self) -> Arc<Vec<Reported>> {
+        Arc::default()
+    }
     /// The request rates and put latencies sampled later than `after` (Unix time in milliseconds), the oldest first.
-    fn samples(&self, after: i64) -> Vec<LoadSample>;
+    fn samples(&self, _after: i64) -> Vec<LoadSample> {
+        Vec::new()
+    }
     /// The text of `/metrics`.
-    fn metrics(&self) -> String;
+    fn metrics(&self, _state: &ShardState) -> String {
+        String::new()
+    }
     /// Changes the log level of the process. The error lists the levels.
-    fn set_log_level(&self, level: &str) -> Result<(), String>;
+    fn set_log_level(&self, _level: &str) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 /// Everything that the API needs of a member.

@@ -31,7 +31,7 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
 ) -> Response<Bytes> {
     let rank = rank_of(node, request).await;
     let samples = query_number(request.uri().query(), "samples")
-        .map(|after| node.samples(after))
+        .map(|after| node.upkeep().samples(after))
         .unwrap_or_default();
     // Without a leader, do not check whether this member can catch up with a migration's source: that needs a linearizable read.
     // The console reports a missing leader separately.
@@ -55,7 +55,7 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
         "majority": majority(&**node),
         "conflicts": conflicts(&**node),
         "samples": samples.iter().map(|it| sample(it, rank)).collect::<Value>(),
-        "metrics": brief(&node.metrics()),
+        "metrics": brief(&node.upkeep().metrics(node.state())),
     });
     responses::json(StatusCode::OK, status.to_string())
 }
@@ -63,7 +63,7 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
 /// Whether a leader is known, and how many voters are connected. Everybody may see this, since the metrics show it as well.
 fn majority<N: Upkeep>(node: &N) -> Value {
     let published = node.published();
-    let traffic = node.peer_traffic();
+    let traffic = node.upkeep().peer_traffic();
     let voters = || published.view.members().iter().filter(|member| !member.is_learner);
     let is_connected = |member: &&Member| {
         let id = MemberId(member.id);
@@ -81,7 +81,7 @@ fn majority<N: Upkeep>(node: &N) -> Value {
 fn conflicts<N: Upkeep>(node: &N) -> Value {
     let entry =
         |(member, text): (MemberId, String)| json!({"member": member.to_string(), "text": text});
-    node.conflicts().into_iter().map(entry).collect()
+    node.upkeep().conflicts().into_iter().map(entry).collect()
 }
 
 /// One measurement of the cluster's load as a JSON array: time, rates of calls and writes, and put latencies in microseconds. An
@@ -96,8 +96,8 @@ fn sample(sample: &LoadSample, rank: CallerRank) -> Value {
 
 fn members<N: Upkeep>(node: &N) -> Value {
     let published = node.published();
-    let reports = node.member_reports();
-    let traffic = node.peer_traffic();
+    let reports = node.upkeep().member_reports();
+    let traffic = node.upkeep().peer_traffic();
     let entry = |member: &Member| {
         let id = MemberId(member.id);
         let reported = reports.iter().find(|reported| reported.member == id);

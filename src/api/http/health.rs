@@ -144,7 +144,7 @@ impl HealthChecks {
                 continue;
             }
             let outcome = check.run(node).await;
-            node.count_check(endpoint, check.name(), outcome.is_ok());
+            node.upkeep().count_check(endpoint, check.name(), outcome.is_ok());
             let is_hint = check == Check::DiskSpace && !is_one;
             match outcome {
                 Ok(()) if is_hint => {}
@@ -186,7 +186,7 @@ pub(super) async fn health<N: LogAccess + Upkeep>(
     parameters: &HealthQuery<'_>,
 ) -> Response<Bytes> {
     let reason = find_fault(node, parameters).await;
-    node.count_check("health", "", reason.is_empty());
+    node.upkeep().count_check("health", "", reason.is_empty());
     let healthy = reason.is_empty();
     // The JSON is formatted by hand, so that its fields have the same order as in etcd.
     let body = format!("{{\"health\":\"{healthy}\",\"reason\":{}}}", serde_json::json!(reason));

@@ -34,7 +34,7 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
     let Some(level) = level(request.body()) else {
         return text(StatusCode::BAD_REQUEST, "the body must be like {\"Level\":\"DEBUG\"}\n");
     };
-    match node.set_log_level(&level) {
+    match node.upkeep().set_log_level(&level) {
         Ok(()) => {
             tracing::info!(to = level, "the level of this log was changed");
             with_status(StatusCode::NO_CONTENT)

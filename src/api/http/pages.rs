@@ -48,7 +48,7 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
     if path == "/metrics" {
         // `/metrics` is served for any HTTP method, as by Prometheus' Go client.
         let content_type = "text/plain; version=0.0.4; charset=utf-8";
-        return with_type(StatusCode::OK, content_type, node.metrics());
+        return with_type(StatusCode::OK, content_type, node.upkeep().metrics(node.state()));
     }
     let Some(page) = Page::parse(path) else {
         return not_found();

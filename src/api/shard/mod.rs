@@ -31,12 +31,13 @@ use urd_rpc::signal::Signal;
 use urd_rpc::slow::{SlowCallDetails, WriteStages};
 use urd_store::command::BatchBuilder;
 
-pub use self::host::{HostUpkeep, ShardHost};
+pub use self::host::ShardHost;
 use self::leader::LeaderWatch;
 use self::lease_requests::LeaseRequests;
 pub use self::publication::Publication;
 use self::waiter::WriteWaiter;
 pub use self::watching::WatcherProgress;
+pub use crate::node::HostUpkeep;
 use crate::node::{StateAccess, Tasks};
 use crate::read::WaitingRead;
 use crate::state::ShardState;

@@ -10,25 +10,21 @@ use tokio::sync::oneshot;
 use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision};
 use urd_base::limits;
-use urd_base::traffic::PeerTraffic;
 use urd_member::ShardRequest;
-use urd_member::defragmentation::DefragmentationStatus;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
 use urd_rpc::reply::{Reply, Respond};
 use urd_store::auth::Caller;
 use urd_store::command::CommandKind;
-use urd_store::{HashKv, v2};
+use urd_store::v2;
 
 use super::Shard;
 use super::host::ShardHost;
 use super::waiter::WriteWaiter;
-use crate::member_report::Reported;
 use crate::node::{
-    LeaderAccess, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, V2Response, WatchAccess,
+    HostUpkeep, LeaderAccess, LogAccess, StateAccess, Tasks, Upkeep, V2Response, WatchAccess,
 };
 use crate::read::WaitingRead;
-use crate::samples::LoadSample;
 use crate::state::ShardState;
 
 impl<H: ShardHost> StateAccess for Shard<H> {
@@ -243,55 +239,7 @@ impl<H: ShardHost> Upkeep for Shard<H> {
         number
     }
 
-    fn defragmentation_status(&self, number: u64) -> DefragmentationStatus {
-        self.host.defragmentation_status(number)
-    }
-
-    fn compaction_hash(&self, revision: Revision) -> Option<HashKv> {
-        self.host.compaction_hash(revision)
-    }
-
-    fn conflicts(&self) -> Vec<(MemberId, String)> {
-        self.host.conflicts()
-    }
-
-    fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>> {
-        self.host.peer_traffic()
-    }
-
-    fn count_range(&self) {
-        self.host.count_range();
-    }
-
-    fn measure(&self, read: MeasuredRead, took: Duration) {
-        self.host.measure(read, took);
-    }
-
-    fn snapshot_begun(&self) -> u64 {
-        self.host.snapshot_begun()
-    }
-
-    fn snapshot_ended(&self, number: u64) {
-        self.host.snapshot_ended(number);
-    }
-
-    fn count_check(&self, endpoint: &'static str, check: &'static str, passes: bool) {
-        self.host.count_check(endpoint, check, passes);
-    }
-
-    fn member_reports(&self) -> Arc<Vec<Reported>> {
-        self.host.member_reports()
-    }
-
-    fn samples(&self, after: i64) -> Vec<LoadSample> {
-        self.host.samples(after)
-    }
-
-    fn metrics(&self) -> String {
-        self.host.metrics(&self.state)
-    }
-
-    fn set_log_level(&self, level: &str) -> Result<(), String> {
-        self.host.set_log_level(level)
+    fn upkeep(&self) -> &dyn HostUpkeep {
+        &self.host
     }
 }

@@ -28,7 +28,7 @@ pub(super) fn own<N: LeaderAccess + Upkeep>(node: &N) -> Response<Bytes> {
     let now = node.unix_nanoseconds();
     let uptime = leader.map_or(0, |(_, since)| now.saturating_sub(since));
     let uptime = Duration::from_nanos(u64::try_from(uptime).unwrap_or(0));
-    let traffic = node.peer_traffic();
+    let traffic = node.upkeep().peer_traffic();
     let received: u64 = traffic.iter().map(|peer| peer.received_appends).sum();
     let sent: u64 = traffic.iter().map(|peer| peer.sent_appends).sum();
     let text = format!(
@@ -78,7 +78,7 @@ pub(super) fn leader<N: Upkeep>(node: &N) -> Response<Bytes> {
     if published.leader != Some(own) {
         return responses::json(StatusCode::FORBIDDEN, json::message("not current leader"));
     }
-    let traffic = node.peer_traffic();
+    let traffic = node.upkeep().peer_traffic();
     let others = published.view.members().iter().filter(|member| member.id != own.0);
     let others: Vec<String> = others
         .map(|member| {

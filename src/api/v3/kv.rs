@@ -184,7 +184,7 @@ pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<d
     if reply.congested() {
         return answer_later(node, reply, |node, reply| answer_range(node, request, reply));
     }
-    node.count_range();
+    node.upkeep().count_range();
     let published = node.published();
     if let Err(rejected) = permit_range(&published.view, &*reply, &request) {
         return reply.fail(rejected.into());
@@ -225,11 +225,11 @@ fn go_on_with_range<N: Upkeep>(
 ) {
     match accepted(&**node, begun) {
         Err(status) => {
-            node.measure(MeasuredRead::Range { is_success: false }, start.elapsed());
+            node.upkeep().measure(MeasuredRead::Range { is_success: false }, start.elapsed());
             reply.fail(status);
         }
         Ok((RangeStart::Done(tail), encoded)) => {
-            node.measure(MeasuredRead::Range { is_success: true }, start.elapsed());
+            node.upkeep().measure(MeasuredRead::Range { is_success: true }, start.elapsed());
             finish_range(&**node, &published, request, &tail, encoded, reply);
         }
         Ok((RangeStart::More(scan), encoded)) => {
@@ -267,7 +267,7 @@ impl<N: Upkeep> CallObserver for LargeRange<N> {
             CallEnding::Status(status) => status.code == Code::Ok,
             CallEnding::Dropped => false,
         };
-        self.node.measure(MeasuredRead::Range { is_success }, self.start.elapsed());
+        self.node.upkeep().measure(MeasuredRead::Range { is_success }, self.start.elapsed());
     }
 }
 
@@ -330,7 +330,7 @@ fn read_in_parts<N: Tasks>(
 
 /// Serves a `RangeStream` request from the store's newest published view.
 pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<dyn Reply>) {
-    node.count_range();
+    node.upkeep().count_range();
     let published = node.published();
     if let Err(rejected) = permit_range(&published.view, &*reply, &request) {
         return reply.fail(rejected.into());

@@ -140,7 +140,7 @@ async fn defragment<N: Upkeep>(
         if node.is_draining() {
             return Err(Unavailable::Stopped.into());
         }
-        match node.defragmentation_status(number) {
+        match node.upkeep().defragmentation_status(number) {
             DefragmentationStatus::Done => return Ok(Encoded::new(&DefragmentResponse::default())),
             DefragmentationStatus::DiskFull => return Err(Unavailable::DiskFull.into()),
             DefragmentationStatus::Running => node.sleep(DEFRAGMENTED_INTERVAL).await,
@@ -168,7 +168,7 @@ async fn scrub<N: Tasks + Upkeep>(
                 damage: damage.unwrap_or_default(),
                 origin: history.map_or(0, |history| history.origin.0),
                 timeline: history.map_or(0, |history| history.timeline.0),
-                conflicts: node.conflicts().into_iter().map(|(_, text)| text).collect(),
+                conflicts: node.upkeep().conflicts().into_iter().map(|(_, text)| text).collect(),
             }));
         }
         if node.is_draining() {
@@ -188,7 +188,7 @@ async fn hash<N: Upkeep>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result
         let mut scan = StoreHash::new(published.view.clone());
         let step = move || scan.step(limits::HASH_SLICE_BYTES);
         let hash = in_slices(node, &reply.share(), step).await?;
-        node.measure(MeasuredRead::Hash, start.elapsed());
+        node.upkeep().measure(MeasuredRead::Hash, start.elapsed());
         Ok(Encoded::new(&HashResponse { header: Some(node.header(&published)), hash }))
     };
     unless_cancelled(reply, hashing).await
@@ -215,14 +215,14 @@ pub(super) async fn hash_history<N: Upkeep>(
 ) -> Result<HashKvResponse, Status> {
     let published = node.published();
     let start = Instant::now();
-    let hash = match node.compaction_hash(revision) {
+    let hash = match node.upkeep().compaction_hash(revision) {
         Some(hash) => hash,
         None => {
             let mut scan = HashScan::new(published.view.clone(), revision)?;
             in_slices(node, share, move || scan.step(limits::HASH_SLICE_BYTES)).await?
         }
     };
-    node.measure(MeasuredRead::HashKv, start.elapsed());
+    node.upkeep().measure(MeasuredRead::HashKv, start.elapsed());
     Ok(HashKvResponse {
         header: Some(node.header(&published)),
         hash: hash.hash,

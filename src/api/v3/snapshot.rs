@@ -42,7 +42,7 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
         return reply.fail(Status::new(Code::Unavailable, text));
     }
     let plan = ExportPlan::new(view);
-    let under_way = UnderWay { node: Rc::clone(node), number: node.snapshot_begun() };
+    let under_way = UnderWay { node: Rc::clone(node), number: node.upkeep().snapshot_begun() };
     node.spawn(async move {
         let node = &*under_way.node;
         let export = match measure(node, plan, &*reply).await {
@@ -66,7 +66,7 @@ struct UnderWay<N: Upkeep> {
 
 impl<N: Upkeep> Drop for UnderWay<N> {
     fn drop(&mut self) {
-        self.node.snapshot_ended(self.number);
+        self.node.upkeep().snapshot_ended(self.number);
     }
 }
 

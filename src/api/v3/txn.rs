@@ -119,7 +119,7 @@ fn answer_drafted<N: Upkeep>(
     let mut operations = Operations::default();
     operations.add_operation(draft.response());
     for _ in 0..operations.ranges {
-        node.count_range();
+        node.upkeep().count_range();
     }
     let view = read.view().clone();
     let request = read.into_request();

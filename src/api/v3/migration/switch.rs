@@ -409,7 +409,7 @@ fn has_leases<N: StateAccess>(node: &N) -> Result<bool, Status> {
 fn own_members<N: Upkeep>(node: &N) -> Result<String, String> {
     let published = node.published();
     let members = published.view.members().iter().count();
-    let peers = node.peer_traffic();
+    let peers = node.upkeep().peer_traffic();
     let lost: Vec<String> = peers
         .iter()
         .filter(|peer| !peer.is_active)
