@@ -12,7 +12,7 @@ pub(super) struct LeaderWatch {
     /// The time since which no leader is known. `None` while there is a leader.
     lost_at: Cell<Option<Instant>>,
     /// Whether no leader has been known for three election timeouts.
-    is_lost: watch::Sender<bool>,
+    pub(super) is_lost: watch::Sender<bool>,
     /// The current leader, and when this shard learned of it, in nanoseconds of Unix time. `None` without a leader.
     known: Cell<Option<(MemberId, i64)>>,
 }
@@ -39,14 +39,5 @@ impl LeaderWatch {
             self.known.set(leader.map(|leader| (leader, unix_nanoseconds())));
         }
         self.known.get()
-    }
-
-    /// Waits until no leader has been known for three election timeouts.
-    pub(super) fn lost(&self) -> impl Future<Output = ()> + 'static + use<> {
-        let mut is_lost = self.is_lost.subscribe();
-        async move {
-            // Waiting fails only if the shard has ended. Treat that as a lost leader.
-            is_lost.wait_for(|it| *it).await.ok();
-        }
     }
 }

@@ -90,8 +90,7 @@ impl<H: ShardHost> Shard<H> {
     /// Spawns this shard's background tasks, which notify watchers, send client requests to the log shard, and time them out.
     /// The host grants the [turns](ShardState::turns) of large reads.
     pub fn start(self: &Rc<Self>) {
-        let shard = Rc::clone(self);
-        self.spawn(async move {
+        self.spawn_with(|shard| async move {
             loop {
                 shard.news.wait().await;
                 shard.host.watching().is_notified.store(false, SeqCst);
@@ -100,8 +99,7 @@ impl<H: ShardHost> Shard<H> {
                 }
             }
         });
-        let shard = Rc::clone(self);
-        self.spawn(async move {
+        self.spawn_with(|shard| async move {
             loop {
                 shard.sleep(shard.state.limits.watch_progress_interval).await;
                 let mut next = Some(0);
@@ -111,8 +109,7 @@ impl<H: ShardHost> Shard<H> {
                 }
             }
         });
-        let shard = Rc::clone(self);
-        self.spawn(async move {
+        self.spawn_with(|shard| async move {
             loop {
                 shard.flush.wait().await;
                 // Yield first, so that all runnable tasks can add their requests to the batch.
@@ -121,8 +118,7 @@ impl<H: ShardHost> Shard<H> {
                 shard.catch_up_with_etcd();
             }
         });
-        let shard = Rc::clone(self);
-        self.spawn(async move {
+        self.spawn_with(|shard| async move {
             loop {
                 let now = shard.host.tick().await;
                 shard.end_overdue(now);
@@ -174,8 +170,7 @@ impl<H: ShardHost> Shard<H> {
         if reads.is_empty() {
             return;
         }
-        let shard = Rc::clone(self);
-        self.spawn(async move {
+        self.spawn_with(|shard| async move {
             let outcome = v3::migration::catch_up(&shard).await;
             for read in reads {
                 v3::resume(&shard, read, outcome);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision};
 use urd_base::limits;
@@ -14,7 +14,6 @@ use urd_member::ShardRequest;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
 use urd_rpc::reply::{Reply, Respond};
-use urd_store::auth::Caller;
 use urd_store::command::CommandKind;
 use urd_store::v2;
 
@@ -105,22 +104,22 @@ impl<H: ShardHost> Tasks for Shard<H> {
     }
 
     fn drained(&self) -> impl Future<Output = ()> + 'static {
-        let mut draining = self.draining.subscribe();
-        async move {
-            // Waiting fails only if the shard has ended. Treat that as the start of a graceful shutdown.
-            draining.wait_for(|draining| *draining).await.ok();
-        }
+        until_set(&self.draining)
+    }
+}
+
+/// Waits until a flag of the shard is true, or the shard has ended.
+fn until_set(flag: &watch::Sender<bool>) -> impl Future<Output = ()> + use<> {
+    let mut flag = flag.subscribe();
+    async move {
+        // Waiting fails only if the shard has ended. That counts as a graceful shutdown, and as a lost leader.
+        flag.wait_for(|is_set| *is_set).await.ok();
     }
 }
 
 impl<H: ShardHost> Shard<H> {
-    fn append_call(
-        &self,
-        kind: CommandKind,
-        message: &Bytes,
-        caller: Option<Caller>,
-        waiter: WriteWaiter,
-    ) {
+    fn append_call(&self, kind: CommandKind, message: &Bytes, waiter: WriteWaiter) {
+        let caller = if self.is_auth_enabled() { waiter.caller().cloned() } else { None };
         self.append(message.len(), waiter, |batch| {
             if let Some(caller) = caller {
                 batch.append_caller(&caller);
@@ -132,13 +131,11 @@ impl<H: ShardHost> Shard<H> {
 
 impl<H: ShardHost> LogAccess for Shard<H> {
     fn propose(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Respond>) {
-        let caller = if self.is_auth_enabled() { reply.caller().cloned() } else { None };
-        self.append_call(kind, message, caller, WriteWaiter::Call(reply));
+        self.append_call(kind, message, WriteWaiter::Call(reply));
     }
 
     fn propose_write(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Reply>) {
-        let caller = if self.is_auth_enabled() { reply.caller().cloned() } else { None };
-        self.append_call(kind, message, caller, WriteWaiter::Write(reply));
+        self.append_call(kind, message, WriteWaiter::Write(reply));
     }
 
     fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response> {
@@ -202,7 +199,7 @@ impl<H: ShardHost> LeaderAccess for Shard<H> {
     }
 
     fn leader_lost(&self) -> impl Future<Output = ()> + 'static {
-        self.leader.lost()
+        until_set(&self.leader.is_lost)
     }
 
     fn leader_since(&self) -> Option<(MemberId, i64)> {

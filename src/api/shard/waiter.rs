@@ -9,6 +9,7 @@ use urd_member::published::Published;
 use urd_rpc::CallEvent;
 use urd_rpc::reply::{Reply, Respond};
 use urd_rpc::slow::WriteStages;
+use urd_store::auth::Caller;
 use urd_store::{CommandOutcome, CommandResponse, View};
 
 use crate::node::{Tasks, V2Response};
@@ -54,6 +55,15 @@ impl WriteWaiter {
             Self::Call(reply) => reply.record(CallEvent::Written(stages, published)),
             Self::Write(reply) => reply.record(CallEvent::Written(stages, published)),
             Self::V2(_) => {}
+        }
+    }
+
+    /// The authenticated user of a v3 call.
+    pub(super) fn caller(&self) -> Option<&Caller> {
+        match self {
+            Self::Call(reply) => reply.caller(),
+            Self::Write(reply) => reply.caller(),
+            Self::V2(_) => None,
         }
     }
 
