@@ -8,7 +8,7 @@ use urd_member::published::Published;
 use urd_proto::etcdserverpb::ResponseHeader;
 use urd_rpc::encoded::Encoded;
 use urd_rpc::reply::{Reply, Respond};
-use urd_rpc::status::CANCELLED;
+use urd_rpc::status::{CANCELLED, Status};
 use urd_store::{CommandOutcome, CommandResponse};
 
 use crate::node::{StateAccess, Tasks};
@@ -62,6 +62,18 @@ pub fn answer<N: StateAccess>(
         Err(rejected) => return reply.fail(rejected.into()),
     };
     reply.unary(encoded);
+}
+
+/// Runs `serve` in a new task, and sends its response. The task goes on if the client cancels the call.
+pub(super) fn respond_in_task<N: Tasks>(
+    node: &Rc<N>,
+    reply: Box<dyn Reply>,
+    serve: impl AsyncFnOnce(&Rc<N>, &dyn Reply) -> Result<Encoded, Status> + 'static,
+) {
+    node.spawn_with(|node| async move {
+        let response = serve(&node, &*reply).await;
+        reply.respond(response);
+    });
 }
 
 /// First and longest polling interval of a read that waits for its client to take earlier responses.

@@ -26,6 +26,7 @@ use urd_rpc::reply::Reply;
 use urd_rpc::status::{Code, Status};
 
 use super::agent::{AgentWatch, QueueAgent};
+use super::answers::respond_in_task;
 use super::lock::{lock, unlock};
 use super::queue::{
     QueueKey, QueueLease, deletion, end_of, first_in, is_created_at, operation, prefix_of,
@@ -42,16 +43,13 @@ pub(super) fn call<N: ApiNode>(
     reply: Box<dyn Reply>,
 ) {
     let node = Rc::clone(&agent.node);
-    node.spawn(async move {
-        let response = match method {
-            Method::Lock => lock(&agent, &message, &*reply).await,
-            Method::Unlock => unlock(&agent, &message).await,
-            Method::Campaign => campaign(&agent, &message, &*reply).await,
-            Method::Proclaim => proclaim(&agent, &message).await,
-            Method::Leader => leader(&agent, &message).await,
-            _ => resign(&agent, &message).await,
-        };
-        reply.respond(response);
+    respond_in_task(&node, reply, async move |_, reply| match method {
+        Method::Lock => lock(&agent, &message, reply).await,
+        Method::Unlock => unlock(&agent, &message).await,
+        Method::Campaign => campaign(&agent, &message, reply).await,
+        Method::Proclaim => proclaim(&agent, &message).await,
+        Method::Leader => leader(&agent, &message).await,
+        _ => resign(&agent, &message).await,
     });
 }
 

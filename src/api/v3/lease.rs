@@ -21,6 +21,7 @@ use urd_store::command::CommandKind;
 use urd_store::lease::Lease;
 use urd_store::{Checked, View, validate};
 
+use super::answers::respond_in_task;
 use super::migration::hold;
 use super::requests::{decode, decode_valid};
 use crate::node::{
@@ -83,9 +84,8 @@ pub fn time_to_live<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<d
         Err(status) => return reply.fail(status),
     };
     let remaining = ask_leader(&**node, LeaseRequest::Remaining(LeaseId(request.id)));
-    node.spawn_with(|node| async move {
-        let response = describe(&node, &request, remaining.await, &*reply).await;
-        reply.respond(response);
+    respond_in_task(node, reply, async move |node, reply| {
+        describe(node, &request, remaining.await, reply).await
     });
 }
 
@@ -134,16 +134,12 @@ async fn describe<N: LeaderAccess>(
 const KEYS_FIELD: u32 = 5;
 
 /// Answers `LeaseLeases` from this member's local state, sorted by id. As in etcd, no leader is needed.
-pub fn leases<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    if let Err(status) = decode::<LeaseLeasesRequest>(message) {
-        return reply.fail(status);
-    }
-    node.spawn_with(|node| async move {
+pub fn leases<N: Tasks>(node: &Rc<N>, message: Bytes, reply: Box<dyn Reply>) {
+    respond_in_task(node, reply, async move |node, reply| {
+        let LeaseLeasesRequest {} = decode(&message)?;
         let published = node.published();
         let header = node.header(&published);
-        if let Err(status) = permit_list(&*node, &published.view, &*reply).await {
-            return reply.fail(status);
-        }
+        permit_list(&**node, &published.view, reply).await?;
         let encoded =
             Encoded::new(&LeaseLeasesResponse { header: Some(header), leases: Vec::new() });
         let view = published.view.clone();
@@ -155,8 +151,7 @@ pub fn leases<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
             out.append(&LeaseLeasesResponse { header: None, leases });
             Ok(next)
         };
-        let response = in_slices(&*node, &*reply, encoded, LeaseId(i64::MIN), slice).await;
-        reply.respond(response);
+        in_slices(&**node, reply, encoded, LeaseId(i64::MIN), slice).await
     });
 }
 

@@ -25,6 +25,7 @@ use urd_rpc::status::{CANCELLED, Status};
 use urd_store::command::CommandKind;
 use urd_store::{Checked, HashScan, StoreHash};
 
+use super::answers::respond_in_task;
 use super::requests::decode;
 use crate::node::{
     ApiNode, LeaderAccess, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, intact, lend,
@@ -44,17 +45,12 @@ pub(super) fn call<N: ApiNode>(
     message: Bytes,
     reply: Box<dyn Reply>,
 ) {
-    node.spawn_with(|node| async move {
-        let node = &*node;
-        let client = &*reply;
-        let response = match method {
-            Method::Defragment => defragment(node, &message, client).await,
-            Method::Hash => hash(node, &message, client).await,
-            Method::HashKv | Method::RepairHashKv => hash_kv(node, &message, client).await,
-            Method::MoveLeader => move_leader(node, &message).await,
-            _ => scrub(node, &message, client).await,
-        };
-        reply.respond(response);
+    respond_in_task(node, reply, async move |node, reply| match method {
+        Method::Defragment => defragment(&**node, &message, reply).await,
+        Method::Hash => hash(&**node, &message, reply).await,
+        Method::HashKv | Method::RepairHashKv => hash_kv(&**node, &message, reply).await,
+        Method::MoveLeader => move_leader(&**node, &message).await,
+        _ => scrub(&**node, &message, reply).await,
     });
 }
 
@@ -117,14 +113,12 @@ pub fn alarm<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>)
     if request.action() != AlarmAction::Get {
         return node.propose(CommandKind::Alarm, message, reply);
     }
-    node.spawn_with(|node| async move {
-        if let Err(unavailable) = linearizable(&node).await {
-            return reply.fail(unavailable.into());
-        }
+    respond_in_task(node, reply, async move |node, _| {
+        linearizable(node).await?;
         let published = node.published();
         let header = node.header(&published);
         let alarms = published.view.alarms(request.alarm());
-        reply.unary(Encoded::new(&AlarmResponse { header: Some(header), alarms }));
+        Ok(Encoded::new(&AlarmResponse { header: Some(header), alarms }))
     });
 }
 

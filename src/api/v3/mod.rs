@@ -105,7 +105,7 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
         Method::LeaseRevoke => lease::revoke(node, &message, reply),
         Method::LeaseKeepAlive => keep_alive::keep_alive(node, needs_leader, credentials, reply),
         Method::LeaseTimeToLive => lease::time_to_live(node, &message, reply),
-        Method::LeaseLeases => lease::leases(node, &message, reply),
+        Method::LeaseLeases => lease::leases(node, message, reply),
         Method::MemberAdd => cluster::member_add(node, &message, reply),
         Method::MemberRemove => cluster::member_remove(node, &message, reply),
         Method::MemberUpdate => cluster::member_update(node, &message, reply),

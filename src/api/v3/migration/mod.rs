@@ -44,6 +44,7 @@ pub use self::guard::guard;
 pub(super) use self::guests::admit_guest;
 pub use self::passing::catch_up;
 pub(super) use self::passing::{is_for_etcd, pass_on};
+use super::answers::respond_in_task;
 use super::requests::decode;
 use crate::node::{ApiNode, LeaderAccess, LogAccess, StateAccess, Upkeep};
 
@@ -88,14 +89,11 @@ pub(super) fn call<N: ApiNode>(
     reply: Box<dyn Reply>,
 ) {
     // Use a task that outlives a cancelled call, so that the switch from etcd to this cluster is never left half done.
-    node.spawn_with(|node| async move {
-        let response = match method {
-            Method::MigrationStatus => status(&*node, &message).await,
-            Method::MigrationFinish => finish(&node, &message).await,
-            Method::MigrationRelease => release(&node, &message).await,
-            _ => abort(&node, &message).await,
-        };
-        reply.respond(response);
+    respond_in_task(node, reply, async move |node, _| match method {
+        Method::MigrationStatus => status(&**node, &message).await,
+        Method::MigrationFinish => finish(node, &message).await,
+        Method::MigrationRelease => release(node, &message).await,
+        _ => abort(node, &message).await,
     });
 }
 
