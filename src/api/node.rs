@@ -306,6 +306,29 @@ pub fn lend<S, T>(mut state: S, work: impl FnOnce(&mut S) -> T) -> impl FnOnce()
     }
 }
 
+/// Runs one step of a long read through [`Tasks::aside`]. Returns `read` and the step's result, or fails like [`intact`].
+pub async fn step_aside<N: Tasks, S: Send + 'static, T: Send + 'static>(
+    node: &N,
+    read: S,
+    step: impl FnOnce(&mut S) -> Checked<T> + Send + 'static,
+) -> Result<(S, T), Status> {
+    let (read, result) = node.aside(lend(read, step)).await;
+    Ok((read, intact(node, result)?))
+}
+
+/// Runs the store read `read`, and passes its result to `then`. If reads may wait for the disk, `read` runs on another thread.
+#[inline]
+pub fn read_then<N: Tasks, T: Send + 'static>(
+    node: &Rc<N>,
+    read: impl FnOnce() -> T + Send + 'static,
+    then: impl FnOnce(&Rc<N>, T) + 'static,
+) {
+    if !node.reads_aside() {
+        return then(node, read());
+    }
+    node.spawn_with(|node| async move { then(&node, node.aside(read).await) });
+}
+
 /// Runs `work` for at most `timeout`. After that, returns the result of `late`. Work that is ready at once sets no timer.
 pub fn with_timeout<N: Tasks, T>(
     node: &N,

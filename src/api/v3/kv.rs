@@ -33,7 +33,7 @@ use super::answers::answer_later;
 use super::large::{self, ResponseOrigin};
 use super::requests::{decode, decode_txn, decode_valid};
 use crate::node::{
-    DAMAGED, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, accepted, intact, lend,
+    DAMAGED, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, accepted, intact, lend, read_then,
 };
 use crate::quota;
 use crate::read::WaitingRead;
@@ -190,16 +190,10 @@ pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<d
         return reply.fail(rejected.into());
     }
     let start = Instant::now();
-    if node.reads_aside() {
-        let view = published.view.clone();
-        return node.spawn_with(|node| async move {
-            let begin = move || (begin_range(&view, &request), request);
-            let (begun, request) = node.aside(begin).await;
-            go_on_with_range(&node, published, &request, begun, start, reply);
-        });
-    }
-    let begun = begin_range(&published.view, &request);
-    go_on_with_range(node, published, &request, begun, start, reply);
+    let begin = move || (begin_range(&published.view, &request), published, request);
+    read_then(node, begin, move |node, (begun, published, request)| {
+        go_on_with_range(node, published, request, begun, start, reply);
+    });
 }
 
 /// Scans and encodes the first key-values of a range. A small range is complete after that.
@@ -218,7 +212,7 @@ fn begin_range(
 fn go_on_with_range<N: Upkeep>(
     node: &Rc<N>,
     published: Arc<Published>,
-    request: &RangeRequest,
+    request: RangeRequest,
     begun: Checked<Result<(RangeStart, Encoded), Rejected>>,
     start: Instant,
     reply: Box<dyn Reply>,
@@ -230,11 +224,11 @@ fn go_on_with_range<N: Upkeep>(
         }
         Ok((RangeStart::Done(tail), encoded)) => {
             node.upkeep().measure(MeasuredRead::Range { is_success: true }, start.elapsed());
-            finish_range(&**node, &published, request, &tail, encoded, reply);
+            finish_range(&**node, &published, &request, &tail, encoded, reply);
         }
         Ok((RangeStart::More(scan), encoded)) => {
             let reply = LargeRange { node: Rc::clone(node), start }.attach(reply);
-            read_on_in_turn(node, published, request.clone(), *scan, encoded, reply);
+            read_on_in_turn(node, published, request, *scan, encoded, reply);
         }
     }
 }

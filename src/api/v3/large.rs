@@ -18,7 +18,7 @@ use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::{LargeMessage, LargeRead};
 
-use crate::node::{DAMAGED, Tasks, intact, lend, with_timeout};
+use crate::node::{DAMAGED, Tasks, intact, lend, step_aside, with_timeout};
 
 /// Bytes of key-values that one step counts to find a large response's size. Twice an encoding step, because counting is faster.
 const MEASURE_BYTES: usize = 2 * limits::RANGE_SLICE_BYTES;
@@ -179,8 +179,7 @@ async fn send<N: Tasks>(
         let Some(capacity) = capacity(node, stream).await else { break };
         let capacity = capacity.min(granted);
         let part;
-        (message, part) = node.aside(lend(message, move |message| message.part(capacity))).await;
-        let part = intact(node, part)?;
+        (message, part) = step_aside(node, message, move |message| message.part(capacity)).await?;
         sent += part.len() as u64;
         assert_eq!(
             sent + message.left(),

@@ -25,7 +25,7 @@ use super::answers::respond_in_task;
 use super::migration::hold;
 use super::requests::{decode, decode_valid};
 use crate::node::{
-    LeaderAccess, Tasks, accepted, ask_leader, intact, lend, linearizable, next_turn,
+    LeaderAccess, Tasks, accepted, ask_leader, intact, linearizable, next_turn, step_aside,
 };
 use crate::quota;
 
@@ -197,10 +197,9 @@ async fn in_slices<N: Tasks, P: Send + 'static>(
     begin: P,
     mut slice: impl FnMut(P, &mut Encoded) -> Checked<Option<P>> + Send + 'static,
 ) -> Result<Encoded, Status> {
-    let first;
-    ((slice, encoded), first) =
-        node.aside(lend((slice, encoded), move |(slice, out)| slice(begin, out))).await;
-    let mut next = intact(node, first)?;
+    let mut next;
+    ((slice, encoded), next) =
+        step_aside(node, (slice, encoded), move |(slice, out)| slice(begin, out)).await?;
     if next.is_none() {
         return Ok(encoded);
     }
@@ -214,22 +213,16 @@ async fn in_slices<N: Tasks, P: Send + 'static>(
     }
     large.set(large.get() + 1);
     let share = reply.share();
-    let response = loop {
-        if let Err(unavailable) = next_turn(node, &share).await {
-            break Err(unavailable.into());
-        }
-        if let Some(status) = in_vain(reply, &encoded) {
-            break Err(status);
-        }
-        let Some(place) = next else { break Ok(encoded) };
-        let sliced;
-        ((slice, encoded), sliced) =
-            node.aside(lend((slice, encoded), move |(slice, out)| slice(place, out))).await;
-        match intact(node, sliced) {
-            Ok(after) => next = after,
-            Err(status) => break Err(status),
+    let rest = async {
+        loop {
+            next_turn(node, &share).await?;
+            check_wanted(reply, &encoded)?;
+            let Some(place) = next else { return Ok(encoded) };
+            ((slice, encoded), next) =
+                step_aside(node, (slice, encoded), move |(slice, out)| slice(place, out)).await?;
         }
     };
+    let response = rest.await;
     large.set(large.get() - 1);
     response
 }
@@ -237,16 +230,16 @@ async fn in_slices<N: Tasks, P: Send + 'static>(
 /// Pause before building a large response is tried again, if the connection is congested or the shard builds too many.
 const LARGE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The reason to stop encoding a large response, if there is one.
-fn in_vain(reply: &dyn Reply, encoded: &Encoded) -> Option<Status> {
+/// Fails if the client has gone, or would refuse the large response `encoded`.
+fn check_wanted(reply: &dyn Reply, encoded: &Encoded) -> Result<(), Status> {
     if reply.cancelled() {
-        return Some(CANCELLED);
+        return Err(CANCELLED);
     }
     // Fail a response above the size limit, since etcd's clients would refuse it.
     let max = limits::RESPONSE_BYTES_MAX;
     if encoded.payload_len() > max {
         let text = format!("etcdserver: the answer is larger than {max} bytes");
-        return Some(Status::new(Code::ResourceExhausted, text));
+        return Err(Status::new(Code::ResourceExhausted, text));
     }
-    None
+    Ok(())
 }

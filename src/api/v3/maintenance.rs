@@ -28,8 +28,8 @@ use urd_store::{Checked, HashScan, StoreHash};
 use super::answers::respond_in_task;
 use super::requests::decode;
 use crate::node::{
-    ApiNode, LeaderAccess, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, intact, lend,
-    linearizable,
+    ApiNode, LeaderAccess, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, linearizable,
+    step_aside,
 };
 use crate::scrubs::ScrubState;
 
@@ -233,8 +233,8 @@ async fn in_slices<N: Tasks, T: Send + 'static>(
 ) -> Result<T, Status> {
     loop {
         let result;
-        (step, result) = node.aside(lend(step, |step| step())).await;
-        if let Some(result) = intact(node, result)? {
+        (step, result) = step_aside(node, step, |step| step()).await?;
+        if let Some(result) = result {
             return Ok(result);
         }
         node.state().turns.next(share).await;

@@ -15,13 +15,11 @@ use urd_rpc::fair::HeldMemory;
 use urd_rpc::reply::{CallEvent, Reply};
 use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{CANCELLED, Status};
-use urd_store::{
-    Checked, CommandOutcome, CommandResponse, LargeRead, ResponseDraft, TxnRead, View,
-};
+use urd_store::{CommandOutcome, CommandResponse, LargeRead, ResponseDraft, TxnRead, View};
 
 use super::answers::{self, answer_later};
 use super::large::{self, ResponseOrigin};
-use crate::node::{DAMAGED, Tasks, Upkeep, accepted, intact};
+use crate::node::{DAMAGED, Tasks, Upkeep, accepted, intact, lend, read_then, step_aside};
 use crate::operations::Operations;
 
 /// Sends the outcome of a put, a deletion or a transaction. `view` is the view in which the write was published.
@@ -60,27 +58,18 @@ pub fn answer_read<N: Upkeep>(node: &Rc<N>, request: TxnRequest, reply: Box<dyn 
         }
     }
     let read = TxnRead::new(view, request);
-    read_then(
-        node,
-        move || step(read),
-        |node, (read, draft)| {
-            let Ok(draft) = intact(&**node, draft) else { return reply.fail(DAMAGED) };
-            if let Poll::Ready(draft) = draft {
-                return answer_drafted(node, read, draft, reply);
+    read_then(node, lend(read, |read| read.step(RANGE_SLICE_BYTES)), |node, (read, draft)| {
+        let Ok(draft) = intact(&**node, draft) else { return reply.fail(DAMAGED) };
+        if let Poll::Ready(draft) = draft {
+            return answer_drafted(node, read, draft, reply);
+        }
+        node.spawn_with(|node| async move {
+            match draft_in_turns(&*node, read, &*reply).await {
+                Ok((read, draft)) => answer_drafted(&node, read, draft, reply),
+                Err(status) => reply.fail(status),
             }
-            node.spawn_with(|node| async move {
-                match draft_in_turns(&*node, read, &*reply).await {
-                    Ok((read, draft)) => answer_drafted(&node, read, draft, reply),
-                    Err(status) => reply.fail(status),
-                }
-            });
-        },
-    );
-}
-
-fn step(mut read: TxnRead) -> (TxnRead, Checked<Poll<Result<ResponseDraft, Rejected>>>) {
-    let draft = read.step(RANGE_SLICE_BYTES);
-    (read, draft)
+        });
+    });
 }
 
 /// Continues a read-only transaction with long compares or many operations in slices. The shard does other work between them.
@@ -98,8 +87,8 @@ async fn draft_in_turns<N: Tasks>(
     while !reply.cancelled() {
         turns.next(&share).await;
         let draft;
-        (read, draft) = node.aside(move || step(read)).await;
-        if let Poll::Ready(draft) = intact(node, draft)? {
+        (read, draft) = step_aside(node, read, |read| read.step(RANGE_SLICE_BYTES)).await?;
+        if let Poll::Ready(draft) = draft {
             return Ok((read, draft));
         }
     }
@@ -167,16 +156,4 @@ fn answer_draft<N: Tasks>(
             }
         }
     });
-}
-
-/// Runs the store read `read`, and passes its result to `then`. If reads may wait for the disk, `read` runs on another thread.
-fn read_then<N: Tasks, T: Send + 'static>(
-    node: &Rc<N>,
-    read: impl FnOnce() -> T + Send + 'static,
-    then: impl FnOnce(&Rc<N>, T) + 'static,
-) {
-    if !node.reads_aside() {
-        return then(node, read());
-    }
-    node.spawn_with(|node| async move { then(&node, node.aside(read).await) });
 }

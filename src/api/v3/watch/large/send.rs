@@ -10,7 +10,7 @@ use urd_rpc::reply::ReplyStream;
 use urd_rpc::status::{Code, Status};
 
 use super::{LargeRevision, PART_BYTES_MIN};
-use crate::node::{Tasks, intact, with_timeout};
+use crate::node::{Tasks, step_aside, with_timeout};
 use crate::v3::watch::groups::WatcherId;
 use crate::v3::watch::stream::WatchStreamEnd;
 
@@ -29,9 +29,7 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
         while !is_measured && large.left <= limits::RESPONSE_BYTES_MAX {
             capacity(node, stream).await?;
             state.turns.next(share).await;
-            let measured;
-            (measured, large) = node.aside(move || (large.measure(), large)).await;
-            is_measured = intact(node, measured).map_err(Some)?;
+            (large, is_measured) = step_aside(node, large, |large| large.measure()).await?;
         }
         if large.left > limits::RESPONSE_BYTES_MAX {
             let max = limits::RESPONSE_BYTES_MAX;
@@ -56,8 +54,8 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
             let bytes = state.turns.next_part(share, &mut credit, wanted.max(PART_BYTES_MIN)).await;
             let part;
             let memory = Arc::clone(state.turns.memory());
-            (part, large) = node.aside(move || (large.part(bytes, &memory), large)).await;
-            let part = intact(node, part).map_err(Some)?;
+            (large, part) =
+                step_aside(node, large, move |large| large.part(bytes, &memory)).await?;
             if part.is_empty() {
                 // End this watcher's turn among the large reads: its scan used CPU time, though it found no events to send.
                 credit = Credit::default();
