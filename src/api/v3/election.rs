@@ -1,14 +1,13 @@
 //! `v3electionpb.Election`: elections for clients that cannot use a [queue](super::queue) directly. The leader's key
 //! has the value that it proclaims.
 
-use std::collections::VecDeque;
+use std::cell::RefCell;
+use std::convert::Infallible;
 use std::future::poll_fn;
-use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_lite::future::or;
-use urd_base::error::Unavailable;
 use urd_base::ids::{LeaseId, Revision};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
@@ -22,10 +21,10 @@ use urd_proto::v3electionpb::{
 };
 use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
-use urd_rpc::reply::Reply;
+use urd_rpc::reply::{Cancelled, Reply, ReplyStream};
 use urd_rpc::status::{Code, Status};
 
-use super::agent::{AgentWatch, QueueAgent};
+use super::agent::QueueAgent;
 use super::answers::respond_in_task;
 use super::lock::{lock, unlock};
 use super::queue::{
@@ -33,7 +32,7 @@ use super::queue::{
 };
 use super::requests::decode;
 use super::waits::end_without_leader;
-use crate::node::{ApiNode, after};
+use crate::node::{ApiNode, after, until_stopped};
 
 /// Serves the methods of locks, and those of elections except [`observe`].
 pub(super) fn call<N: ApiNode>(
@@ -146,104 +145,76 @@ pub(super) fn observe<N: ApiNode>(
         Ok(request) => request,
         Err(status) => return reply.fail(status),
     };
-    let leaderless = end_without_leader(&node, needs_leader);
-    let drained = node.drained();
-    let mut stream = reply.stream();
-    node.spawn(async move {
-        let stopped = after(drained, Some(Unavailable::Stopped.into()));
-        let mut over = pin!(or(leaderless, stopped));
-        let mut leaders =
-            Leaders { prefix: prefix_of(&name), watching: None, found: VecDeque::new() };
-        loop {
-            let gone = after(poll_fn(|context| stream.poll_cancelled(context)), Err(None));
-            let over = async { Err(over.as_mut().await) };
+    let stream = RefCell::new(reply.stream());
+    node.spawn_with(|node| async move {
+        let gone = after(poll_fn(|context| stream.borrow_mut().poll_cancelled(context)), None);
+        let leaderless = end_without_leader(&*node, needs_leader);
+        let reporting = async {
             // As in etcd, a failed inner read or watch ends the `Observe` stream with OK, without the reason.
-            let next = async { leaders.next(&agent).await.map_err(|_| Some(Status::OK)) };
-            match or(or(gone, over), next).await {
-                Ok(leader) => {
-                    if poll_fn(|context| stream.poll_ready(context)).await.is_err() {
-                        return;
-                    }
-                    stream.send(Encoded::new(&leader));
-                }
-                Err(Some(status)) => return stream.finish(status),
-                Err(None) => return,
-            }
+            let Err(end) = report_leaders(&agent, &prefix_of(&name), &stream).await;
+            end.and(Some(Status::OK))
+        };
+        let end = or(or(gone, leaderless), until_stopped(node.drained(), reporting)).await;
+        if let Some(status) = end {
+            stream.into_inner().finish(status);
         }
     });
 }
 
-/// The state of an `Observe` stream, which yields the successive leaders of an election.
-struct Leaders {
-    prefix: Bytes,
-    /// The watch on the leader's key (`true`), or on all candidates while none leads (`false`). `None`: read the leader first.
-    watching: Option<(AgentWatch, bool)>,
-    found: VecDeque<LeaderResponse>,
-}
-
-impl Leaders {
-    async fn next<N: ApiNode>(&mut self, agent: &QueueAgent<N>) -> Result<LeaderResponse, Status> {
-        loop {
-            if let Some(leader) = self.found.pop_front() {
-                return Ok(leader);
-            }
-            match &mut self.watching {
-                None => self.look(agent).await?,
-                Some((watching, has_leader)) => match watching.next().await? {
-                    None => self.watching = None,
-                    Some(response) if *has_leader => {
-                        for event in response.events {
-                            if event.r#type() == EventType::Delete {
-                                self.watching = None;
-                                break;
-                            }
-                            let header = response.header;
-                            self.found.push_back(LeaderResponse { header, kv: event.kv });
-                        }
-                    }
-                    Some(response) => {
-                        let Some(kv) = response.events.into_iter().find_map(|event| event.kv)
-                        else {
-                            continue;
-                        };
-                        let revision = kv.mod_revision;
-                        let header = response.header.map(|it| ResponseHeader { revision, ..it });
-                        self.report_leader(agent, LeaderResponse { header, kv: Some(kv) });
-                    }
-                },
-            }
-        }
-    }
-
-    /// Reads and reports the election's current leader. If there is none, starts a watch for the first candidate.
-    async fn look<N: ApiNode>(&mut self, agent: &QueueAgent<N>) -> Result<(), Status> {
-        let found: RangeResponse = agent.call(Method::Range, &first_in(&self.prefix)).await?;
-        match found.kvs.into_iter().next() {
-            Some(kv) => {
-                self.report_leader(agent, LeaderResponse { header: found.header, kv: Some(kv) })
-            }
-            None => {
-                let request = WatchCreateRequest {
-                    key: self.prefix.clone(),
-                    range_end: end_of(&self.prefix),
-                    start_revision: found.header.map_or(0, |header| header.revision) + 1,
-                    filters: vec![FilterType::Nodelete.into()],
-                    ..WatchCreateRequest::default()
-                };
-                self.watching = Some((agent.watch(request), false));
-            }
-        }
-        Ok(())
-    }
-
-    /// Queues the election's leader for the `Observe` stream, and starts a watch on that leader's key.
-    fn report_leader<N: ApiNode>(&mut self, agent: &QueueAgent<N>, leader: LeaderResponse) {
-        let request = WatchCreateRequest {
+/// Sends the successive leaders of the election whose keys have `prefix`, and their proclamations. The error is that of an inner
+/// call, or `None` if the client has gone.
+async fn report_leaders<N: ApiNode>(
+    agent: &QueueAgent<N>,
+    prefix: &Bytes,
+    stream: &RefCell<Box<dyn ReplyStream>>,
+) -> Result<Infallible, Option<Status>> {
+    let send = async |leader: LeaderResponse| {
+        let ready = poll_fn(|context| stream.borrow_mut().poll_ready(context)).await;
+        ready.map_err(|Cancelled| None)?;
+        stream.borrow_mut().send(Encoded::new(&leader));
+        Ok::<(), Option<Status>>(())
+    };
+    loop {
+        let Some(leader) = next_leader(agent, prefix).await? else { continue };
+        let mut watching = agent.watch(WatchCreateRequest {
             key: leader.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default(),
             start_revision: leader.header.map_or(0, |header| header.revision) + 1,
             ..WatchCreateRequest::default()
-        };
-        self.watching = Some((agent.watch(request), true));
-        self.found.push_back(leader);
+        });
+        send(leader).await?;
+        'tenure: while let Some(response) = watching.next().await? {
+            for event in response.events {
+                if event.r#type() == EventType::Delete {
+                    break 'tenure;
+                }
+                send(LeaderResponse { header: response.header, kv: event.kv }).await?;
+            }
+        }
     }
+}
+
+/// The election's current leader, or else its next candidate. `None` if a compaction has ended the wait for a candidate.
+async fn next_leader<N: ApiNode>(
+    agent: &QueueAgent<N>,
+    prefix: &Bytes,
+) -> Result<Option<LeaderResponse>, Status> {
+    let found: RangeResponse = agent.call(Method::Range, &first_in(prefix)).await?;
+    if let Some(kv) = found.kvs.into_iter().next() {
+        return Ok(Some(LeaderResponse { header: found.header, kv: Some(kv) }));
+    }
+    let mut watching = agent.watch(WatchCreateRequest {
+        key: prefix.clone(),
+        range_end: end_of(prefix),
+        start_revision: found.header.map_or(0, |header| header.revision) + 1,
+        filters: vec![FilterType::Nodelete.into()],
+        ..WatchCreateRequest::default()
+    });
+    while let Some(response) = watching.next().await? {
+        if let Some(kv) = response.events.into_iter().find_map(|event| event.kv) {
+            let header =
+                response.header.map(|it| ResponseHeader { revision: kv.mod_revision, ..it });
+            return Ok(Some(LeaderResponse { header, kv: Some(kv) }));
+        }
+    }
+    Ok(None)
 }

@@ -39,7 +39,6 @@ pub fn keep_alive<N: LeaderAccess>(
     credentials: Credentials,
     reply: Box<dyn Reply>,
 ) {
-    let leaderless = end_without_leader(node, needs_leader);
     let mut stream = KeepAlives {
         node: Rc::clone(node),
         credentials,
@@ -47,10 +46,10 @@ pub fn keep_alive<N: LeaderAccess>(
         waiting: VecDeque::new(),
         has_ended: false,
     };
-    let drained = node.drained();
-    node.spawn(async move {
+    node.spawn_with(|node| async move {
+        let leaderless = end_without_leader(&*node, needs_leader);
         let passes = or(leaderless, poll_fn(|context| stream.pass(context)));
-        let end = until_stopped(drained, passes).await;
+        let end = until_stopped(node.drained(), passes).await;
         if let Some(status) = end {
             stream.stream.finish(status);
         }

@@ -18,7 +18,8 @@ use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::{LargeMessage, LargeRead};
 
-use crate::node::{DAMAGED, Tasks, intact, lend, step_aside, with_timeout};
+use super::waits::unless_stalled;
+use crate::node::{DAMAGED, Tasks, intact, lend, step_aside};
 
 /// Bytes of key-values that one step counts to find a large response's size. Twice an encoding step, because counting is faster.
 const MEASURE_BYTES: usize = 2 * limits::RANGE_SLICE_BYTES;
@@ -151,13 +152,8 @@ async fn measure<N: Tasks>(
 /// Waits until the client can take a part of the response, and returns the part's best size. `None` if the client has gone, or
 /// has read nothing for [`limits::RESPONSE_STALL_MAX`]: a stalled response keeps obsolete data files on the disk.
 async fn capacity<N: Tasks>(node: &N, stream: &mut dyn ReplyStream) -> Option<usize> {
-    let is_open = async { poll_fn(|context| stream.poll_capacity(context)).await.ok() };
-    let stalled = || {
-        let seconds = limits::RESPONSE_STALL_MAX.as_secs();
-        tracing::warn!(seconds, "ending a response: its client has taken no data for so long");
-        None
-    };
-    with_timeout(node, limits::RESPONSE_STALL_MAX, is_open, stalled).await
+    let capacity = poll_fn(|context| stream.poll_capacity(context));
+    unless_stalled(node, "response", limits::RESPONSE_STALL_MAX, capacity).await?.ok()
 }
 
 /// Sends `message` in parts, without the final gRPC status. Returns `message`, with unsent bytes if the client left or stalled.

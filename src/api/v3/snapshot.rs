@@ -22,7 +22,8 @@ use urd_store::Checked;
 use urd_store::mirror::Phase;
 
 use super::requests::decode;
-use crate::node::{Tasks, Upkeep, after, intact, lend, with_timeout};
+use super::waits::unless_stalled;
+use crate::node::{Tasks, Upkeep, after, intact, lend};
 
 /// Number of records that the export for `Maintenance.Snapshot` reads in one step. Its thread does other work between steps.
 const SNAPSHOT_STEP_RECORDS: usize = 20_000;
@@ -51,9 +52,10 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
         };
         let share = reply.share();
         let mut stream = reply.stream();
-        // `send` fails only if the client has gone, in which case no final status is sent.
-        if let Ok(status) = send(node, export, &mut *stream, &share).await {
-            stream.finish(status);
+        match send(node, export, &mut *stream, &share).await {
+            Ok(()) => stream.finish(Status::OK),
+            Err(Some(status)) => stream.finish(status),
+            Err(None) => {}
         }
     });
 }
@@ -93,45 +95,38 @@ async fn measure<N: Tasks>(
     }
 }
 
-/// Streams the snapshot to the client. Returns the status that the call ends with.
+/// Streams the snapshot to the client. The error is the call's final status, or `None` if the client has gone.
 async fn send<N: Tasks>(
     node: &N,
     export: EtcdExport,
     stream: &mut dyn ReplyStream,
     share: &Share,
-) -> Result<Status, Cancelled> {
+) -> Result<(), Option<Status>> {
     let make_next = |export: EtcdExport| node.compute(lend(export, next_message));
     let mut next = Box::pin(make_next(export));
     loop {
         let (export, message) = next.await;
-        let message = match intact(node, message) {
-            Ok(Some(message)) => message,
-            Ok(None) => return Ok(Status::OK),
-            Err(status) => return Ok(status),
-        };
+        let Some(message) = intact(node, message)? else { return Ok(()) };
         next = Box::pin(make_next(export));
-        if let Some(status) = wait_for_capacity(node, stream).await? {
-            return Ok(status);
-        }
+        wait_for_capacity(node, stream).await?;
         node.state().turns.next(share).await;
         stream.send(message);
     }
 }
 
-/// Waits until the client can take more of the snapshot (`None`). Returns a final status if it stalls or the server stops.
+/// Waits until the client can take more of the snapshot. Fails if it stalls or has gone (`None`), or if the server stops.
 async fn wait_for_capacity<N: Tasks>(
     node: &N,
     stream: &mut dyn ReplyStream,
-) -> Result<Option<Status>, Cancelled> {
-    let is_ready = async { poll_fn(|context| stream.poll_ready(context)).await.map(|()| None) };
-    let is_stopping = after(node.drained(), Ok(Some(Unavailable::Stopped.into())));
-    let stalled = || {
+) -> Result<(), Option<Status>> {
+    let is_ready = poll_fn(|context| stream.poll_ready(context).map_err(|Cancelled| None));
+    let is_stopping = after(node.drained(), Err(Some(Unavailable::Stopped.into())));
+    let waited = unless_stalled(node, "snapshot", SNAPSHOT_STALL_MAX, is_ready.or(is_stopping));
+    waited.await.unwrap_or_else(|| {
         let seconds = SNAPSHOT_STALL_MAX.as_secs();
-        tracing::warn!(seconds, "ending a snapshot: its client has taken no data for so long");
         let text = format!("etcdserver: the client has taken no data for {seconds} seconds");
-        Ok(Some(Status::new(Code::DeadlineExceeded, text)))
-    };
-    with_timeout(node, SNAPSHOT_STALL_MAX, is_ready.or(is_stopping), stalled).await
+        Err(Some(Status::new(Code::DeadlineExceeded, text)))
+    })
 }
 
 /// Encodes the snapshot's next chunk as a `SnapshotResponse`, without copying its `blob`. `None` after the last chunk.

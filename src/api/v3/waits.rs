@@ -1,4 +1,4 @@
-//! Waits that several services share: for the loss of the leader, and for the cluster version.
+//! Waits that several services share: for the loss of the leader, for a slow client, and for the cluster version.
 
 use std::future::pending;
 use std::rc::Rc;
@@ -9,7 +9,7 @@ use urd_base::error::Unavailable;
 use urd_base::version::Feature;
 use urd_rpc::status::{Code, Status};
 
-use crate::node::{LeaderAccess, Tasks};
+use crate::node::{LeaderAccess, Tasks, after, with_timeout};
 
 /// Interval at which a request that needs a newer cluster version checks whether the version was raised.
 const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -18,25 +18,34 @@ const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const VERSION_CHECKS: u32 = 100;
 
 /// Waits for a reason to end a stream: a lost leader if `needs_leader`, or an aborted migration. Always yields `Some` status.
-pub(super) fn end_without_leader<N: LeaderAccess>(
-    node: &Rc<N>,
+pub(super) async fn end_without_leader<N: LeaderAccess>(
+    node: &N,
     needs_leader: bool,
-) -> impl Future<Output = Option<Status>> + 'static {
-    let lost = if needs_leader { Some(node.leader_lost()) } else { None };
-    let migrating = if node.state().migration.is_on() { Some(Rc::clone(node)) } else { None };
-    async move {
-        let leaderless = async {
-            let Some(lost) = lost else { return pending().await };
-            lost.await;
-            Unavailable::NoLeader
-        };
-        let aborted = async {
-            let Some(node) = migrating else { return pending().await };
-            node.state().migration.aborted().await;
-            Unavailable::Incomplete
-        };
-        Some(or(leaderless, aborted).await.into())
-    }
+) -> Option<Status> {
+    let migration = &node.state().migration;
+    let leaderless = after(only_if(needs_leader, node.leader_lost()), Unavailable::NoLeader);
+    let aborted = after(only_if(migration.is_on(), migration.aborted()), Unavailable::Incomplete);
+    Some(or(leaderless, aborted).await.into())
+}
+
+/// Waits for `event` if `is_awaited`, and otherwise forever.
+async fn only_if(is_awaited: bool, event: impl Future<Output = ()>) {
+    if is_awaited { event.await } else { pending().await }
+}
+
+/// Waits until a client can take more data (`ready`). After `limit`, logs that the `what` ends, and returns `None`.
+pub(super) async fn unless_stalled<N: Tasks, T>(
+    node: &N,
+    what: &str,
+    limit: Duration,
+    ready: impl Future<Output = T>,
+) -> Option<T> {
+    let stalled = || {
+        let seconds = limit.as_secs();
+        tracing::warn!(seconds, "ending a {what}: its client has taken no data for so long");
+        None
+    };
+    with_timeout(node, limit, async { Some(ready.await) }, stalled).await
 }
 
 /// Waits briefly until the cluster version allows `feature`: a new cluster raises its version only after its first election.

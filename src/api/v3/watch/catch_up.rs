@@ -61,7 +61,7 @@ fn read(
 impl WatchHub {
     /// A job that prefetches events for the stream's next [`WatchHub::catch_up`]. `None` if no watcher lags, or the outbox is
     /// full.
-    pub fn reader(&self, stream: usize) -> Option<impl FnOnce(&View) + Send + 'static> {
+    pub fn reader(&self, stream: usize, view: &View) -> Option<impl FnOnce() + Send + use<>> {
         let watching = &self.streams[stream];
         if watching.behind.is_empty() || self.is_full(stream) {
             return None;
@@ -77,12 +77,13 @@ impl WatchHub {
         };
         let wanted: Vec<(Revision, EventOptions, WatchedRange)> =
             ids.take(STEP_WORK).filter_map(wanted).collect();
-        Some(move |view: &View| {
+        let view = view.clone();
+        Some(move || {
             for (next, options, range) in
                 wanted.iter().filter(|(next, ..)| *next >= view.compacted())
             {
                 // Damage is ignored: the real read meets it.
-                std::hint::black_box(read(view, *next..end, range, *options, sizes).ok());
+                std::hint::black_box(read(&view, *next..end, range, *options, sizes).ok());
             }
         })
     }

@@ -17,6 +17,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -57,85 +58,141 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
     credentials: Credentials,
     reply: Box<dyn Reply>,
 ) {
-    let mut turn = Turn { share: reply.share(), waits: None };
-    let mut stream = reply.stream();
-    let leaderless = end_without_leader(node, needs_leader);
     let key = node.state().watchers.borrow_mut().open();
-    let mut prefetch = Prefetch::default();
-    let mut requests = Requests { credentials, has_ended: false };
+    let mut task = StreamTask {
+        node: Rc::clone(node),
+        key,
+        share: reply.share(),
+        stream: reply.stream(),
+        credentials,
+        has_ended: false,
+        turn: None,
+        prefetch: None,
+    };
     node.spawn_with(|node| async move {
-        let passes = async {
-            loop {
-                let next = poll_fn(|context| {
-                    let stream = &mut *stream;
-                    pass(&node, key, stream, &mut requests, &mut prefetch, &mut turn, context)
-                });
-                let sent = match next.await {
-                    Ok(it) => large::send(&*node, key, it, &mut *stream, &turn.share).await,
-                    Err(end) => Err(end),
-                };
-                if let Err(end) = sent {
-                    return end;
-                }
-            }
-        };
-        let end = or(leaderless, passes).await;
+        let leaderless = async { Err(end_without_leader(&*node, needs_leader).await) };
+        let Err(end) = or(leaderless, task.run()).await;
         let hub = &node.state().watchers;
         hub.borrow_mut().close(key);
         if hub.borrow().is_empty() {
             node.set_watching(false);
         }
         if let Some(status) = end {
-            stream.finish(status);
+            task.stream.finish(status);
         }
     });
 }
 
-/// The state of a watch stream's receiving side.
-struct Requests {
+/// The task of one watch stream.
+struct StreamTask<N> {
+    node: Rc<N>,
+    /// The stream's number in the hub.
+    key: usize,
+    share: Share,
+    stream: Box<dyn ReplyStream>,
     /// The stream's credentials, which apply to all its requests.
     credentials: Credentials,
     /// The client has closed its sending side.
     has_ended: bool,
+    /// The stream's place in the shard's queue of large reads. Lagging watchers wait there between two steps of catching up.
+    turn: Option<BoxedLocal<()>>,
+    /// Reads the history for lagging watchers on another thread, so that the shard does not wait for the disk.
+    prefetch: Option<BoxedLocal<()>>,
 }
 
-/// Prefetches the history for a stream's lagging watchers on another thread, so that the shard does not wait for the disk.
-#[derive(Default)]
-struct Prefetch(Option<BoxedLocal<()>>);
-
-impl Prefetch {
-    /// Starts or polls the prefetch of the history that the stream's lagging watchers read next. False until it has finished.
-    fn is_done<N: Tasks>(
-        &mut self,
-        node: &Rc<N>,
-        hub: &WatchHub,
-        stream: usize,
-        view: &View,
-        context: &mut Context<'_>,
-    ) -> bool {
-        if self.0.is_none() && node.reads_aside() {
-            self.0 = hub.reader(stream).map(|read| {
-                let view = view.clone();
-                Box::pin(node.aside(move || read(&view))) as BoxedLocal<()>
-            });
+impl<N: Tasks + WatchAccess> StreamTask<N> {
+    /// Serves the stream until it ends.
+    async fn run(&mut self) -> Result<Infallible, WatchStreamEnd> {
+        loop {
+            let revision = poll_fn(|context| self.pass(context)).await?;
+            large::send(&*self.node, self.key, revision, &mut *self.stream, &self.share).await?;
         }
-        poll_done(&mut self.0, context)
     }
-}
 
-/// A watch stream's place in the shard's queue of large reads. Lagging watchers wait there between two steps of catching up.
-struct Turn {
-    share: Share,
-    waits: Option<BoxedLocal<()>>,
-}
+    /// Handles the stream's requests and sends its responses. Returns `Poll::Ready` when a revision must be sent in parts, or
+    /// when the stream ends. After the client has closed its sending side, its watchers continue until it cancels the call.
+    fn pass(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Box<LargeRevision>, WatchStreamEnd>> {
+        if self.node.is_draining() {
+            return Poll::Ready(Err(Some(Unavailable::Stopped.into())));
+        }
+        let unfinished = self.take_requests(context)?;
+        if self.has_ended && self.stream.poll_cancelled(context).is_ready() {
+            return Poll::Ready(Err(None));
+        }
+        let is_lagging = self.catch_up(context)?;
+        let hub = &self.node.state().watchers;
+        while hub.borrow().has_output(self.key) {
+            ready!(self.stream.poll_ready(context)).map_err(|_| None)?;
+            let output = hub.borrow_mut().pop(self.key);
+            match output {
+                Some(WatchOutput::Short(messages)) => self.stream.send_all(messages),
+                Some(WatchOutput::Long(message)) => send(&mut *self.stream, message)?,
+                Some(WatchOutput::Large(large)) => return Poll::Ready(Ok(large)),
+                None => {}
+            }
+        }
+        if is_lagging {
+            self.request_turn(context);
+        }
+        if unfinished {
+            context.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
 
-impl Turn {
-    /// Requests a turn from the shard's scheduler of large reads, so that the stream's lagging watchers can read more history.
-    fn request<N: Tasks>(&mut self, node: &Rc<N>, context: &mut Context<'_>) {
-        let node = Rc::clone(node);
+    /// Handles a bounded number of the stream's requests. Returns true if it stopped at a limit, so that more may be waiting.
+    fn take_requests(&mut self, context: &mut Context<'_>) -> Result<bool, Status> {
+        let mut taken = 0;
+        while !self.has_ended {
+            // Stop reading watch requests to let other tasks run, or while the client leaves too many responses unread.
+            if taken >= REQUESTS_PER_PASS || self.node.state().watchers.borrow().is_full(self.key) {
+                return Ok(true);
+            }
+            match self.stream.poll_request(context) {
+                Poll::Ready(Some(message)) => {
+                    let message = message?;
+                    taken += 1 + message.len() / REQUEST_BYTES;
+                    take(&self.node, self.key, &self.credentials, &message)?;
+                }
+                Poll::Ready(None) => self.has_ended = true,
+                Poll::Pending => break,
+            }
+        }
+        Ok(false)
+    }
+
+    /// Lets the lagging watchers read some history, once they have a turn and it is prefetched. True if some still lag.
+    fn catch_up(&mut self, context: &mut Context<'_>) -> Result<bool, Status> {
+        let published = self.node.published();
+        let mut hub = self.node.state().watchers.borrow_mut();
+        if hub.has_failed {
+            return Err(DAMAGED);
+        }
+        hub.register(self.key, context.waker());
+        // Lagging watchers read the history only while the client can take responses.
+        let is_blocked = hub.is_behind(self.key) && self.stream.poll_ready(context).is_pending();
+        if is_blocked || !poll_done(&mut self.turn, context) {
+            return Ok(false);
+        }
+        if self.prefetch.is_none()
+            && self.node.reads_aside()
+            && let Some(read) = hub.reader(self.key, &published.view)
+        {
+            self.prefetch = Some(Box::pin(self.node.aside(read)));
+        }
+        Ok(poll_done(&mut self.prefetch, context)
+            && intact(&*self.node, hub.catch_up(self.key, &published.view))?)
+    }
+
+    /// Requests a turn from the shard's scheduler of large reads, so that the lagging watchers can read more history.
+    fn request_turn(&mut self, context: &mut Context<'_>) {
+        let node = Rc::clone(&self.node);
         let share = self.share.clone();
-        self.waits = Some(Box::pin(async move { node.state().turns.next(&share).await }));
-        if poll_done(&mut self.waits, context) {
+        self.turn = Some(Box::pin(async move { node.state().turns.next(&share).await }));
+        if poll_done(&mut self.turn, context) {
             context.waker().wake_by_ref();
         }
     }
@@ -159,83 +216,6 @@ pub fn deliver_events<N: WatchAccess>(node: &N) -> bool {
     let Ok(is_current) = intact(node, hub.step(&published.view)) else { return false };
     node.set_watched(hub.next());
     !is_current
-}
-
-/// Handles a watch stream's requests and sends its responses. Returns `Poll::Ready` when a revision must be sent in parts, or
-/// when the stream ends. After the client has closed its sending side, its watchers continue until it cancels the call.
-fn pass<N: Tasks + WatchAccess>(
-    node: &Rc<N>,
-    key: usize,
-    stream: &mut dyn ReplyStream,
-    requests: &mut Requests,
-    prefetch: &mut Prefetch,
-    turn: &mut Turn,
-    context: &mut Context<'_>,
-) -> Poll<Result<Box<LargeRevision>, WatchStreamEnd>> {
-    if node.is_draining() {
-        return Poll::Ready(Err(Some(Unavailable::Stopped.into())));
-    }
-    let unfinished = take_requests(node, key, stream, requests, context).map_err(Some)?;
-    if requests.has_ended && stream.poll_cancelled(context).is_ready() {
-        return Poll::Ready(Err(None));
-    }
-    let more = {
-        let published = node.published();
-        let mut hub = node.state().watchers.borrow_mut();
-        if hub.has_failed {
-            return Poll::Ready(Err(Some(DAMAGED)));
-        }
-        hub.register(key, context.waker());
-        // Lagging watchers read the history only while the client can take responses.
-        (!hub.is_behind(key) || stream.poll_ready(context).is_ready())
-            && poll_done(&mut turn.waits, context)
-            && prefetch.is_done(node, &hub, key, &published.view, context)
-            && intact(&**node, hub.catch_up(key, &published.view)).map_err(Some)?
-    };
-    while node.state().watchers.borrow().has_output(key) {
-        ready!(stream.poll_ready(context)).map_err(|_| None)?;
-        let output = node.state().watchers.borrow_mut().pop(key);
-        match output {
-            Some(WatchOutput::Short(messages)) => stream.send_all(messages),
-            Some(WatchOutput::Long(message)) => send(stream, message).map_err(Some)?,
-            Some(WatchOutput::Large(large)) => return Poll::Ready(Ok(large)),
-            None => {}
-        }
-    }
-    if more {
-        turn.request(node, context);
-    }
-    if unfinished {
-        context.waker().wake_by_ref();
-    }
-    Poll::Pending
-}
-
-/// Handles a bounded number of a watch stream's requests. Returns true if it stopped at a limit, so that more may be waiting.
-fn take_requests<N: Tasks + WatchAccess>(
-    node: &Rc<N>,
-    key: usize,
-    stream: &mut dyn ReplyStream,
-    requests: &mut Requests,
-    context: &mut Context<'_>,
-) -> Result<bool, Status> {
-    let mut taken = 0;
-    while !requests.has_ended {
-        // Stop reading watch requests to let other tasks run, or while the client leaves too many responses unread.
-        if taken >= REQUESTS_PER_PASS || node.state().watchers.borrow().is_full(key) {
-            return Ok(true);
-        }
-        match stream.poll_request(context) {
-            Poll::Ready(Some(message)) => {
-                let message = message?;
-                taken += 1 + message.len() / REQUEST_BYTES;
-                take(node, key, &requests.credentials, &message)?;
-            }
-            Poll::Ready(None) => requests.has_ended = true,
-            Poll::Pending => break,
-        }
-    }
-    Ok(false)
 }
 
 /// Sends a response. An error ends the stream.

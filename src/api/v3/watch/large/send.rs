@@ -6,11 +6,12 @@ use std::sync::Arc;
 use urd_base::error::Unavailable;
 use urd_base::limits;
 use urd_rpc::fair::{Credit, Share};
-use urd_rpc::reply::ReplyStream;
+use urd_rpc::reply::{Cancelled, ReplyStream};
 use urd_rpc::status::{Code, Status};
 
 use super::{LargeRevision, PART_BYTES_MIN};
-use crate::node::{Tasks, step_aside, with_timeout};
+use crate::node::{Tasks, step_aside};
+use crate::v3::waits::unless_stalled;
 use crate::v3::watch::groups::WatcherId;
 use crate::v3::watch::stream::WatchStreamEnd;
 
@@ -77,12 +78,9 @@ async fn capacity<N: Tasks>(
     if node.is_draining() {
         return Err(Some(Unavailable::Stopped.into()));
     }
-    let is_open =
-        async { poll_fn(|context| stream.poll_capacity(context)).await.map_err(|_| None) };
-    let stalled = || {
-        let seconds = limits::RESPONSE_STALL_MAX.as_secs();
-        tracing::warn!(seconds, "ending a watch: its client has taken no data for so long");
-        Err(Some(Status::new(Code::Unavailable, "etcdserver: the client takes no events")))
-    };
-    with_timeout(node, limits::RESPONSE_STALL_MAX, is_open, stalled).await
+    let capacity = poll_fn(|context| stream.poll_capacity(context));
+    match unless_stalled(node, "watch", limits::RESPONSE_STALL_MAX, capacity).await {
+        Some(capacity) => capacity.map_err(|Cancelled| None),
+        None => Err(Some(Status::new(Code::Unavailable, "etcdserver: the client takes no events"))),
+    }
 }
