@@ -121,7 +121,7 @@ impl WatchHub {
             };
             self.remove(member);
             self.streams[stream].retire(id);
-            self.streams[stream].push(&response);
+            self.streams[stream].outbox.push(&response);
             return Ok(true);
         }
         let Some(group) = self.groups.get(watcher.group) else { return Ok(true) };
@@ -136,7 +136,6 @@ impl WatchHub {
             let range = group.range.clone();
             let large = LargeRevision::new(view, next, range, group.options, head, fragment_bytes);
             self.streams[stream].outbox.push_large(large);
-            self.streams[stream].waker.wake();
             read = next.next();
         }
         if !events.ends.is_empty() {
@@ -150,11 +149,9 @@ impl WatchHub {
                 true => events.parts(self.fragment_bytes),
                 false => vec![events.whole()],
             };
-            let watching = &mut self.streams[stream];
             for part in parts {
-                watching.outbox.push_events(part, Revision(read.0 - 1), vec![id]);
+                self.streams[stream].outbox.push_events(part, Revision(read.0 - 1), vec![id]);
             }
-            watching.waker.wake();
         }
         debug_assert!(read <= self.next, "invariant: a watcher does not overtake the hub");
         self.go_on_at(member, read);

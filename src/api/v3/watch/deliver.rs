@@ -48,9 +48,33 @@ struct Reading {
     space: usize,
     /// Buffer for the ids of the watcher groups that match one changed key, reused between keys.
     found: Vec<u32>,
+    /// The revision of the last change that was read, or at first the one at which the scan begins.
+    last: Revision,
 }
 
 impl Reading {
+    /// Encodes the changes from `from` on and before revision `end`. Begins no further revision after `read_bytes` of work, and
+    /// pauses within one after [`STEP_BYTES`]. Returns the first change that is not read, if any.
+    fn step(
+        &mut self,
+        groups: &mut WatcherGroups,
+        view: &View,
+        from: WatchPosition,
+        end: Revision,
+        read_bytes: usize,
+    ) -> Checked<Option<WatchPosition>> {
+        let mut work = 0;
+        walk_changes(view, from, end, |change| {
+            let work_max = if change.revision() == self.last { STEP_BYTES } else { read_bytes };
+            if work >= work_max {
+                return Ok(ControlFlow::Break(()));
+            }
+            self.last = change.revision();
+            work += self.add(groups, view, change)?;
+            Ok(ControlFlow::Continue(()))
+        })
+    }
+
     /// Encodes a change as an event for each watcher group that it matches. Returns an estimate of the work done, in bytes.
     fn add(
         &mut self,
@@ -110,11 +134,7 @@ impl WatchHub {
         self.is_current = self.deliver()? && self.next > view.revision();
         if self.is_current {
             for stream in std::mem::take(&mut self.progress_wanted) {
-                if let Some(watching) = self.streams.get_mut(stream)
-                    && std::mem::take(&mut watching.wants_progress)
-                {
-                    self.progress(stream);
-                }
+                self.progress(stream);
             }
         }
         Ok(self.is_current)
@@ -134,22 +154,13 @@ impl WatchHub {
         }
         let begin = self.next;
         let sizes = self.sizes();
-        let mut reading = Reading { space: sizes.shared, ..Reading::default() };
-        let mut work = 0;
-        let mut last = begin;
+        let mut reading = Reading { space: sizes.shared, last: begin, ..Reading::default() };
         let end = view.revision().next();
-        let stop = walk_changes(view, WatchPosition::first_of(begin), end, |change| {
-            let work_max = if change.revision() == last { STEP_BYTES } else { sizes.read };
-            if work >= work_max {
-                return Ok(ControlFlow::Break(()));
-            }
-            last = change.revision();
-            work += reading.add(&mut self.groups, view, change)?;
-            Ok(ControlFlow::Continue(()))
-        })?;
+        let first = WatchPosition::first_of(begin);
+        let stop = reading.step(&mut self.groups, view, first, end, sizes.read)?;
         let mut delivery = Delivery { begin, unread: None, groups: VecDeque::new(), last: None };
-        if let Some(position) = stop.filter(|stop| stop.revision() == last) {
-            self.next = last.next();
+        if let Some(position) = stop.filter(|stop| stop.revision() == reading.last) {
+            self.next = reading.last.next();
             // A large revision is only partly read. Keep this view for the rest: later views may have it compacted.
             delivery.unread = Some((reading, position, view.clone()));
         } else {
@@ -165,15 +176,7 @@ impl WatchHub {
     /// Encodes the next part of a large revision's events, if `delivery` has a revision that is only partly read.
     fn read_rest(&mut self, delivery: &mut Delivery) -> Checked<()> {
         let Some((mut reading, position, view)) = delivery.unread.take() else { return Ok(()) };
-        let mut work = 0;
-        let stop = walk_changes(&view, position, self.next, |change| {
-            if work >= STEP_BYTES {
-                return Ok(ControlFlow::Break(()));
-            }
-            work += reading.add(&mut self.groups, &view, change)?;
-            Ok(ControlFlow::Continue(()))
-        })?;
-        match stop {
+        match reading.step(&mut self.groups, &view, position, self.next, STEP_BYTES)? {
             Some(position) => delivery.unread = Some((reading, position, view)),
             None => delivery.groups = self.take_events(reading),
         }
@@ -198,7 +201,7 @@ impl WatchHub {
         {
             self.waiting.pop_first();
             self.place(member);
-            self.streams[member.stream].waker.wake();
+            self.streams[member.stream].outbox.waker.wake();
         }
     }
 
@@ -266,7 +269,7 @@ impl WatchHub {
             for id in whole.into_iter().chain(in_parts) {
                 self.go_on_at(WatcherId { id, ..*first }, begin);
             }
-            return self.streams[first.stream].waker.wake();
+            return self.streams[first.stream].outbox.waker.wake();
         };
         if !whole.is_empty() {
             stream.outbox.push_events(events.whole(), revision, whole);
@@ -276,7 +279,6 @@ impl WatchHub {
                 stream.outbox.push_events(part, revision, in_parts.clone());
             }
         }
-        stream.waker.wake();
     }
 
     /// Skips events that this member does not have, since it has installed a snapshot. All synced watchers fall behind,
@@ -287,7 +289,7 @@ impl WatchHub {
             self.groups.iter().flat_map(|group| group.synced.all()).collect();
         for member in synced {
             self.go_on_at(member, next);
-            self.streams[member.stream].waker.wake();
+            self.streams[member.stream].outbox.waker.wake();
         }
     }
 }

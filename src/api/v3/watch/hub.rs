@@ -65,10 +65,10 @@ pub struct WatchHub {
     /// Whether the reading of new events has met damage.
     pub(super) has_failed: bool,
     /// Streams with a progress request, which is answered once all current events are queued.
-    pub(super) progress_wanted: Vec<usize>,
+    pub(super) progress_wanted: BTreeSet<usize>,
     /// Size from which a watch response is split into fragments, if its watcher has set `fragment`.
     pub(super) fragment_bytes: usize,
-    /// Limit of the bytes queued for each stream: [`OUTBOX_BYTES_MAX`], except in tests.
+    /// Limit of the bytes queued for each stream: [`OUTBOX_BYTES_MAX`], except in tests and the simulator.
     outbox_bytes_max: usize,
     /// The memory budget to which encoded events are charged.
     pub(super) memory: Arc<MemoryBudget>,
@@ -98,7 +98,7 @@ impl WatchHub {
             delivery: None,
             is_current: true,
             has_failed: false,
-            progress_wanted: Vec::new(),
+            progress_wanted: BTreeSet::new(),
             fragment_bytes,
             outbox_bytes_max: OUTBOX_BYTES_MAX,
             memory: Arc::default(),
@@ -126,10 +126,6 @@ impl WatchHub {
         }
     }
 
-    pub fn len(&self) -> usize {
-        self.watchers
-    }
-
     pub fn is_empty(&self) -> bool {
         self.watchers == 0
     }
@@ -145,11 +141,6 @@ impl WatchHub {
         }
     }
 
-    /// Sets the header of responses. Its revision is ignored.
-    pub fn set_header(&mut self, header: ResponseHeader) {
-        self.header = header;
-    }
-
     /// Adds a watch stream, and returns the number that the hub's other methods take as `stream`.
     pub fn open(&mut self) -> usize {
         self.streams.insert(HubStream::default())
@@ -161,6 +152,7 @@ impl WatchHub {
         for id in ids {
             self.remove(WatcherId { stream, id });
         }
+        self.progress_wanted.remove(&stream);
         let closed = self.streams.remove(stream);
         assert!(closed.behind.is_empty(), "invariant: only a stream's own watchers lag in it");
         assert!(
@@ -171,12 +163,12 @@ impl WatchHub {
 
     /// Sets the waker that is called when a watch stream has responses to send, or lagging watchers that need to catch up.
     pub fn register(&mut self, stream: usize, waker: &Waker) {
-        self.streams[stream].waker.register(waker);
+        self.streams[stream].outbox.waker.register(waker);
     }
 
     pub fn wake_all(&mut self) {
         for (_, stream) in &mut self.streams {
-            stream.waker.wake();
+            stream.outbox.waker.wake();
         }
     }
 
@@ -217,7 +209,7 @@ impl WatchHub {
         };
         let stream = &mut self.streams[member.stream];
         stream.outbox.drop_events(member.id);
-        stream.push(&response);
+        stream.outbox.push(&response);
     }
 
     /// Creates a watcher, and queues the `created` response. That is a cancellation if `user` is an error or the request invalid.
@@ -246,7 +238,7 @@ impl WatchHub {
                     cancel_reason: reason.to_owned(),
                     ..self.response(view.revision())
                 };
-                return self.streams[stream].push(&refused);
+                return self.streams[stream].outbox.push(&refused);
             }
         };
         let next = match request.start_revision {
@@ -272,7 +264,7 @@ impl WatchHub {
         };
         let replaced = watching.watchers.insert(id, watcher);
         assert!(replaced.is_none(), "invariant: a watch id is unique in its stream");
-        watching.push(&created);
+        watching.outbox.push(&created);
         self.watchers += 1;
         self.place(WatcherId { stream, id });
     }
@@ -283,18 +275,15 @@ impl WatchHub {
             self.remove(WatcherId { stream, id }) || self.streams[stream].retired.remove(&id);
         if is_known {
             let response = WatchResponse { watch_id: id, canceled: true, ..self.response(newest) };
-            self.streams[stream].push(&response);
+            self.streams[stream].outbox.push(&response);
         }
     }
 
     /// Answers a progress request, if the stream has watchers and none of them lags or starts at a future revision. If some
     /// events are not queued yet, the response is sent after them.
     pub fn progress(&mut self, stream: usize) {
-        let watching = &mut self.streams[stream];
         if !self.is_current {
-            if !std::mem::replace(&mut watching.wants_progress, true) {
-                self.progress_wanted.push(stream);
-            }
+            self.progress_wanted.insert(stream);
             return;
         }
         assert!(
@@ -302,10 +291,10 @@ impl WatchHub {
             "invariant: progress is reported after its events are queued"
         );
         let sent = Revision(self.next.0 - 1);
-        let mut watchers = watching.watchers.values().peekable();
+        let mut watchers = self.streams[stream].watchers.values().peekable();
         if watchers.peek().is_some() && watchers.all(|watcher| watcher.has_progress(sent)) {
             let response = WatchResponse { watch_id: NO_WATCH_ID, ..self.response(sent) };
-            self.streams[stream].push_progress(&response);
+            self.streams[stream].outbox.push_progress(&response);
         }
     }
 
@@ -338,21 +327,15 @@ impl WatchHub {
                 {
                     let header = Some(ResponseHeader { revision: sent.0, ..header });
                     let watch_id = *id;
-                    stream
-                        .outbox
-                        .push(&WatchResponse { header, watch_id, ..Default::default() }, true);
+                    stream.outbox.push_progress(&WatchResponse {
+                        header,
+                        watch_id,
+                        ..Default::default()
+                    });
                 }
-            }
-            if !stream.outbox.is_empty() {
-                stream.waker.wake();
             }
         }
         None
-    }
-
-    /// The next revision whose events are to be read for the synced watchers.
-    pub fn next(&self) -> Revision {
-        self.next
     }
 
     /// If users or roles have changed, ends the watchers whose user may no longer read their range.

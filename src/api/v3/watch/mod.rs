@@ -212,9 +212,9 @@ fn poll_done(wait: &mut Option<BoxedLocal<()>>, context: &mut Context<'_>) -> bo
 pub fn deliver_events<N: WatchAccess>(node: &N) -> bool {
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();
-    hub.set_header(node.header(&published));
+    hub.header = node.header(&published);
     let Ok(is_current) = intact(node, hub.step(&published.view)) else { return false };
-    node.set_watched(hub.next());
+    node.set_watched(hub.next);
     !is_current
 }
 

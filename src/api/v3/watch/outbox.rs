@@ -11,6 +11,7 @@ use prost::encoding::int64;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use urd_rpc::encoded::{Encoded, Frames};
+use urd_rpc::waker::WakerSlot;
 
 use super::events::{Outgoing, ResponseEvents, SHARED_BYTES_MIN};
 use super::large::LargeRevision;
@@ -59,6 +60,10 @@ struct Batch {
 }
 
 impl Queued {
+    fn response(response: &WatchResponse, is_progress: bool) -> Self {
+        Self::Response { message: Encoded::new(response), watch_id: response.watch_id, is_progress }
+    }
+
     /// Bytes that this queued item counts towards the size limit of the watch stream's outbox.
     fn cost(&self) -> usize {
         match self {
@@ -118,6 +123,8 @@ pub(super) struct Outbox {
     queue: VecDeque<Queued>,
     /// Memory that the queued responses use.
     bytes: usize,
+    /// Wakes the stream's task. Each queued response does that.
+    pub(super) waker: WakerSlot,
 }
 
 impl Outbox {
@@ -138,10 +145,12 @@ impl Outbox {
         self.queue.iter().map(events).sum()
     }
 
-    pub(super) fn push(&mut self, response: &WatchResponse, is_progress: bool) {
-        let message = Encoded::new(response);
-        let watch_id = response.watch_id;
-        self.add(Queued::Response { message, watch_id, is_progress });
+    pub(super) fn push(&mut self, response: &WatchResponse) {
+        self.add(Queued::response(response, false));
+    }
+
+    pub(super) fn push_progress(&mut self, response: &WatchResponse) {
+        self.add(Queued::response(response, true));
     }
 
     pub(super) fn push_events(
@@ -162,6 +171,7 @@ impl Outbox {
     fn add(&mut self, queued: Queued) {
         self.bytes += queued.cost();
         self.queue.push_back(queued);
+        self.waker.wake();
     }
 
     /// Drops the queued events of watcher `id`, and the queued progress notifications, which would imply that they were sent.

@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use urd_base::ids::Revision;
-use urd_proto::etcdserverpb::WatchResponse;
 use urd_rpc::status::Status;
-use urd_rpc::waker::WakerSlot;
 use urd_store::auth::Auth;
 
 use super::outbox::Outbox;
@@ -80,7 +78,6 @@ impl Watcher {
 #[derive(Debug, Default)]
 pub(super) struct HubStream {
     pub(super) outbox: Outbox,
-    pub(super) waker: WakerSlot,
     pub(super) watchers: BTreeMap<i64, Watcher>,
     /// Ids of watchers that compaction has ended. As in etcd, no new watcher may use one until the client cancels it.
     pub(super) retired: BTreeSet<i64>,
@@ -89,8 +86,6 @@ pub(super) struct HubStream {
     pub(super) behind: BTreeSet<i64>,
     /// The watch id at which the round-robin over the stream's lagging watchers continues.
     pub(super) read_next: i64,
-    /// The client has sent a progress request that is not answered yet.
-    pub(super) wants_progress: bool,
     /// The user of the stream's newest watcher, kept so that further watchers of that user share the allocation.
     owner: Option<Arc<WatchOwner>>,
 }
@@ -109,16 +104,6 @@ impl HubStream {
             self.owner = owner.map(Arc::new);
         }
         self.owner.clone()
-    }
-
-    pub(super) fn push(&mut self, response: &WatchResponse) {
-        self.outbox.push(response, false);
-        self.waker.wake();
-    }
-
-    pub(super) fn push_progress(&mut self, response: &WatchResponse) {
-        self.outbox.push(response, true);
-        self.waker.wake();
     }
 }
 

@@ -254,7 +254,7 @@ fn a_watch_of_compacted_revisions_is_cancelled() {
     assert_eq!(cancelled.len(), 1);
     assert_eq!((cancelled[0].watch_id, cancelled[0].compact_revision), (0, 6));
     assert_eq!(short(&received).len(), 6);
-    assert_eq!(world.hub.len(), 1);
+    assert_eq!(world.hub.watched().watchers, 1);
 }
 
 #[test]
