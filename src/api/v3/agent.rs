@@ -118,12 +118,18 @@ impl<N: ApiNode> QueueAgent<N> {
     ) -> Answers {
         let mut message = Bytes::from(request.encode_to_vec());
         let pipe = Rc::new(RefCell::new(Pipe::default()));
-        if method.streams_requests() {
-            pipe.borrow_mut().request = Some(std::mem::take(&mut message));
-        }
-        let connection = self.credentials.client.connection;
-        let user = caller.map(|caller| Proven { caller, is_at_revision: true });
-        let reply = Box::new(Answering { pipe: Rc::clone(&pipe), user, connection });
+        let reply = Box::new(Answering {
+            pipe: Rc::clone(&pipe),
+            user: caller.map(|caller| Proven { caller, is_at_revision: true }),
+            connection: self.credentials.client.connection,
+            request: if method.streams_requests() {
+                Some(std::mem::take(&mut message))
+            } else {
+                None
+            },
+            begun: BytesMut::new(),
+            announced: 0,
+        });
         let credentials = self.credentials.clone();
         let call = Call { method, needs_leader: false, credentials, parent: None, message, reply };
         route(&self.node, call);
@@ -156,13 +162,8 @@ impl AgentWatch {
 /// An in-memory channel for one inner call that a lock or an election makes to another service.
 #[derive(Default)]
 struct Pipe {
-    /// The request that creates a watch, until the Watch service reads it. `None` for unary calls.
-    request: Option<Bytes>,
     /// Responses of the called service that the calling lock or election has not read yet.
     messages: VecDeque<Bytes>,
-    /// The parts received so far of a large response. `missing` counts the bytes still to come.
-    begun: BytesMut,
-    missing: usize,
     end: Option<Status>,
     /// Whether the lock or election has dropped its reader of responses, which cancels its KV, Lease or Watch call.
     is_abandoned: bool,
@@ -219,6 +220,11 @@ struct Answering {
     user: Option<Proven>,
     /// The id of the connection on which the client's lock or election call arrived.
     connection: u64,
+    /// The request that creates a watch, until the Watch service reads it. `None` for unary calls.
+    request: Option<Bytes>,
+    /// The parts received so far of a large response, which has `announced` bytes in all.
+    begun: BytesMut,
+    announced: usize,
 }
 
 impl Drop for Answering {
@@ -278,15 +284,11 @@ impl Reply for Answering {
 
 impl ReplyStream for Answering {
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
-        let mut pipe = self.pipe.borrow_mut();
-        if pipe.is_abandoned {
-            return Poll::Ready(Err(Cancelled));
-        }
-        if pipe.messages.is_empty() {
+        if !self.cancelled() && self.pipe.borrow().messages.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        pipe.writer.register(context.waker());
-        Poll::Pending
+        // The reader wakes the same waker when it takes a message.
+        Reply::poll_cancelled(self, context).map(|()| Err(Cancelled))
     }
 
     fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()> {
@@ -294,14 +296,9 @@ impl ReplyStream for Answering {
     }
 
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        let mut pipe = self.pipe.borrow_mut();
-        match pipe.request.take() {
+        match self.request.take() {
             Some(request) => Poll::Ready(Some(Ok(request))),
-            None if pipe.is_abandoned => Poll::Ready(None),
-            None => {
-                pipe.writer.register(context.waker());
-                Poll::Pending
-            }
+            None => Reply::poll_cancelled(self, context).map(|()| None),
         }
     }
 
@@ -310,23 +307,18 @@ impl ReplyStream for Answering {
     }
 
     fn begin_message(&mut self, bytes: u32) {
-        let mut pipe = self.pipe.borrow_mut();
-        pipe.missing = bytes as usize;
-        pipe.begun.reserve(bytes as usize);
+        self.announced = bytes as usize;
+        self.begun.reserve(self.announced);
     }
 
     fn poll_capacity(&mut self, _: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
-        let is_abandoned = self.pipe.borrow().is_abandoned;
-        Poll::Ready(if is_abandoned { Err(Cancelled) } else { Ok(PART_BYTES_MAX) })
+        Poll::Ready(if self.cancelled() { Err(Cancelled) } else { Ok(PART_BYTES_MAX) })
     }
 
     fn send_part(&mut self, part: Bytes) {
-        let mut pipe = self.pipe.borrow_mut();
-        pipe.begun.extend_from_slice(&part);
-        pipe.missing = pipe.missing.saturating_sub(part.len());
-        if pipe.missing == 0 {
-            let message = pipe.begun.split().freeze();
-            pipe.push(message);
+        self.begun.extend_from_slice(&part);
+        if self.begun.len() >= self.announced {
+            self.pipe.borrow_mut().push(self.begun.split().freeze());
         }
     }
 
