@@ -14,9 +14,10 @@ use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::buckets::{self, ChangeKey, refused};
 use urd_formats::etcd::{Error, restore, snapshot};
 use urd_proto::etcdserverpb as pb;
+use urd_rpc::method::Method;
 use urd_store::KeyRecord;
 use urd_store::mirror::{Change, Clear, Copied, Lease, Mirror, Snapshot, Step, Users};
-use urd_store::watch::for_each_change;
+use urd_store::watch::{CHANGE_COST_BYTES, for_each_change};
 
 use super::entries::{ChangeEntries, lease_steps};
 use super::{Follower, Interruption, MigratingMember, Proposals};
@@ -24,8 +25,6 @@ use super::{Follower, Interruption, MigratingMember, Proposals};
 const FILE: &str = "etcd-snapshot.part";
 /// Approximate number of copied changes that one raft entry deletes when the copy starts again.
 const CLEARED_PER_ENTRY: usize = 10_000;
-/// Fixed cost of one change in the byte budget of `for_each_change`. Converts a number of changes into such a budget.
-const CHANGE_COST_BYTES: usize = 256;
 
 /// A downloaded and verified snapshot of etcd. Dropping it removes its file.
 pub(super) struct Download {
@@ -56,8 +55,7 @@ impl<M: MigratingMember> Follower<M> {
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
         let mut file = file.map_err(failed)?;
         let request = pb::SnapshotRequest {};
-        let mut responses =
-            self.client.server_streaming("/etcdserverpb.Maintenance/Snapshot", request).await?;
+        let mut responses = self.client.server_streaming(Method::Snapshot.path(), request).await?;
         while let Some(response) = responses.next().await {
             let response: pb::SnapshotResponse = response?;
             file.write_all(&response.blob).map_err(failed)?;

@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! etcd ── Snapshot ──> temporary file ──> `copy`  ──┐
-//! etcd ── Watch ────────────────────────> `watch` ──┼─> `entries` ──> `MigratingMember::propose` ──> raft log ──>
-//! `store::mirror` etcd ── leases, users, compactions ───> `rest`  ──┘ ```
+//! etcd ── Watch ────────────────────────> `watch` ──┼─> `entries` ──> raft log ──> `store::mirror`
+//! etcd ── leases, users, compactions ───> `rest`  ──┘
+//! ```
 //!
 //! [`run`] has a thread on each member, and works only on the leader. The progress is replicated
 //! ([`Mirror`](urd_store::mirror::Mirror)), so that a new leader continues where the log ends. After an error the copying
@@ -36,6 +37,7 @@ use urd_base::version::Feature;
 use urd_client::Client;
 use urd_formats::etcd;
 use urd_proto::etcdserverpb as pb;
+use urd_rpc::method::Method;
 use urd_store::mirror::{Begin, Change, Phase, Step};
 use urd_store::{Checked, Damage, View};
 
@@ -261,7 +263,7 @@ impl<M: MigratingMember> Follower<M> {
     }
 
     async fn status(&self) -> Result<pb::StatusResponse, Status> {
-        self.client.unary("/etcdserverpb.Maintenance/Status", pb::StatusRequest {}).await
+        self.client.unary(Method::Status.path(), pb::StatusRequest {}).await
     }
 
     /// Proposes migration steps to raft in order, and waits until all are applied.

@@ -18,6 +18,7 @@ use tonic::{Code, Status};
 use urd_base::ids::{LeaseId, Revision};
 use urd_base::limits::LEASE_TTL_MAX;
 use urd_proto::etcdserverpb as pb;
+use urd_rpc::method::Method;
 use urd_store::auth::ROOT;
 use urd_store::mirror::{Compaction, Lease, Phase, Settled, Step};
 use urd_store::{Checked, View};
@@ -117,7 +118,7 @@ impl<M: MigratingMember> Follower<M> {
     async fn update_leases(&self, is_last: bool) -> Result<bool, Interruption> {
         let known = self.intact(ttls(&self.member.view()))?;
         let listed: pb::LeaseLeasesResponse =
-            self.client.unary("/etcdserverpb.Lease/LeaseLeases", pb::LeaseLeasesRequest {}).await?;
+            self.client.unary(Method::LeaseLeases.path(), pb::LeaseLeasesRequest {}).await?;
         let listed: BTreeSet<LeaseId> =
             listed.leases.iter().map(|lease| LeaseId(lease.id)).collect();
         let is_known = |id: &&LeaseId| known.get(id).is_some_and(|&ttl| ttl != LEASE_TTL_MAX);
@@ -155,7 +156,7 @@ impl<M: MigratingMember> Follower<M> {
         let view = self.member.view();
         let request = pb::AuthStatusRequest {};
         let status: Result<pb::AuthStatusResponse, Status> =
-            self.client.unary("/etcdserverpb.Auth/AuthStatus", request).await;
+            self.client.unary(Method::AuthStatus.path(), request).await;
         let is_equal = match status {
             Ok(status) => {
                 let own = (view.auth().is_enabled(), view.auth().revision());
@@ -189,19 +190,17 @@ impl<M: MigratingMember> Follower<M> {
         if self.client.is_auth_enabled().await? != auth.is_enabled() {
             return Ok(false);
         }
-        let path = "/etcdserverpb.Auth/UserList";
         let users: pb::AuthUserListResponse =
-            self.client.unary(path, pb::AuthUserListRequest {}).await?;
-        let path = "/etcdserverpb.Auth/RoleList";
+            self.client.unary(Method::AuthUserList.path(), pb::AuthUserListRequest {}).await?;
         let roles: pb::AuthRoleListResponse =
-            self.client.unary(path, pb::AuthRoleListRequest {}).await?;
+            self.client.unary(Method::AuthRoleList.path(), pb::AuthRoleListRequest {}).await?;
         if (users.users.len(), roles.roles.len()) != (auth.users().len(), auth.roles().len()) {
             return Ok(false);
         }
         for name in users.users {
             let request = pb::AuthUserGetRequest { name: name.clone() };
             let user: pb::AuthUserGetResponse =
-                self.client.unary("/etcdserverpb.Auth/UserGet", request).await?;
+                self.client.unary(Method::AuthUserGet.path(), request).await?;
             if auth.user(&name).is_none_or(|own| own.roles() != user.roles) {
                 return Ok(false);
             }
@@ -209,7 +208,7 @@ impl<M: MigratingMember> Follower<M> {
         for role in roles.roles {
             let request = pb::AuthRoleGetRequest { role: role.clone() };
             let found: pb::AuthRoleGetResponse =
-                self.client.unary("/etcdserverpb.Auth/RoleGet", request).await?;
+                self.client.unary(Method::AuthRoleGet.path(), request).await?;
             // Do not compare the permissions of the role root: it has all, and etcd 3.4 lists none for it.
             let is_root = role == ROOT;
             if auth.role(&role).is_none_or(|own| !is_root && own.permissions() != found.perm) {

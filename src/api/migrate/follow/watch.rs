@@ -15,6 +15,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
+use urd_rpc::method::Method;
 use urd_store::mirror::{Change, Changes, Phase, Step};
 
 use super::entries::ChangeEntries;
@@ -46,7 +47,7 @@ impl<M: MigratingMember> Follower<M> {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // Keep `_requests` alive: etcd ends the watch when the stream of requests ends.
         let (_requests, mut responses) =
-            self.client.streaming("/etcdserverpb.Watch/Watch", request).await?;
+            self.client.streaming(Method::Watch.path(), request).await?;
         let mut gathering = Gathering::new(last);
         let mut proposals = Proposals::new(&self.member);
         let mut look = interval(LOOK_INTERVAL);
@@ -138,7 +139,7 @@ impl<M: MigratingMember> Follower<M> {
             keys_only: true,
             ..RangeRequest::default()
         };
-        self.client.unary("/etcdserverpb.KV/Range", request).await
+        self.client.unary(Method::Range.path(), request).await
     }
 }
 

@@ -8,6 +8,7 @@
 //! Each attempt has separate alarms, so that undoing an attempt does not affect a later one. Their member id has [`MARK`] in its
 //! upper half and the time in its lower half.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use urd_base::error::Rejected;
@@ -56,11 +57,8 @@ pub(super) async fn own(client: &Client) -> Result<Vec<AlarmMember>, Status> {
 }
 
 /// The distinct member ids of the alarms that `urdctl migrate finish` has raised at etcd.
-pub(super) async fn own_ids(client: &Client) -> Result<Vec<u64>, Status> {
-    let mut ids: Vec<u64> = own(client).await?.iter().map(|alarm| alarm.member_id).collect();
-    ids.sort_unstable();
-    ids.dedup();
-    Ok(ids)
+pub(super) async fn own_ids(client: &Client) -> Result<BTreeSet<u64>, Status> {
+    Ok(own(client).await?.iter().map(|alarm| alarm.member_id).collect())
 }
 
 /// Stops writes at etcd by raising its `CORRUPT` alarm. `with_nospace` raises `NOSPACE` first. Set it only if this cluster has
@@ -80,7 +78,7 @@ pub(super) async fn raise_again(client: &Client, id: u64) -> Result<(), Status> 
 }
 
 /// Disarms etcd's `NOSPACE` and `CORRUPT` alarms of the member ids `ids`. An alarm that is not raised causes no error.
-pub(super) async fn disarm(client: &Client, ids: &[u64]) -> Result<(), Status> {
+pub(super) async fn disarm(client: &Client, ids: &BTreeSet<u64>) -> Result<(), Status> {
     for id in ids {
         change(client, AlarmAction::Deactivate, AlarmType::Nospace, *id).await?;
         change(client, AlarmAction::Deactivate, AlarmType::Corrupt, *id).await?;

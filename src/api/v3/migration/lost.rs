@@ -44,8 +44,13 @@ pub(super) async fn finish<N: LogAccess>(
             }
         });
     intact(&**node, listed)?;
-    let response = FinishResponse { checks, revision, endless_leases, ..FinishResponse::default() };
-    Ok(FinishResponse { raised_revision: raised, ..response })
+    Ok(FinishResponse {
+        checks,
+        revision,
+        raised_revision: raised,
+        endless_leases,
+        ..FinishResponse::default()
+    })
 }
 
 /// The last revision copied from etcd. Fails without a migration, with an incomplete copy, or with too old a cluster version.

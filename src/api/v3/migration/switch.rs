@@ -12,6 +12,7 @@
 //! After an error, an entry sets the phase back, and then the alarms are disarmed. If that entry comes after the one that
 //! ends the migration, it is rejected and the alarms stay. So the two clusters never accept writes at the same time.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -96,7 +97,7 @@ pub(super) async fn finish<N: LogAccess + Upkeep>(
     };
     tracing::warn!(%reason, "giving the switch up");
     let reason = reason.trim_start_matches("urd: ");
-    match go_back(node, &client, &[alarm]).await {
+    match go_back(node, &client, &BTreeSet::from([alarm])).await {
         Ok(true) => {
             // The switch from etcd returned an error, but the migration has ended. etcd stays read-only, so its newest revision
             // is the last copied one.
@@ -197,7 +198,7 @@ fn pause(begun: Instant) -> i64 {
 pub(super) async fn go_back<N: LogAccess>(
     node: &Rc<N>,
     client: &Client,
-    ids: &[u64],
+    ids: &BTreeSet<u64>,
 ) -> Result<bool, Status> {
     while let Err(status) = set_phase(node, Phase::Following).await {
         match node.published().view.mirror().map(|mirror| mirror.phase()) {
