@@ -6,29 +6,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision};
 use urd_base::limits;
-use urd_base::traffic::PeerTraffic;
 use urd_member::ShardRequest;
-use urd_member::defragmentation::DefragmentationStatus;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
 use urd_rpc::reply::{Reply, Respond};
-use urd_store::auth::Caller;
 use urd_store::command::CommandKind;
-use urd_store::{HashKv, v2};
+use urd_store::v2;
 
 use super::Shard;
 use super::host::ShardHost;
 use super::waiter::WriteWaiter;
-use crate::member_report::Reported;
 use crate::node::{
-    LeaderAccess, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, V2Response, WatchAccess,
+    HostUpkeep, LeaderAccess, LogAccess, StateAccess, Tasks, Upkeep, V2Response, WatchAccess,
 };
 use crate::read::WaitingRead;
-use crate::samples::LoadSample;
 use crate::state::ShardState;
 
 impl<H: ShardHost> StateAccess for Shard<H> {
@@ -109,22 +104,22 @@ impl<H: ShardHost> Tasks for Shard<H> {
     }
 
     fn drained(&self) -> impl Future<Output = ()> + 'static {
-        let mut draining = self.draining.subscribe();
-        async move {
-            // Waiting fails only if the shard has ended. Treat that as the start of a graceful shutdown.
-            draining.wait_for(|draining| *draining).await.ok();
-        }
+        until_set(&self.draining)
+    }
+}
+
+/// Waits until a flag of the shard is true, or the shard has ended.
+fn until_set(flag: &watch::Sender<bool>) -> impl Future<Output = ()> + use<> {
+    let mut flag = flag.subscribe();
+    async move {
+        // Waiting fails only if the shard has ended. That counts as a graceful shutdown, and as a lost leader.
+        flag.wait_for(|is_set| *is_set).await.ok();
     }
 }
 
 impl<H: ShardHost> Shard<H> {
-    fn append_call(
-        &self,
-        kind: CommandKind,
-        message: &Bytes,
-        caller: Option<Caller>,
-        waiter: WriteWaiter,
-    ) {
+    fn append_call(&self, kind: CommandKind, message: &Bytes, waiter: WriteWaiter) {
+        let caller = if self.is_auth_enabled() { waiter.caller().cloned() } else { None };
         self.append(message.len(), waiter, |batch| {
             if let Some(caller) = caller {
                 batch.append_caller(&caller);
@@ -136,13 +131,11 @@ impl<H: ShardHost> Shard<H> {
 
 impl<H: ShardHost> LogAccess for Shard<H> {
     fn propose(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Respond>) {
-        let caller = if self.is_auth_enabled() { reply.caller().cloned() } else { None };
-        self.append_call(kind, message, caller, WriteWaiter::Call(reply));
+        self.append_call(kind, message, WriteWaiter::Call(reply));
     }
 
     fn propose_write(&self, kind: CommandKind, message: &Bytes, reply: Box<dyn Reply>) {
-        let caller = if self.is_auth_enabled() { reply.caller().cloned() } else { None };
-        self.append_call(kind, message, caller, WriteWaiter::Write(reply));
+        self.append_call(kind, message, WriteWaiter::Write(reply));
     }
 
     fn propose_v2(&self, request: v2::V2Request) -> oneshot::Receiver<V2Response> {
@@ -206,7 +199,7 @@ impl<H: ShardHost> LeaderAccess for Shard<H> {
     }
 
     fn leader_lost(&self) -> impl Future<Output = ()> + 'static {
-        self.leader.lost()
+        until_set(&self.leader.is_lost)
     }
 
     fn leader_since(&self) -> Option<(MemberId, i64)> {
@@ -243,55 +236,7 @@ impl<H: ShardHost> Upkeep for Shard<H> {
         number
     }
 
-    fn defragmentation_status(&self, number: u64) -> DefragmentationStatus {
-        self.host.defragmentation_status(number)
-    }
-
-    fn compaction_hash(&self, revision: Revision) -> Option<HashKv> {
-        self.host.compaction_hash(revision)
-    }
-
-    fn conflicts(&self) -> Vec<(MemberId, String)> {
-        self.host.conflicts()
-    }
-
-    fn peer_traffic(&self) -> Arc<Vec<PeerTraffic>> {
-        self.host.peer_traffic()
-    }
-
-    fn count_range(&self) {
-        self.host.count_range();
-    }
-
-    fn measure(&self, read: MeasuredRead, took: Duration) {
-        self.host.measure(read, took);
-    }
-
-    fn snapshot_begun(&self) -> u64 {
-        self.host.snapshot_begun()
-    }
-
-    fn snapshot_ended(&self, number: u64) {
-        self.host.snapshot_ended(number);
-    }
-
-    fn count_check(&self, endpoint: &'static str, check: &'static str, passes: bool) {
-        self.host.count_check(endpoint, check, passes);
-    }
-
-    fn member_reports(&self) -> Arc<Vec<Reported>> {
-        self.host.member_reports()
-    }
-
-    fn samples(&self, after: i64) -> Vec<LoadSample> {
-        self.host.samples(after)
-    }
-
-    fn metrics(&self) -> String {
-        self.host.metrics(&self.state)
-    }
-
-    fn set_log_level(&self, level: &str) -> Result<(), String> {
-        self.host.set_log_level(level)
+    fn upkeep(&self) -> &dyn HostUpkeep {
+        &self.host
     }
 }

@@ -33,7 +33,7 @@ use super::answers::answer_later;
 use super::large::{self, ResponseOrigin};
 use super::requests::{decode, decode_txn, decode_valid};
 use crate::node::{
-    DAMAGED, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, accepted, intact, lend,
+    DAMAGED, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, accepted, intact, lend, read_then,
 };
 use crate::quota;
 use crate::read::WaitingRead;
@@ -184,22 +184,16 @@ pub fn answer_range<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<d
     if reply.congested() {
         return answer_later(node, reply, |node, reply| answer_range(node, request, reply));
     }
-    node.count_range();
+    node.upkeep().count_range();
     let published = node.published();
     if let Err(rejected) = permit_range(&published.view, &*reply, &request) {
         return reply.fail(rejected.into());
     }
     let start = Instant::now();
-    if node.reads_aside() {
-        let view = published.view.clone();
-        return node.spawn_with(|node| async move {
-            let begin = move || (begin_range(&view, &request), request);
-            let (begun, request) = node.aside(begin).await;
-            go_on_with_range(&node, published, &request, begun, start, reply);
-        });
-    }
-    let begun = begin_range(&published.view, &request);
-    go_on_with_range(node, published, &request, begun, start, reply);
+    let begin = move || (begin_range(&published.view, &request), published, request);
+    read_then(node, begin, move |node, (begun, published, request)| {
+        go_on_with_range(node, published, request, begun, start, reply);
+    });
 }
 
 /// Scans and encodes the first key-values of a range. A small range is complete after that.
@@ -218,23 +212,23 @@ fn begin_range(
 fn go_on_with_range<N: Upkeep>(
     node: &Rc<N>,
     published: Arc<Published>,
-    request: &RangeRequest,
+    request: RangeRequest,
     begun: Checked<Result<(RangeStart, Encoded), Rejected>>,
     start: Instant,
     reply: Box<dyn Reply>,
 ) {
     match accepted(&**node, begun) {
         Err(status) => {
-            node.measure(MeasuredRead::Range { is_success: false }, start.elapsed());
+            node.upkeep().measure(MeasuredRead::Range { is_success: false }, start.elapsed());
             reply.fail(status);
         }
         Ok((RangeStart::Done(tail), encoded)) => {
-            node.measure(MeasuredRead::Range { is_success: true }, start.elapsed());
-            finish_range(&**node, &published, request, &tail, encoded, reply);
+            node.upkeep().measure(MeasuredRead::Range { is_success: true }, start.elapsed());
+            finish_range(&**node, &published, &request, &tail, encoded, reply);
         }
         Ok((RangeStart::More(scan), encoded)) => {
             let reply = LargeRange { node: Rc::clone(node), start }.attach(reply);
-            read_on_in_turn(node, published, request.clone(), *scan, encoded, reply);
+            read_on_in_turn(node, published, request, *scan, encoded, reply);
         }
     }
 }
@@ -267,7 +261,7 @@ impl<N: Upkeep> CallObserver for LargeRange<N> {
             CallEnding::Status(status) => status.code == Code::Ok,
             CallEnding::Dropped => false,
         };
-        self.node.measure(MeasuredRead::Range { is_success }, self.start.elapsed());
+        self.node.upkeep().measure(MeasuredRead::Range { is_success }, self.start.elapsed());
     }
 }
 
@@ -330,7 +324,7 @@ fn read_in_parts<N: Tasks>(
 
 /// Serves a `RangeStream` request from the store's newest published view.
 pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<dyn Reply>) {
-    node.count_range();
+    node.upkeep().count_range();
     let published = node.published();
     if let Err(rejected) = permit_range(&published.view, &*reply, &request) {
         return reply.fail(rejected.into());

@@ -25,10 +25,11 @@ use urd_rpc::status::{CANCELLED, Status};
 use urd_store::command::CommandKind;
 use urd_store::{Checked, HashScan, StoreHash};
 
+use super::answers::respond_in_task;
 use super::requests::decode;
 use crate::node::{
-    ApiNode, LeaderAccess, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, intact, lend,
-    linearizable,
+    ApiNode, LeaderAccess, LogAccess, MeasuredRead, StateAccess, Tasks, Upkeep, linearizable,
+    step_aside,
 };
 use crate::scrubs::ScrubState;
 
@@ -44,17 +45,12 @@ pub(super) fn call<N: ApiNode>(
     message: Bytes,
     reply: Box<dyn Reply>,
 ) {
-    node.spawn_with(|node| async move {
-        let node = &*node;
-        let client = &*reply;
-        let response = match method {
-            Method::Defragment => defragment(node, &message, client).await,
-            Method::Hash => hash(node, &message, client).await,
-            Method::HashKv | Method::RepairHashKv => hash_kv(node, &message, client).await,
-            Method::MoveLeader => move_leader(node, &message).await,
-            _ => scrub(node, &message, client).await,
-        };
-        reply.respond(response);
+    respond_in_task(node, reply, async move |node, reply| match method {
+        Method::Defragment => defragment(&**node, &message, reply).await,
+        Method::Hash => hash(&**node, &message, reply).await,
+        Method::HashKv | Method::RepairHashKv => hash_kv(&**node, &message, reply).await,
+        Method::MoveLeader => move_leader(&**node, &message).await,
+        _ => scrub(&**node, &message, reply).await,
     });
 }
 
@@ -117,14 +113,12 @@ pub fn alarm<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>)
     if request.action() != AlarmAction::Get {
         return node.propose(CommandKind::Alarm, message, reply);
     }
-    node.spawn_with(|node| async move {
-        if let Err(unavailable) = linearizable(&node).await {
-            return reply.fail(unavailable.into());
-        }
+    respond_in_task(node, reply, async move |node, _| {
+        linearizable(node).await?;
         let published = node.published();
         let header = node.header(&published);
         let alarms = published.view.alarms(request.alarm());
-        reply.unary(Encoded::new(&AlarmResponse { header: Some(header), alarms }));
+        Ok(Encoded::new(&AlarmResponse { header: Some(header), alarms }))
     });
 }
 
@@ -140,7 +134,7 @@ async fn defragment<N: Upkeep>(
         if node.is_draining() {
             return Err(Unavailable::Stopped.into());
         }
-        match node.defragmentation_status(number) {
+        match node.upkeep().defragmentation_status(number) {
             DefragmentationStatus::Done => return Ok(Encoded::new(&DefragmentResponse::default())),
             DefragmentationStatus::DiskFull => return Err(Unavailable::DiskFull.into()),
             DefragmentationStatus::Running => node.sleep(DEFRAGMENTED_INTERVAL).await,
@@ -169,7 +163,7 @@ async fn scrub<N: Tasks + Upkeep>(
                 damage: damage.unwrap_or_default(),
                 origin: history.map_or(0, |history| history.origin.0),
                 timeline: history.map_or(0, |history| history.timeline.0),
-                conflicts: node.conflicts().into_iter().map(|(_, text)| text).collect(),
+                conflicts: node.upkeep().conflicts().into_iter().map(|(_, text)| text).collect(),
                 milliseconds_since_repair: now.saturating_sub(repaired).as_millis() as u64,
             }));
         }
@@ -190,7 +184,7 @@ async fn hash<N: Upkeep>(node: &N, message: &Bytes, reply: &dyn Reply) -> Result
         let mut scan = StoreHash::new(published.view.clone());
         let step = move || scan.step(limits::HASH_SLICE_BYTES);
         let hash = in_slices(node, &reply.share(), step).await?;
-        node.measure(MeasuredRead::Hash, start.elapsed());
+        node.upkeep().measure(MeasuredRead::Hash, start.elapsed());
         Ok(Encoded::new(&HashResponse { header: Some(node.header(&published)), hash }))
     };
     unless_cancelled(reply, hashing).await
@@ -217,14 +211,14 @@ pub(super) async fn hash_history<N: Upkeep>(
 ) -> Result<HashKvResponse, Status> {
     let published = node.published();
     let start = Instant::now();
-    let hash = match node.compaction_hash(revision) {
+    let hash = match node.upkeep().compaction_hash(revision) {
         Some(hash) => hash,
         None => {
             let mut scan = HashScan::new(published.view.clone(), revision)?;
             in_slices(node, share, move || scan.step(limits::HASH_SLICE_BYTES)).await?
         }
     };
-    node.measure(MeasuredRead::HashKv, start.elapsed());
+    node.upkeep().measure(MeasuredRead::HashKv, start.elapsed());
     Ok(HashKvResponse {
         header: Some(node.header(&published)),
         hash: hash.hash,
@@ -241,8 +235,8 @@ async fn in_slices<N: Tasks, T: Send + 'static>(
 ) -> Result<T, Status> {
     loop {
         let result;
-        (step, result) = node.aside(lend(step, |step| step())).await;
-        if let Some(result) = intact(node, result)? {
+        (step, result) = step_aside(node, step, |step| step()).await?;
+        if let Some(result) = result {
             return Ok(result);
         }
         node.state().turns.next(share).await;

@@ -61,7 +61,7 @@ fn read(
 impl WatchHub {
     /// A job that prefetches events for the stream's next [`WatchHub::catch_up`]. `None` if no watcher lags, or the outbox is
     /// full.
-    pub fn reader(&self, stream: usize) -> Option<impl FnOnce(&View) + Send + 'static> {
+    pub fn reader(&self, stream: usize, view: &View) -> Option<impl FnOnce() + Send + use<>> {
         let watching = &self.streams[stream];
         if watching.behind.is_empty() || self.is_full(stream) {
             return None;
@@ -77,12 +77,13 @@ impl WatchHub {
         };
         let wanted: Vec<(Revision, EventOptions, WatchedRange)> =
             ids.take(STEP_WORK).filter_map(wanted).collect();
-        Some(move |view: &View| {
+        let view = view.clone();
+        Some(move || {
             for (next, options, range) in
                 wanted.iter().filter(|(next, ..)| *next >= view.compacted())
             {
                 // Damage is ignored: the real read meets it.
-                std::hint::black_box(read(view, *next..end, range, *options, sizes).ok());
+                std::hint::black_box(read(&view, *next..end, range, *options, sizes).ok());
             }
         })
     }
@@ -120,7 +121,7 @@ impl WatchHub {
             };
             self.remove(member);
             self.streams[stream].retire(id);
-            self.streams[stream].push(&response);
+            self.streams[stream].outbox.push(&response);
             return Ok(true);
         }
         let Some(group) = self.groups.get(watcher.group) else { return Ok(true) };
@@ -135,7 +136,6 @@ impl WatchHub {
             let range = group.range.clone();
             let large = LargeRevision::new(view, next, range, group.options, head, fragment_bytes);
             self.streams[stream].outbox.push_large(large);
-            self.streams[stream].waker.wake();
             read = next.next();
         }
         if !events.ends.is_empty() {
@@ -149,11 +149,9 @@ impl WatchHub {
                 true => events.parts(self.fragment_bytes),
                 false => vec![events.whole()],
             };
-            let watching = &mut self.streams[stream];
             for part in parts {
-                watching.outbox.push_events(part, Revision(read.0 - 1), vec![id]);
+                self.streams[stream].outbox.push_events(part, Revision(read.0 - 1), vec![id]);
             }
-            watching.waker.wake();
         }
         debug_assert!(read <= self.next, "invariant: a watcher does not overtake the hub");
         self.go_on_at(member, read);
