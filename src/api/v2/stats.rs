@@ -49,26 +49,12 @@ pub(super) fn store<N: StateAccess>(node: &N) -> Response<Bytes> {
     let gets = tally.gets.load(Relaxed);
     let gets_failed = tally.gets_failed.load(Relaxed);
     let counts = node.published().view.v2_statistics();
-    responses::json(
-        StatusCode::OK,
-        counted(gets, gets_failed, &counts, tally.waiters.load(Relaxed)),
-    )
+    responses::json(StatusCode::OK, counted(gets, gets_failed, counts, tally.waiters.load(Relaxed)))
 }
 
-fn counted(gets: u64, gets_failed: u64, counts: &Counts, watchers: u64) -> String {
-    let Counts { sets, creates, updates, swaps, deletes, compared_deletes, expired } = counts;
-    let mut text = format!("{{\"getsSuccess\":{gets},\"getsFail\":{gets_failed},");
-    for (name, ends) in [
-        ("sets", sets),
-        ("delete", deletes),
-        ("update", updates),
-        ("create", creates),
-        ("compareAndSwap", swaps),
-        ("compareAndDelete", compared_deletes),
-    ] {
-        text += &format!("\"{name}Success\":{},\"{name}Fail\":{},", ends.success, ends.fail);
-    }
-    text + &format!("\"expireCount\":{expired},\"watchers\":{watchers}}}")
+fn counted(gets: u64, gets_failed: u64, mut counts: Counts, watchers: u64) -> String {
+    let writes = counts.by_name().map(|(name, count)| format!("\"{name}\":{count},")).concat();
+    format!("{{\"getsSuccess\":{gets},\"getsFail\":{gets_failed},{writes}\"watchers\":{watchers}}}")
 }
 
 /// `/v2/stats/leader`: the followers, as the leader sees them.
@@ -132,7 +118,7 @@ mod tests {
     #[test]
     fn prints_counts_in_etcds_order() {
         assert_eq!(
-            counted(1, 5, &Counts::default(), 2),
+            counted(1, 5, Counts::default(), 2),
             "{\"getsSuccess\":1,\"getsFail\":5,\"setsSuccess\":0,\"setsFail\":0,\"deleteSuccess\":0,\
              \"deleteFail\":0,\"updateSuccess\":0,\"updateFail\":0,\"createSuccess\":0,\
              \"createFail\":0,\"compareAndSwapSuccess\":0,\"compareAndSwapFail\":0,\

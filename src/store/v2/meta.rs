@@ -58,6 +58,27 @@ pub struct Counts {
     pub expired: u64,
 }
 
+impl Counts {
+    /// Each count with its name in etcd's JSON, in etcd's order.
+    pub fn by_name(&mut self) -> [(&'static str, &mut u64); COUNTS] {
+        [
+            ("setsSuccess", &mut self.sets.success),
+            ("setsFail", &mut self.sets.fail),
+            ("deleteSuccess", &mut self.deletes.success),
+            ("deleteFail", &mut self.deletes.fail),
+            ("updateSuccess", &mut self.updates.success),
+            ("updateFail", &mut self.updates.fail),
+            ("createSuccess", &mut self.creates.success),
+            ("createFail", &mut self.creates.fail),
+            ("compareAndSwapSuccess", &mut self.swaps.success),
+            ("compareAndSwapFail", &mut self.swaps.fail),
+            ("compareAndDeleteSuccess", &mut self.compared_deletes.success),
+            ("compareAndDeleteFail", &mut self.compared_deletes.fail),
+            ("expireCount", &mut self.expired),
+        ]
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ends {
     pub success: u64,

@@ -1,12 +1,10 @@
 //! The newest events of etcd's v2 store, for watchers that continue at an index.
 
-use std::ops::RangeInclusive;
-
 use serde::{Deserialize, Serialize};
 use urd_base::rfc3339::Rfc3339Time;
 use urd_store::v2::{EventAction, Node, V2Event};
 
-use super::fields::{CLUSTER, IsRefresh, NodeSpace, etcd_path, expiration, node};
+use super::fields::{CLUSTER, IsRefresh, NodeSpace, etcd_path, expiration};
 
 /// The field `WatcherHub` of etcd's v2 store. Its fields that follow from the others are written, but not read.
 #[derive(Deserialize, Serialize)]
@@ -64,22 +62,13 @@ struct StoredNode {
 }
 
 impl Hub {
-    /// etcd's ring buffer of `capacity` events, with `events` from its front on. They have the v2 indexes `indexes`.
-    pub(super) fn new(
-        mut events: Vec<Option<Stored>>,
-        indexes: RangeInclusive<u64>,
-        capacity: usize,
-    ) -> Self {
+    /// etcd's ring buffer of `capacity` events, with `events` from its front on. The newest one has the v2 index `last_index`.
+    pub(super) fn new(mut events: Vec<Option<Stored>>, last_index: u64, capacity: usize) -> Self {
         let size = events.len();
         events.resize_with(capacity, || None);
         let queue = Queue { events, size, front: 0, back: size % capacity, capacity };
-        Self {
-            event_history: History {
-                queue,
-                start_index: *indexes.start(),
-                last_index: *indexes.end(),
-            },
-        }
+        let start_index = last_index + 1 - size as u64;
+        Self { event_history: History { queue, start_index, last_index } }
     }
 
     /// The v2 events, oldest first; `None` for one that clients do not see. Empty unless they reach index `last` without a gap.
@@ -147,10 +136,16 @@ impl StoredNode {
 
     fn read(self) -> Option<Node> {
         let NodeSpace::Store(path) = NodeSpace::of(&self.key)? else { return None };
-        let expiration = self.expiration.and_then(|text| expiration(&text).ok()?);
-        let indexes = [self.created_index, self.modified_index];
-        let node = node(path.as_str().to_owned(), self.value, expiration, indexes);
-        // Take `dir` from the JSON: the lack of a value does not mean a directory, since a deleted key has none.
-        Some(Node { dir: self.dir, ttl: self.ttl, ..node })
+        Some(Node {
+            key: path.as_str().to_owned(),
+            value: self.value.map(Into::into),
+            // The lack of a value does not mean a directory, since a deleted key has none.
+            dir: self.dir,
+            expiration: self.expiration.and_then(|text| expiration(&text).ok()?),
+            ttl: self.ttl,
+            nodes: Vec::new(),
+            modified_index: self.modified_index,
+            created_index: self.created_index,
+        })
     }
 }

@@ -3,14 +3,14 @@
 use std::fmt;
 
 use urd_base::rfc3339::Rfc3339Time;
-use urd_store::v2::{Node, V2Path};
+use urd_store::v2::V2Path;
 
 /// The directory of etcd's v2 store that holds the members and the cluster version.
 pub const CLUSTER: &str = "/0";
 /// The directory of etcd's v2 store that holds the keys of clients.
 pub(super) const CLIENTS: &str = "/1";
 /// The directory of etcd's v2 store that holds users and roles.
-pub(super) const AUTH: &str = "/2";
+const AUTH: &str = "/2";
 
 /// `ExpireTime` of a node that never expires: Go's zero time.
 pub(super) const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -65,23 +65,4 @@ pub(super) fn expiration(text: &str) -> Result<Option<i64>, MalformedV2> {
     let time =
         Rfc3339Time::parse(text).ok_or_else(|| MalformedV2::new(format!("{text:?} is no time")))?;
     Ok(Some(time.0))
-}
-
-/// Builds a v2 node without children. A node without a value is a directory.
-pub(super) fn node(
-    key: String,
-    value: Option<String>,
-    expiration: Option<i64>,
-    indexes: [u64; 2],
-) -> Node {
-    let [created_index, modified_index] = indexes;
-    Node {
-        key,
-        dir: value.is_none(),
-        value: value.map(Into::into),
-        expiration,
-        modified_index,
-        created_index,
-        ..Node::default()
-    }
 }

@@ -16,9 +16,9 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use urd_base::limits::NUMBER_MAX;
-use urd_store::v2::{Counts, Ends, V2Event};
+use urd_store::v2::{Counts, V2Event};
 
 pub(crate) mod events;
 mod fields;
@@ -37,7 +37,8 @@ pub struct V2Contents<'a> {
     pub root: nodes::Stored<'a>,
 }
 
-#[derive(Deserialize)]
+/// The JSON of etcd's v2 store.
+#[derive(Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Parts<'a> {
     #[serde(borrow)]
@@ -47,30 +48,22 @@ struct Parts<'a> {
     /// Counts of requests, by kind. Those of reads are not imported, since each member counts its own.
     #[serde(default)]
     stats: BTreeMap<String, u64>,
+    #[serde(skip_deserializing)]
+    current_version: u8,
 }
 
 impl<'a> V2Contents<'a> {
     pub fn read(json: &'a [u8]) -> Result<Self, MalformedV2> {
-        let Parts { root, watcher_hub, current_index: index, stats } =
+        let Parts { root, watcher_hub, current_index: index, stats, .. } =
             serde_json::from_slice(json).map_err(MalformedV2::new)?;
         if index > NUMBER_MAX {
             return Err(MalformedV2::new(format!("CurrentIndex {index} is out of range")));
         }
         let events = watcher_hub.map(|hub| hub.events(index)).unwrap_or_default();
-        let count = |name: &str| stats.get(name).copied().unwrap_or_default();
-        let ends = |name| Ends {
-            success: count(&format!("{name}Success")),
-            fail: count(&format!("{name}Fail")),
-        };
-        let counts = Counts {
-            sets: ends("sets"),
-            creates: ends("create"),
-            updates: ends("update"),
-            swaps: ends("compareAndSwap"),
-            deletes: ends("delete"),
-            compared_deletes: ends("compareAndDelete"),
-            expired: count("expireCount"),
-        };
+        let mut counts = Counts::default();
+        for (name, count) in counts.by_name() {
+            *count = stats.get(name).copied().unwrap_or_default();
+        }
         Ok(Self { index, events, counts, root })
     }
 }

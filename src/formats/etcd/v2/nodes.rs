@@ -5,13 +5,14 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use urd_base::rfc3339::Rfc3339Time;
 use urd_store::v2::Node;
 
-use super::fields::{MalformedV2, expiration, node};
+use super::fields::{MalformedV2, NEVER, expiration};
 
 /// A key or directory in the JSON of etcd's v2 store. Paths and values borrow from the JSON text, to save memory.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Stored<'a> {
     #[serde(borrow)]
@@ -27,6 +28,40 @@ pub struct Stored<'a> {
 }
 
 impl Stored<'_> {
+    /// Converts a v2 node, without a directory's contents. Invalid UTF-8 in its value is replaced.
+    fn new(node: &Node) -> Self {
+        let value = String::from_utf8_lossy(node.value.as_deref().unwrap_or_default());
+        let expires = node.expiration.map(|time| Rfc3339Time(time).to_string());
+        Self {
+            path: node.key.clone().into(),
+            created_index: node.created_index,
+            modified_index: node.modified_index,
+            expire_time: expires.map_or(NEVER.into(), Cow::Owned),
+            value: value.into_owned().into(),
+            children: if node.dir { Some(BTreeMap::new()) } else { None },
+        }
+    }
+
+    /// An empty directory with the indexes 0.
+    pub(super) fn directory(path: &str) -> Self {
+        Self::new(&Node { key: path.to_owned(), dir: true, ..Node::default() })
+    }
+
+    /// Returns the entry `name` of this directory. A missing one is created as a directory.
+    fn child(&mut self, name: &str) -> &mut Self {
+        let missing = || Self::directory(&format!("{}/{name}", self.path.trim_end_matches('/')));
+        self.children.get_or_insert_default().entry(name.to_owned()).or_insert_with(missing)
+    }
+
+    /// Adds a node below this root directory. Its key is its full path. A directory must be added before its contents.
+    pub(super) fn insert(&mut self, node: &Node) {
+        let mut place = self;
+        for name in node.key.split('/').skip(1) {
+            place = place.child(name);
+        }
+        *place = Self::new(node);
+    }
+
     /// Calls `show` for this v2 node and its descendants, children first, with their full paths as keys. Skips the root `/`.
     /// Fails if this node's stored path is not `path`, or at the first error of `show`.
     pub fn read<E: From<MalformedV2>>(
@@ -40,14 +75,21 @@ impl Stored<'_> {
                 MalformedV2::new(format!("node {found:?} is in the place of {path:?}")).into()
             );
         }
-        let value = if self.children.is_none() { Some(self.value.into_owned()) } else { None };
+        let dir = self.children.is_some();
         for (name, child) in self.children.into_iter().flatten() {
             child.read(&format!("{}/{name}", path.trim_end_matches('/')), show)?;
         }
         if path == "/" {
             return Ok(());
         }
-        let indexes = [self.created_index, self.modified_index];
-        show(node(path.to_owned(), value, expiration(&self.expire_time)?, indexes))
+        show(Node {
+            key: path.to_owned(),
+            value: if dir { None } else { Some(self.value.into_owned().into()) },
+            dir,
+            expiration: expiration(&self.expire_time)?,
+            modified_index: self.modified_index,
+            created_index: self.created_index,
+            ..Node::default()
+        })
     }
 }
