@@ -44,54 +44,56 @@ pub(super) async fn serve<N: LogAccess + WatchAccess>(
     if !methods.contains(request.method()) {
         return responses::method_not_allowed("HEAD,GET,PUT,POST,DELETE").map(Body::Whole);
     }
-    let asked = admitted
-        .map_err(denial)
-        .and_then(|admission| Ok((V2Path::new(named), KeyParameters::read(request)?, admission)));
-    let outcome = match asked {
-        Err(error) => Err(error),
-        Ok((path, ..)) if path.is_too_long() => {
-            Err(error_of(ErrorCode::InvalidField, "the key is too long"))
-        }
-        Ok((path, parameters, admission)) => {
-            match access::is_permitted(node, request, named, parameters.recursive).await {
-                Err(status) => Err(internal(&status)),
-                Ok(false) => Err(error_of(ErrorCode::Unauthorized, INSUFFICIENT)),
-                Ok(true) => match request.method() {
-                    &Method::GET if parameters.wait && !parameters.quorum => {
-                        wait(node, path, &parameters, admission)
-                    }
-                    &Method::GET | &Method::HEAD => {
-                        let quorum = parameters.quorum && request.method() == Method::GET;
-                        let share = Share { user: None, connection };
-                        read(node, path, &parameters, quorum, &share, &admission).await
-                    }
-                    method => write(node, method, &path, &parameters, &admission).await,
-                },
-            }
-        }
-    };
+    let outcome = respond(node, connection, request, named, admitted).await;
     let mut response = outcome.unwrap_or_else(|error| refusal(&error).map(Body::Whole));
     responses::add_cluster(node.state().identity.cluster, &mut response);
     response
 }
 
+/// Checks a request's parameters and permissions, and then waits, reads or writes.
+async fn respond<N: LogAccess + WatchAccess>(
+    node: &Rc<N>,
+    connection: u64,
+    request: &Request<Bytes>,
+    named: &str,
+    admitted: Result<Admission, Denied>,
+) -> Result<Response<Body>, Error> {
+    let admission = admitted.map_err(denial)?;
+    let parameters = KeyParameters::read(request)?;
+    let path = V2Path::new(named);
+    if path.is_too_long() {
+        return Err(error_of(ErrorCode::InvalidField, "the key is too long"));
+    }
+    if !access::is_permitted(node, request, named, parameters.recursive).await.map_err(internal)? {
+        return Err(error_of(ErrorCode::Unauthorized, INSUFFICIENT));
+    }
+    let method = request.method();
+    match Action::of_method(method.as_str(), parameters.prev_exist, parameters.compares()) {
+        Some(action) => write(node, action, &path, &parameters, &admission).await,
+        None if parameters.wait && !parameters.quorum => wait(node, path, &parameters, admission),
+        None => {
+            if parameters.quorum && method == Method::GET {
+                linearizable(node).await.map_err(internal)?;
+            }
+            let share = Share { user: None, connection };
+            read(node, path, parameters.recursive, &share, &admission).await
+        }
+    }
+}
+
 async fn read<N: LogAccess>(
     node: &Rc<N>,
     path: V2Path,
-    parameters: &KeyParameters,
-    quorum: bool,
+    recursive: bool,
     share: &Share,
     admission: &Admission,
 ) -> Result<Response<Body>, Error> {
-    if quorum {
-        linearizable(node).await.map_err(|unavailable| internal(&unavailable.into()))?;
-    }
     let published = node.published();
     if !admission.holds(&node.state().limits, &published.view) {
         return Err(denial(Denied::NotRoot));
     }
     let mut held = HeldMemory::until_the_end(Arc::clone(node.state().turns.memory()));
-    let read = list(node, &published, path, parameters.recursive, share, &mut held).await;
+    let read = list(node, &published, path, recursive, share, &mut held).await;
     let tally = &node.state().v2_tally;
     let count = if read.is_ok() { &tally.gets } else { &tally.gets_failed };
     count.fetch_add(1, Relaxed);
@@ -127,10 +129,7 @@ async fn list<N: Tasks>(
             // The parameter `sorted` needs no work: a listing's nodes are always sorted.
             Some(event) => return Ok((event, listing.bytes())),
             None if !held.try_set(listing.held_bytes()) => return Err(no_memory()),
-            None => {
-                let turn = next_turn(&**node, share).await;
-                turn.map_err(|unavailable| internal(&unavailable.into()))?;
-            }
+            None => next_turn(&**node, share).await.map_err(internal)?,
         }
     }
 }
@@ -149,50 +148,13 @@ fn wait<N: Tasks + WatchAccess>(
 
 async fn write<N: LogAccess>(
     node: &Rc<N>,
-    method: &Method,
+    action: Action,
     path: &V2Path,
     parameters: &KeyParameters,
     admission: &Admission,
 ) -> Result<Response<Body>, Error> {
-    let change =
-        V2Request { is_guest: admission.is_guest, ..change(node, method, path, parameters) };
-    if change.path.len() + change.value.len() > node.state().limits.request_bytes {
-        return Err(internal(&REQUEST_TOO_LARGE));
-    }
-    if method != Method::DELETE && quota::is_exceeded(node, quota::v2_cost(&change)) {
-        response_to(|reply| quota::refuse(node, reply)).await.ok();
-        return Err(internal(&quota::refusal(node).into()));
-    }
-    let outcome = node.propose_v2(change).await;
-    // If the proposal was dropped without an outcome, it may still have been applied. `TimedOut` leaves that open.
-    let outcome = outcome.unwrap_or(Err(Unavailable::TimedOut.into()));
-    let done = outcome.map_err(|error| match Status::from(error) {
-        status if status == Rejected::UserNameEmpty.into() => denial(Denied::NotRoot),
-        status => internal(&status),
-    })??;
-    let bare = parameters.no_value_on_success && method != Method::DELETE;
-    Ok(event(&node.published(), &done, bare))
-}
-
-/// Translates the HTTP method and the parameters of a write into a request for the v2 store.
-fn change<N: Tasks>(
-    node: &Rc<N>,
-    method: &Method,
-    path: &V2Path,
-    parameters: &KeyParameters,
-) -> V2Request {
-    let compares = parameters.compares();
-    let action = match (method, parameters.prev_exist) {
-        (&Method::POST, _) => Action::CreateInOrder,
-        (&Method::DELETE, _) if compares => Action::CompareAndDelete,
-        (&Method::DELETE, _) => Action::Delete,
-        (_, Some(false)) => Action::Create,
-        (_, Some(true) | None) if compares => Action::CompareAndSwap,
-        (_, Some(true)) => Action::Update,
-        (_, None) => Action::Set,
-    };
     let now = node.unix_nanoseconds();
-    V2Request {
+    let change = V2Request {
         action: action.into(),
         path: path.as_str().to_owned(),
         value: parameters.value.clone(),
@@ -203,8 +165,25 @@ fn change<N: Tasks>(
         prev_index: parameters.prev_index,
         expiration: parameters.ttl.and_then(|ttl| expiration(now, ttl)),
         now,
+        is_guest: admission.is_guest,
         ..V2Request::default()
+    };
+    if change.path.len() + change.value.len() > node.state().limits.request_bytes {
+        return Err(internal(REQUEST_TOO_LARGE));
     }
+    if !action.deletes() && quota::is_exceeded(node, quota::v2_cost(&change)) {
+        response_to(|reply| quota::refuse(node, reply)).await.ok();
+        return Err(internal(quota::refusal(node)));
+    }
+    let outcome = node.propose_v2(change).await;
+    // If the proposal was dropped without an outcome, it may still have been applied. `TimedOut` leaves that open.
+    let outcome = outcome.unwrap_or(Err(Unavailable::TimedOut.into()));
+    let done = outcome.map_err(|error| match Status::from(error) {
+        status if status == Rejected::UserNameEmpty.into() => denial(Denied::NotRoot),
+        status => internal(status),
+    })??;
+    let bare = parameters.no_value_on_success && !action.deletes();
+    Ok(event(&node.published(), &done, bare))
 }
 
 /// The expiry time `ttl` seconds after `now`, in nanoseconds of Unix time. `None` on overflow: the key then never expires.
@@ -243,7 +222,7 @@ fn refusal(error: &Error) -> Response<Bytes> {
 fn denial(denied: Denied) -> Error {
     match denied {
         Denied::NotRoot => error_of(ErrorCode::Unauthorized, NEEDS_ROOT),
-        Denied::Unavailable(status) => internal(&status),
+        Denied::Unavailable(status) => internal(status),
     }
 }
 
@@ -260,8 +239,8 @@ fn no_memory() -> Error {
 }
 
 /// The v2 error for a failure of the server. As in etcd, it is reported as an internal error of raft.
-fn internal(status: &Status) -> Error {
-    error_of(ErrorCode::RaftInternal, &*status.message)
+fn internal(status: impl Into<Status>) -> Error {
+    error_of(ErrorCode::RaftInternal, status.into().message)
 }
 
 #[cfg(test)]

@@ -38,8 +38,8 @@ impl Prefetch<'_> {
             self.look_up(&keys::node(above))?;
         }
         let key = keys::node(path.as_str());
-        let removes = matches!(request.action(), Action::Delete | Action::CompareAndDelete);
-        let created = self.nodes(&key, removes && request.recursive)?.unwrap_or(next);
+        let created =
+            self.nodes(&key, request.action().deletes() && request.recursive)?.unwrap_or(next);
         if let Some(expiration) = request.expiration {
             let keeps = matches!(request.action(), Action::Update | Action::CompareAndSwap);
             let created = if keeps { created } else { next };

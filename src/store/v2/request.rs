@@ -21,6 +21,27 @@ pub enum Action {
     CompareAndDelete = 6,
 }
 
+impl Action {
+    /// The write that an HTTP method asks for; `None` if the method does not write. `prev_exist` is the parameter `prevExist`,
+    /// and `compares` means that the request has a `prevValue` or a `prevIndex`.
+    pub fn of_method(method: &str, prev_exist: Option<bool>, compares: bool) -> Option<Self> {
+        Some(match (method, prev_exist) {
+            ("POST", _) => Self::CreateInOrder,
+            ("DELETE", _) if compares => Self::CompareAndDelete,
+            ("DELETE", _) => Self::Delete,
+            ("PUT", Some(false)) => Self::Create,
+            ("PUT", _) if compares => Self::CompareAndSwap,
+            ("PUT", Some(true)) => Self::Update,
+            ("PUT", None) => Self::Set,
+            _ => return None,
+        })
+    }
+
+    pub fn deletes(self) -> bool {
+        matches!(self, Self::Delete | Self::CompareAndDelete)
+    }
+}
+
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct V2Request {
     #[prost(enumeration = "Action", tag = "1")]
@@ -75,8 +96,7 @@ impl V2Request {
 
     /// Whether the request may make the data grow. Deletions and refreshes add only an event.
     pub fn may_grow(&self) -> bool {
-        let deletes = matches!(self.action(), Action::Delete | Action::CompareAndDelete);
-        !deletes && !self.refresh
+        !self.action().deletes() && !self.refresh
     }
 }
 

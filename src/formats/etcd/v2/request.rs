@@ -82,7 +82,10 @@ impl EtcdV2Request {
             },
             None => return V2Effect::None,
         };
-        let Some(action) = self.action() else { return V2Effect::None };
+        let compares = self.prev_index > 0 || !self.prev_value.is_empty();
+        let Some(action) = Action::of_method(&self.method, self.prev_exist, compares) else {
+            return V2Effect::None;
+        };
         V2Effect::Store(V2Request {
             is_guest: false,
             action: action.into(),
@@ -97,20 +100,6 @@ impl EtcdV2Request {
             now,
             history,
             auth,
-        })
-    }
-
-    fn action(&self) -> Option<Action> {
-        let compares = self.prev_index > 0 || !self.prev_value.is_empty();
-        Some(match (self.method.as_str(), self.prev_exist) {
-            ("POST", _) => Action::CreateInOrder,
-            ("DELETE", _) if compares => Action::CompareAndDelete,
-            ("DELETE", _) => Action::Delete,
-            ("PUT", Some(false)) => Action::Create,
-            ("PUT", _) if compares => Action::CompareAndSwap,
-            ("PUT", Some(true)) => Action::Update,
-            ("PUT", None) => Action::Set,
-            _ => return None,
         })
     }
 
