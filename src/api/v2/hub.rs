@@ -49,7 +49,7 @@ struct Watch {
     since: u64,
     events: VecDeque<(u64, Bytes)>,
     events_max: usize,
-    missed: Option<Missed>,
+    missed: Option<MissedSince>,
     waker: WakerSlot,
 }
 
@@ -64,14 +64,9 @@ pub struct V2Tally {
     pub waits: AtomicU64,
 }
 
-/// Why a v2 watch did not get some events through its queue, and has to look for them in the event history.
+/// A v2 watch did not get the events from this index on through its queue, and has to look for them in the event history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Missed {
-    /// The watch's queue was full when the event with this index arrived.
-    Since(u64),
-    /// Events were evicted from the v2 history before this shard could deliver them to any watch.
-    All,
-}
+pub(super) struct MissedSince(pub(super) u64);
 
 impl V2WatchHub {
     #[must_use]
@@ -128,7 +123,7 @@ impl V2WatchHub {
         &mut self,
         key: usize,
         context: &mut Context<'_>,
-    ) -> Poll<Result<(u64, Bytes), Missed>> {
+    ) -> Poll<Result<(u64, Bytes), MissedSince>> {
         let watch = &mut self.watches[key];
         if let Some(event) = watch.events.pop_front() {
             return Poll::Ready(Ok(event));
@@ -160,7 +155,10 @@ impl V2WatchHub {
         match read {
             Ok(Ok(next)) => self.next = next,
             // The history is bounded, and no longer has the event `self.next`.
-            Ok(Err(_evicted)) => self.skip_evicted_events(view.v2_index() + 1),
+            Ok(Err(_evicted)) => {
+                self.send_watches_to_history();
+                self.next = view.v2_index() + 1;
+            }
             Err(damage) => {
                 self.send_watches_to_history();
                 return Err(damage);
@@ -215,19 +213,11 @@ impl V2WatchHub {
         found
     }
 
-    /// Marks all watches as having missed events that the history no longer has, and continues at index `next`.
-    fn skip_evicted_events(&mut self, next: u64) {
-        self.next = next;
-        for (_, watch) in &mut self.watches {
-            watch.missed.get_or_insert(Missed::All);
-            watch.waker.wake();
-        }
-    }
-
-    /// Makes each watch read the history itself, from the first event that the hub has not read. So it meets the same damage.
+    /// Makes each watch read the history itself, from the first event that the hub has not read. So a watch that needs
+    /// this event meets the same damage, or finds that the event is evicted.
     fn send_watches_to_history(&mut self) {
         for (_, watch) in &mut self.watches {
-            watch.missed.get_or_insert(Missed::Since(watch.since.max(self.next)));
+            watch.missed.get_or_insert(MissedSince(watch.since.max(self.next)));
             watch.waker.wake();
         }
     }
@@ -245,7 +235,7 @@ impl Watch {
         if self.events.len() < self.events_max {
             self.events.push_back((index, bytes.clone()));
         } else {
-            self.missed = Some(Missed::Since(index));
+            self.missed = Some(MissedSince(index));
         }
         self.waker.wake();
     }
@@ -299,7 +289,7 @@ mod tests {
         }
 
         /// The paths of the events that a watch has got, and why it has to read the history.
-        fn received(&mut self, key: usize) -> (Vec<String>, Option<Missed>) {
+        fn received(&mut self, key: usize) -> (Vec<String>, Option<MissedSince>) {
             let mut context = Context::from_waker(Waker::noop());
             let mut paths = Vec::new();
             loop {
@@ -364,13 +354,14 @@ mod tests {
         scene.deliver();
         let (paths, missed) = scene.received(stream);
         assert_eq!(paths.len(), EVENTS_PER_WATCH_MAX);
-        assert_eq!(missed, Some(Missed::Since(first + EVENTS_PER_WATCH_MAX as u64)));
+        assert_eq!(missed, Some(MissedSince(first + EVENTS_PER_WATCH_MAX as u64)));
         let (paths, missed) = scene.received(once);
-        assert_eq!((paths.len(), missed), (1, Some(Missed::Since(first + 1))));
+        assert_eq!((paths.len(), missed), (1, Some(MissedSince(first + 1))));
 
         let second = scene.enter("/k", false, true);
-        scene.hub.skip_evicted_events(1000);
-        assert_eq!(scene.received(second), (Vec::new(), Some(Missed::All)));
+        scene.hub.send_watches_to_history();
+        let next = scene.store.view().v2_index() + 1;
+        assert_eq!(scene.received(second), (Vec::new(), Some(MissedSince(next))));
     }
 
     #[test]

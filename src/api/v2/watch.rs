@@ -7,14 +7,14 @@
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use urd_rpc::body::Pieces;
 use urd_store::v2::{Error, EventSearch, Interest, V2Path};
 
 use super::guard::Admission;
-use super::hub::Missed;
+use super::hub::MissedSince;
 use super::json;
 use super::refusal::v2_intact;
 use crate::node::{StateAccess, Tasks, WatchAccess, intact};
@@ -101,23 +101,29 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         }
     }
 
-    /// Searches the v2 history for this watch's next event, and returns its index and JSON. `None` if it has not happened yet.
-    fn seek(&mut self, context: &Context<'_>) -> Poll<Result<Option<(u64, Bytes)>, Error>> {
-        let published = self.node.published();
-        let view = &published.view;
-        let sought = view.v2_event_since(&self.interest, self.next, EVENTS_PER_SLICE);
-        match v2_intact(&*self.node, sought)?? {
-            EventSearch::Found(event) => {
-                Poll::Ready(Ok(Some((event.index, Bytes::from(json::event(&event, false))))))
+    /// The index and the JSON of the watch's next event, from its queue in the hub or else from the history.
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<(u64, Bytes), Error>> {
+        loop {
+            if let Some(place) = self.place {
+                let polled = self.node.state().v2_watchers.borrow_mut().poll(place, context);
+                match ready!(polled) {
+                    Ok(found) => return Poll::Ready(Ok(found)),
+                    Err(MissedSince(index)) => self.next = index,
+                }
+                self.leave();
             }
-            EventSearch::NotYet => {
-                self.enter(view.v2_index());
-                Poll::Ready(Ok(None))
-            }
-            EventSearch::More(next) => {
-                self.next = next;
-                context.waker().wake_by_ref();
-                Poll::Pending
+            let published = self.node.published();
+            let sought = published.view.v2_event_since(&self.interest, self.next, EVENTS_PER_SLICE);
+            match v2_intact(&*self.node, sought)?? {
+                EventSearch::Found(event) => {
+                    return Poll::Ready(Ok((event.index, json::event(&event, false).into())));
+                }
+                EventSearch::NotYet => self.enter(published.view.v2_index()),
+                EventSearch::More(next) => {
+                    self.next = next;
+                    context.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
             }
         }
     }
@@ -132,35 +138,14 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         if self.has_ended || self.node.is_draining() {
             return self.end();
         }
-        loop {
-            let (index, bytes) = match self.place {
-                Some(place) => {
-                    let polled = self.node.state().v2_watchers.borrow_mut().poll(place, context);
-                    match std::task::ready!(polled) {
-                        Ok(found) => found,
-                        Err(missed) => {
-                            self.leave();
-                            if let Missed::Since(index) = missed {
-                                self.next = index;
-                            }
-                            continue;
-                        }
-                    }
-                }
-                None => match std::task::ready!(self.seek(context)) {
-                    Ok(Some(found)) => found,
-                    Ok(None) => continue,
-                    // The v2 history no longer has the watch's next index. The HTTP status is already sent, so just end the body.
-                    Err(_) => return self.end(),
-                },
-            };
-            self.next = index + 1;
-            if !self.is_stream {
-                self.has_ended = true;
-                self.leave();
-            }
-            return Poll::Ready(Some(bytes));
+        // The v2 history may no longer have the watch's next index. The HTTP status is already sent, so just end the body.
+        let Ok((index, bytes)) = ready!(self.poll_next(context)) else { return self.end() };
+        self.next = index + 1;
+        if !self.is_stream {
+            self.has_ended = true;
+            self.leave();
         }
+        Poll::Ready(Some(bytes))
     }
 }
 
