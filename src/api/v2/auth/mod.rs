@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use model::{GUEST, MalformedAuthJson, ROOT, V2Role, V2User, conflict};
 use urd_rpc::responses;
-use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action, Error, ErrorCode};
+use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, Action};
 use urd_store::{Checked, View};
 
 use super::refusal::{V2Refusal, V2Result, finish, refusal};
@@ -116,16 +116,13 @@ async fn enable<N: LogAccess>(node: &Rc<N>, method: &Method) -> V2Result {
                     false => V2Role::guest(),
                 };
                 // Another request may have created the guest role meanwhile, which is no error.
-                create(node, records::ROLES, GUEST, guest.write()).await?;
+                records::create(node, records::ROLES, GUEST, &guest.write()).await?;
             }
             AUTH_IS_ENABLED
         }
         _ => "false",
     };
-    let path = AUTH_ENABLED.to_owned();
-    let text = text.to_owned();
-    let set = records::change(node, Action::Set, path, text, 0).await?;
-    set.map_err(|_| V2Refusal::internal())?;
+    records::change(node, Action::Set, AUTH_ENABLED, text, 0).await?;
     done()
 }
 
@@ -143,49 +140,6 @@ async fn find_role<N: LogAccess>(
 ) -> Result<Option<(V2Role, u64)>, V2Refusal> {
     let name = name.to_owned();
     read(node, move |view| records::role(view, &name)).await
-}
-
-/// Stores a new user or role. False if one of this name exists.
-async fn create<N: LogAccess>(
-    node: &Rc<N>,
-    directory: &str,
-    name: &str,
-    record: String,
-) -> Result<bool, V2Refusal> {
-    let path = records::path(directory, name).ok_or_else(V2Refusal::internal)?;
-    is_done(records::change(node, Action::Create, path, record, 0).await?, &[ErrorCode::NodeExist])
-}
-
-/// Replaces a stored user or role. False if its modified index is no longer `index`.
-async fn replace<N: LogAccess>(
-    node: &Rc<N>,
-    directory: &str,
-    name: &str,
-    record: String,
-    index: u64,
-) -> Result<bool, V2Refusal> {
-    let path = records::path(directory, name).ok_or_else(V2Refusal::internal)?;
-    let swapped = records::change(node, Action::CompareAndSwap, path, record, index).await?;
-    is_done(swapped, &[ErrorCode::TestFailed, ErrorCode::KeyNotFound])
-}
-
-/// Removes a stored user or role. False if it does not exist.
-async fn remove<N: LogAccess>(
-    node: &Rc<N>,
-    directory: &str,
-    name: &str,
-) -> Result<bool, V2Refusal> {
-    let Some(path) = records::path(directory, name) else { return Ok(false) };
-    let deleted = records::change(node, Action::Delete, path, String::new(), 0).await?;
-    is_done(deleted, &[ErrorCode::KeyNotFound])
-}
-
-/// Whether the write of a user or role has succeeded. An `expected` error code gives false, any other an internal error.
-fn is_done(outcome: Result<(), Error>, expected: &[ErrorCode]) -> Result<bool, V2Refusal> {
-    match outcome {
-        Err(error) if !expected.contains(&error.code) => Err(V2Refusal::internal()),
-        outcome => Ok(outcome.is_ok()),
-    }
 }
 
 fn unknown(kind: &str, name: &str) -> V2Refusal {
@@ -297,7 +251,7 @@ async fn create_user<N: LogAccess>(node: &Rc<N>, user: V2User, status: StatusCod
     }
     let mut user = user.with_own_role();
     user.password = access::hash(node, user.password).await?;
-    if !create(node, records::USERS, &user.name, user.write(true)).await? {
+    if !records::create(node, records::USERS, &user.name, &user.write(true)).await? {
         return Err(conflict(format!("User {} already exists.", user.name)));
     }
     Ok(responses::json(status, user.write(false) + "\n"))
@@ -319,7 +273,7 @@ async fn update_user<N: LogAccess>(node: &Rc<N>, asked: V2User) -> V2Result {
             let text = "auth: User not updated. Use grant/revoke/password to update the user.";
             return Err(refusal(StatusCode::BAD_REQUEST, text));
         }
-        if replace(node, records::USERS, &asked.name, changed.write(true), index).await? {
+        if records::replace(node, records::USERS, &asked.name, &changed.write(true), index).await? {
             return found(changed.write(false));
         }
     }
@@ -331,7 +285,7 @@ async fn delete_user<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
         let text = "auth: Cannot delete root user while auth is enabled.";
         return Err(refusal(StatusCode::FORBIDDEN, text));
     }
-    if !remove(node, records::USERS, name).await? {
+    if !records::remove(node, records::USERS, name).await? {
         let text = format!("auth: User {name} does not exist");
         return Err(refusal(StatusCode::NOT_FOUND, text));
     }
@@ -359,7 +313,7 @@ async fn put_role<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Resu
     if asked.is_change() {
         return update_role(node, asked).await;
     }
-    if !create(node, records::ROLES, name, asked.write()).await? {
+    if !records::create(node, records::ROLES, name, &asked.write()).await? {
         return Err(conflict(format!("Role {name} already exists.")));
     }
     Ok(responses::json(StatusCode::CREATED, asked.write() + "\n"))
@@ -374,7 +328,7 @@ async fn update_role<N: LogAccess>(node: &Rc<N>, asked: V2Role) -> V2Result {
             let text = "auth: Role not updated. Use grant/revoke to update the role.";
             return Err(refusal(StatusCode::BAD_REQUEST, text));
         }
-        if replace(node, records::ROLES, &asked.name, changed.write(), index).await? {
+        if records::replace(node, records::ROLES, &asked.name, &changed.write(), index).await? {
             return found(changed.write());
         }
     }
@@ -383,7 +337,7 @@ async fn update_role<N: LogAccess>(node: &Rc<N>, asked: V2Role) -> V2Result {
 
 async fn delete_role<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
     check_not_root(name)?;
-    if !remove(node, records::ROLES, name).await? {
+    if !records::remove(node, records::ROLES, name).await? {
         let text = format!("auth: Role {name} doesn't exist.");
         return Err(refusal(StatusCode::NOT_FOUND, text));
     }

@@ -5,7 +5,7 @@
 
 use std::rc::Rc;
 
-use urd_store::v2::{self, Action, Error, V2Path};
+use urd_store::v2::{self, Action, ErrorCode, V2Path};
 use urd_store::{Checked, View};
 
 use super::model::{ROOT, V2Role, V2User};
@@ -16,7 +16,7 @@ pub(super) const USERS: &str = "/users";
 pub(super) const ROLES: &str = "/roles";
 
 /// The v2 path at which a user or role is stored. `None` if the name is invalid.
-pub(super) fn path(directory: &str, name: &str) -> Option<String> {
+fn path(directory: &str, name: &str) -> Option<String> {
     let is_name = !["", ".", ".."].contains(&name) && !name.contains('/');
     if is_name { Some(format!("{directory}/{name}")) } else { None }
 }
@@ -51,27 +51,63 @@ pub(super) fn names(view: &View, directory: &str) -> Checked<Vec<String>> {
     Ok(nodes.iter().map(|node| name(&node.key)).collect())
 }
 
+/// Stores a new user or role. False if one of this name exists.
+pub(super) async fn create<N: LogAccess>(
+    node: &Rc<N>,
+    directory: &str,
+    name: &str,
+    record: &str,
+) -> Result<bool, V2Refusal> {
+    let path = path(directory, name).ok_or_else(V2Refusal::internal)?;
+    change(node, Action::Create, &path, record, 0).await
+}
+
+/// Replaces a stored user or role. False if its modified index is no longer `index`.
+pub(super) async fn replace<N: LogAccess>(
+    node: &Rc<N>,
+    directory: &str,
+    name: &str,
+    record: &str,
+    index: u64,
+) -> Result<bool, V2Refusal> {
+    let path = path(directory, name).ok_or_else(V2Refusal::internal)?;
+    change(node, Action::CompareAndSwap, &path, record, index).await
+}
+
+/// Removes a stored user or role. False if it does not exist.
+pub(super) async fn remove<N: LogAccess>(
+    node: &Rc<N>,
+    directory: &str,
+    name: &str,
+) -> Result<bool, V2Refusal> {
+    let Some(path) = path(directory, name) else { return Ok(false) };
+    change(node, Action::Delete, &path, "", 0).await
+}
+
+/// Proposes a write of a record. False if the action's condition fails: the record exists, is missing, or has another index.
 pub(super) async fn change<N: LogAccess>(
     node: &Rc<N>,
     action: Action,
-    path: String,
-    value: String,
+    path: &str,
+    value: &str,
     prev_index: u64,
-) -> Result<Result<(), Error>, V2Refusal> {
+) -> Result<bool, V2Refusal> {
     if path.len() + value.len() > node.state().limits.request_bytes {
         return Err(refusal(http::StatusCode::BAD_REQUEST, "etcdserver: request is too large"));
     }
     let request = v2::V2Request {
         action: action.into(),
-        path,
-        value: value.into(),
+        path: path.to_owned(),
+        value: value.to_owned().into(),
         prev_index,
         now: node.unix_nanoseconds(),
         auth: true,
         ..v2::V2Request::default()
     };
-    match node.propose_v2(request).await {
-        Ok(Ok(outcome)) => Ok(outcome.map(|_| ())),
-        Ok(Err(_)) | Err(_) => Err(V2Refusal::internal()),
+    let Ok(Ok(outcome)) = node.propose_v2(request).await else { return Err(V2Refusal::internal()) };
+    match outcome.map_err(|error| error.code) {
+        Ok(_) => Ok(true),
+        Err(ErrorCode::NodeExist | ErrorCode::KeyNotFound | ErrorCode::TestFailed) => Ok(false),
+        Err(_) => Err(V2Refusal::internal()),
     }
 }
