@@ -1,6 +1,6 @@
 //! JSON bodies with the same bytes as etcd's: order of fields, omitted fields, escapes.
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 
 use urd_base::go::push_json;
 use urd_base::rfc3339::Rfc3339Time;
@@ -10,11 +10,9 @@ use urd_store::v2::{Error, Node, V2Event};
 pub(super) fn event(event: &V2Event, bare: bool) -> String {
     let mut text = format!(r#"{{"action":"{}""#, event.action.name());
     if !bare {
-        text.push_str(r#","node":"#);
-        node(&mut text, &event.node);
+        node(field(&mut text, "node"), &event.node);
         if let Some(before) = &event.prev_node {
-            text.push_str(r#","prevNode":"#);
-            node(&mut text, before);
+            node(field(&mut text, "prevNode"), before);
         }
     }
     text.push_str("}\n");
@@ -37,51 +35,49 @@ pub(super) fn message(text: &str) -> String {
     format!(r#"{{"message":{}}}"#, quoted(text))
 }
 
-fn write(text: &mut String, arguments: std::fmt::Arguments<'_>) {
-    text.write_fmt(arguments).expect("invariant: a String takes any text");
+fn write(text: &mut String, value: impl Display) {
+    write!(text, "{value}").expect("invariant: a String takes any text");
+}
+
+/// Begins a field of the JSON object that `text` ends in. The caller appends the value to the returned text.
+fn field<'a>(text: &'a mut String, name: &str) -> &'a mut String {
+    let opening = if text.ends_with('{') { "\"" } else { ",\"" };
+    text.extend([opening, name, "\":"]);
+    text
 }
 
 fn node(text: &mut String, node: &Node) {
-    let begin = text.len();
     text.push('{');
     // As in etcd, the JSON of the root directory has no field `key`.
     if node.key != "/" {
-        text.push_str(r#""key":"#);
-        string(text, node.key.as_bytes());
-        text.push(',');
+        string(field(text, "key"), node.key.as_bytes());
     }
     if let Some(value) = &node.value {
-        text.push_str(r#""value":"#);
-        string(text, value);
-        text.push(',');
+        string(field(text, "value"), value);
     }
     if node.dir {
-        text.push_str(r#""dir":true,"#);
+        field(text, "dir").push_str("true");
     }
     if let Some(expiration) = node.expiration {
-        write(text, format_args!(r#""expiration":"{}","#, Rfc3339Time(expiration)));
+        write(field(text, "expiration"), format_args!("\"{}\"", Rfc3339Time(expiration)));
     }
     if node.ttl != 0 {
-        write(text, format_args!(r#""ttl":{},"#, node.ttl));
+        write(field(text, "ttl"), node.ttl);
     }
-    if !node.nodes.is_empty() {
-        text.push_str(r#""nodes":["#);
-        for below in &node.nodes {
-            self::node(text, below);
+    if let Some((first, others)) = node.nodes.split_first() {
+        field(text, "nodes").push('[');
+        self::node(text, first);
+        for below in others {
             text.push(',');
+            self::node(text, below);
         }
-        text.pop();
-        text.push_str("],");
+        text.push(']');
     }
-    for (name, index) in
-        [("modifiedIndex", node.modified_index), ("createdIndex", node.created_index)]
-    {
-        if index != 0 {
-            write(text, format_args!(r#""{name}":{index},"#));
-        }
+    if node.modified_index != 0 {
+        write(field(text, "modifiedIndex"), node.modified_index);
     }
-    if text.len() > begin + 1 {
-        text.pop();
+    if node.created_index != 0 {
+        write(field(text, "createdIndex"), node.created_index);
     }
     text.push('}');
 }
