@@ -84,8 +84,7 @@ impl V2Progress {
             let now = request.cutoff;
             let bound = request.history;
             let mut change = Change { engine, numbers, now, bound, content: &mut self.content };
-            let Some(path) = change.first_expired()? else { return Poll::Ready(Ok(self.events)) };
-            change.expire(&path)?;
+            let Some(path) = change.expire_first()? else { return Poll::Ready(Ok(self.events)) };
             spend(work, work::DELETED_KEY + path.as_str().len());
             self.removed += 1;
             self.events += 1;
@@ -190,13 +189,13 @@ impl Change<'_> {
             return Err(self.error(ErrorCode::NotFile, path.as_str()).into());
         }
         let mut record = self.new_record(request);
-        match &found {
-            Some(found) if request.refresh && !request.dir => record.value = found.value.clone(),
-            Some(_) => {}
-            None => self.make_directories(path)?,
-        }
         if let Some(found) = &found {
+            if request.refresh && !request.dir {
+                record.value = found.value.clone();
+            }
             self.forget_expiration(path, found)?;
+        } else {
+            self.make_directories(path)?;
         }
         let prev_node = found.map(|found| found.node(path.as_str(), self.now));
         Ok(self.write(EventAction::Set, path, &record, prev_node, request.refresh)?)
@@ -400,19 +399,17 @@ impl Change<'_> {
         Ok(())
     }
 
-    fn first_expired(&self) -> Checked<Option<V2Path>> {
+    /// Removes the node that expires first, and returns its path. `None` if no node has expired.
+    fn expire_first(&mut self) -> Checked<Option<V2Path>> {
         let Some((expiration, _, path)) = first_expiring(self.engine)? else { return Ok(None) };
         if expiration > self.now {
             return Ok(None);
         }
-        Ok(Some(V2Path::of_clean(path)))
-    }
-
-    fn expire(&mut self, path: &V2Path) -> Checked<()> {
-        let found = separate(self.find(path))?;
+        let path = V2Path::of_clean(path);
+        let found = separate(self.find(&path))?;
         let found = found.unwrap_or_else(|error| panic!("invariant: it is there: {error}"));
-        self.remove(EventAction::Expire, path, &found)?;
+        self.remove(EventAction::Expire, &path, &found)?;
         self.numbers.counts.expired += 1;
-        Ok(())
+        Ok(Some(path))
     }
 }

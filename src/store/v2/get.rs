@@ -118,26 +118,17 @@ impl V2Listing {
             }
         }
         next.clone_from(end);
-        while open.len() > 1 {
-            close_last(open);
-        }
+        close(open, end);
         let Some((_, node)) = open.pop() else { return Ok(None) };
         Ok(Some(V2Event { action: Action::Get, node, prev_node: None, index: view.v2_index() }))
     }
 }
 
-/// Pops the nodes that are not ancestors of `key` from the stack `open`, and adds each to its parent's contents.
+/// Pops the nodes that are not ancestors of `key` from the stack `open`, and adds each to its parent's contents. The
+/// requested node stays.
 fn close(open: &mut Vec<(Vec<u8>, Node)>, key: &[u8]) {
     while open.len() > 1
-        && let Some((above, _)) = open.last()
-        && !keys::is_within(key, above)
-    {
-        close_last(open);
-    }
-}
-
-fn close_last(open: &mut Vec<(Vec<u8>, Node)>) {
-    if let Some((_, node)) = open.pop()
+        && let Some((_, node)) = open.pop_if(|(above, _)| !keys::is_within(key, above))
         && let Some((_, directory)) = open.last_mut()
     {
         directory.nodes.push(node);

@@ -60,9 +60,7 @@ impl Record {
     /// Stores this v2 node at `path`. A node with a TTL is also added to the table that orders nodes by expiration.
     pub(super) fn insert(&self, engine: &mut Engine, path: &str) -> Checked<()> {
         let key = keys::node(path);
-        let mut value = Vec::new();
-        self.write(&mut value);
-        engine.insert(&key, &value)?;
+        engine.insert(&key, &self.encode())?;
         if let Some(expiring) = self.expiring_key(&key) {
             engine.insert(&expiring, &[])?;
         }
@@ -74,17 +72,18 @@ impl Record {
         Some(keys::expiring(self.expiration?, self.created, node))
     }
 
-    pub(super) fn write(&self, buffer: &mut Vec<u8>) {
+    pub(super) fn encode(&self) -> Vec<u8> {
         debug_assert!(self.created <= self.modified && (!self.dir || self.value.is_empty()));
-        buffer.clear();
+        let mut buffer = Vec::new();
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         buffer.put_u8(flag(self.dir, DIR) | flag(self.expiration.is_some(), EXPIRES));
-        encode_varint(self.modified, buffer);
-        encode_varint(self.modified - self.created, buffer);
+        encode_varint(self.modified, &mut buffer);
+        encode_varint(self.modified - self.created, &mut buffer);
         if let Some(expiration) = self.expiration {
             buffer.put_i64(expiration);
         }
         buffer.put_slice(&self.value);
+        buffer
     }
 
     /// Converts this record to the node of a v2 response, with its remaining TTL at `now` and without a directory's contents.

@@ -20,9 +20,7 @@ fn random_bytes_are_refused() {
     for _ in 0..20_000 {
         let bytes: Vec<u8> = (0..rng.usize(..24)).map(|_| rng.u8(..)).collect();
         if let Some(record) = Record::read(&bytes) {
-            let mut again = Vec::new();
-            record.write(&mut again);
-            assert_eq!(Record::read(&again), Some(record));
+            assert_eq!(Record::read(&record.encode()), Some(record));
             read += 1;
         }
         std::hint::black_box((history::event(1, &bytes), Numbers::decode(&bytes)));
@@ -89,11 +87,7 @@ fn the_check_finds_each_fault() {
     assert_eq!(bench.faults(|_| {}), 0);
     let event = |index| keys::history(index).to_vec();
     let expiring = |created| keys::expiring(START + SECOND, created, &keys::node("/c"));
-    let written = |record: Record| {
-        let mut bytes = Vec::new();
-        record.write(&mut bytes);
-        bytes
-    };
+    let written = |record: Record| record.encode();
     let file = |index| Record { dir: false, ..Record::on_the_way(index) };
     let put = |key: Vec<u8>, value: Vec<u8>| {
         bench.faults(move |engine| engine.insert(&key, &value).unwrap())
