@@ -1,8 +1,9 @@
 //! The CPUs that shards run on.
 
-use std::hash::{Hash, Hasher};
+use std::hash::{BuildHasher, Hash};
 use std::num::NonZeroUsize;
 
+use fnv::FnvBuildHasher;
 use rustix::thread::{CpuSet, sched_getaffinity};
 use thiserror::Error;
 use urd_config::{Config, ListenUrl};
@@ -70,26 +71,11 @@ fn allowed() -> Result<Vec<usize>, CpuError> {
     Ok((0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect())
 }
 
+/// An FNV-1a hash for choosing CPUs. Unlike the standard library's hasher, it gives the same result at every start.
 fn hash(value: &impl Hash) -> u64 {
-    let mut hasher = Fnv(0xcbf2_9ce4_8422_2325);
-    value.hash(&mut hasher);
-    hasher.finish()
-}
-
-/// An FNV-1a hasher for choosing CPUs. Unlike the standard library's hasher, it gives the same result at every start.
-struct Fnv(u64);
-
-impl Hasher for Fnv {
-    fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        }
-    }
-
-    /// Folds the hash's high bits into its low bits: the low bits choose the CPU, and FNV distributes them badly.
-    fn finish(&self) -> u64 {
-        self.0 ^ (self.0 >> 32)
-    }
+    let hash = FnvBuildHasher::default().hash_one(value);
+    // Fold the high bits into the low bits: the low bits choose the CPU, and FNV distributes them badly.
+    hash ^ (hash >> 32)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use urd_rpc::responses::{with_status, with_type};
 use urd_store::v2::V2Path;
 
@@ -48,18 +49,15 @@ pub fn redirect_to(request: &Request<Bytes>, clean: &str, status: StatusCode) ->
     response
 }
 
+/// The ASCII characters that are not allowed in a URL's path.
+#[rustfmt::skip] // Keeps the list short.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'$').remove(b'&').remove(b'+').remove(b',').remove(b'/')
+    .remove(b':').remove(b';').remove(b'=').remove(b'@').remove(b'!').remove(b'\'').remove(b'(').remove(b')').remove(b'*');
+
 /// Escapes the bytes that are not allowed in a URL's path.
 fn escape(path: &str) -> String {
-    use std::fmt::Write as _;
-    let mut escaped = String::with_capacity(path.len());
-    for byte in path.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@!'()*".contains(&byte) {
-            escaped.push(char::from(byte));
-        } else {
-            write!(escaped, "%{byte:02X}").expect("invariant: a String takes any text");
-        }
-    }
-    escaped
+    utf8_percent_encode(path, ESCAPED).to_string()
 }
 
 /// The rest of `path` after `root`: empty, or beginning with a slash. `None` unless `path` is `root` or below it.

@@ -6,16 +6,16 @@
 
 use std::collections::HashMap;
 use std::io::{self, Write};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use indexmap::IndexSet;
 use pprof::{ProfilerGuardBuilder, UnresolvedReport};
 use prost::Message;
 use thiserror::Error;
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 
 use self::format::{Function, Label, Line, Location, Mapping, Profile, Sample, ValueType};
 
@@ -31,7 +31,8 @@ const MAPPING: u64 = 1;
 /// The signal handler that saves the stacks. Its own frames are on top of each stack.
 const HANDLER: &str = "perf_signal_handler";
 
-static IS_RECORDING: AtomicBool = AtomicBool::new(false);
+/// Locked while a profile is being recorded.
+static RECORDING: Mutex<()> = Mutex::const_new(());
 
 #[derive(Debug, Error)]
 pub enum ProfileError {
@@ -48,23 +49,18 @@ pub enum ProfileError {
 
 /// Records a gzip-compressed profile of the whole process for `duration`. Dropping the future ends the recording.
 pub async fn record(duration: Duration) -> Result<Vec<u8>, ProfileError> {
-    if IS_RECORDING.swap(true, Ordering::Relaxed) {
-        return Err(ProfileError::InUse);
-    }
+    let recording = RECORDING.try_lock().map_err(|_| ProfileError::InUse)?;
     let (finished, profile) = oneshot::channel();
     // If the caller drops the future, `_caller` is dropped, which makes the recording thread stop early.
     let (_caller, caller_is_gone) = mpsc::channel::<()>();
     let thread = urd_base::thread::spawn("urd-profile", move || {
         let wait = || caller_is_gone.recv_timeout(duration) == Err(RecvTimeoutError::Timeout);
         let recorded = record_here(wait);
-        IS_RECORDING.store(false, Ordering::Relaxed);
+        drop(recording);
         // If the caller has dropped the future, nobody needs the profile: ignore the error.
         finished.send(recorded).ok();
     });
-    if let Err(error) = thread {
-        IS_RECORDING.store(false, Ordering::Relaxed);
-        return Err(ProfileError::Start(error.to_string()));
-    }
+    thread.map_err(|error| ProfileError::Start(error.to_string()))?;
     profile.await.unwrap_or_else(|_| Err(ProfileError::Read("the thread has ended".to_owned())))
 }
 
@@ -112,13 +108,14 @@ fn encode(report: &UnresolvedReport) -> io::Result<Vec<u8>> {
         has_line_numbers: true,
         has_inline_frames: true,
     };
+    let functions = tables.functions.into_iter().zip(1..);
     let profile = Profile {
         sample_type: vec![samples, cpu],
         sample,
         mapping: vec![mapping],
         location: tables.location,
-        function: tables.function,
-        string_table: tables.string_table,
+        function: functions.map(|((name, filename), id)| Function { id, name, filename }).collect(),
+        string_table: tables.strings.into_iter().collect(),
         time_nanos: nanoseconds(started),
         duration_nanos: nanoseconds(report.timing.duration),
         period_type: Some(cpu),
@@ -143,10 +140,9 @@ enum Resolved {
 /// The strings, functions and locations of a pprof profile, referred to by number. Ids of locations and functions begin at 1.
 #[derive(Default)]
 struct Tables {
-    strings: HashMap<String, i64>,
-    string_table: Vec<String>,
-    functions: HashMap<(i64, i64), u64>,
-    function: Vec<Function>,
+    strings: IndexSet<String>,
+    /// The name and the file of each function, as numbers of strings.
+    functions: IndexSet<(i64, i64)>,
     /// The resolved locations, by address.
     locations: HashMap<usize, Resolved>,
     location: Vec<Location>,
@@ -154,23 +150,13 @@ struct Tables {
 
 impl Tables {
     fn string(&mut self, text: &str) -> i64 {
-        if let Some(number) = self.strings.get(text) {
-            return *number;
-        }
-        let number = self.string_table.len() as i64;
-        self.strings.insert(text.to_owned(), number);
-        self.string_table.push(text.to_owned());
-        number
+        self.strings.insert_full(text.to_owned()).0 as i64
     }
 
     fn function(&mut self, name: &str, file: &str) -> u64 {
         let name = self.string(name);
         let filename = self.string(file);
-        *self.functions.entry((name, filename)).or_insert_with(|| {
-            let id = self.function.len() as u64 + 1;
-            self.function.push(Function { id, name, filename });
-            id
-        })
+        self.functions.insert_full((name, filename)).0 as u64 + 1
     }
 
     /// Resolves the frames of a sampled stack to pprof location ids, innermost first.
