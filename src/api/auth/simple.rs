@@ -25,20 +25,15 @@ const SEARCH_MIN: usize = 1024;
 
 /// Creates an auth token of random letters, a dot and the applied raft `index`. Fails if the system gives no random numbers.
 pub fn new_token(index: u64) -> Result<Secret<String>, aws_lc_rs::error::Unspecified> {
-    const ALPHABET: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
-    let mut token = String::with_capacity(LETTERS + 21);
-    while token.len() < LETTERS {
-        let mut bytes = [0; 2 * LETTERS];
+    let mut letters = String::new();
+    while letters.len() < LETTERS {
+        // About a fifth of all bytes are letters, and each letter is equally likely.
+        let mut bytes = [0; 8 * LETTERS];
         aws_lc_rs::rand::fill(&mut bytes)?;
-        // Skip random bytes from 208 (4 * 52) on, so that `byte % 52` picks each of the 52 letters equally often.
-        let letters = bytes.iter().filter(|byte| usize::from(**byte) < 4 * ALPHABET.len());
-        let letters = letters.map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()]));
-        let missing = LETTERS - token.len();
-        token.extend(letters.take(missing));
+        letters.extend(bytes.into_iter().filter(u8::is_ascii_alphabetic).map(char::from));
     }
-    token.push('.');
-    token.push_str(&index.to_string());
-    Ok(Secret(token))
+    letters.truncate(LETTERS);
+    Ok(Secret(format!("{letters}.{index}")))
 }
 
 /// A token that the raft entry of a login has assigned to a user. All shards of a member share it.
@@ -136,8 +131,7 @@ impl SimpleTokens {
     }
 
     pub fn clear(&mut self) {
-        self.known = HashMap::new();
-        self.search_at = SEARCH_MIN;
+        *self = Self::new(self.ttl);
     }
 
     /// Renews a token and returns its user; `None` if unknown or invalid. `password_hash` returns a user's current bcrypt hash.
