@@ -3,7 +3,7 @@
 use std::io;
 use std::time::SystemTime;
 
-use chrono::{DateTime, Utc};
+use urd_system::logging::timestamp;
 
 use super::changes;
 use super::fields::JsonFields;
@@ -25,7 +25,7 @@ pub(super) fn write(lines: &mut String, record: &AuditRecord) {
         }
     };
     let mut fields = JsonFields::default();
-    fields.text("ts", &time(record.time));
+    fields.text("ts", &timestamp(record.time));
     let actor = &record.actor;
     for (name, text) in [("user", &actor.user), ("certificate", &actor.certificate)] {
         if let Some(text) = text {
@@ -59,14 +59,10 @@ pub(super) fn write(lines: &mut String, record: &AuditRecord) {
 /// Formats a notice that `lost` audit lines were dropped. `error` is the write error, or `None` if writing was too slow.
 pub(super) fn of_lost_lines(lost: u64, error: Option<&io::Error>) -> String {
     let mut fields = JsonFields::default();
-    fields.text("ts", &time(SystemTime::now())).plain("lost", lost);
+    fields.text("ts", &timestamp(SystemTime::now())).plain("lost", lost);
     match error {
         Some(error) => fields.text("error", &error.to_string()),
         None => fields.text("error", "the file was written too slowly"),
     };
     format!("{{{}}}\n", fields.0)
-}
-
-fn time(time: SystemTime) -> String {
-    DateTime::<Utc>::from(time).format("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()
 }

@@ -32,8 +32,6 @@ const OTHERS: u32 = 0o007;
 pub(super) struct LogFile {
     path: PathBuf,
     file: File,
-    /// Device and inode of the open file.
-    id: (u64, u64),
     rotation: Option<Rotating>,
     /// Unix permission bits with which log files are created.
     mode: u32,
@@ -51,28 +49,28 @@ impl LogFile {
         if let (Some(_), Some(directory)) = (rotation, path.parent()) {
             fs::create_dir_all(directory)?;
         }
-        let (file, id) = open(path, mode)?;
+        let file = open(path, mode)?;
         let rotation = match rotation {
             Some(rotation) if file.metadata()?.is_file() => {
                 Some(Rotating::start(path, rotation.clone())?)
             }
             _ => None,
         };
-        Ok(Self { path: path.to_owned(), file, id, rotation, mode })
+        Ok(Self { path: path.to_owned(), file, rotation, mode })
     }
 
     /// Reopens the log file by its path if it was moved or removed, as by logrotate. Returns the size of the open file.
     fn reopen_if_moved(&mut self) -> u64 {
-        match fs::metadata(&self.path) {
-            Ok(metadata) if identify(&metadata) == self.id => return metadata.len(),
-            // If the log's path cannot be checked, for example for lack of permission, keep writing to the open file.
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {}
-            _ => {
-                if let Ok((file, id)) = open(&self.path, self.mode) {
-                    self.file = file;
-                    self.id = id;
-                }
+        let is_moved = match (fs::metadata(&self.path), self.file.metadata()) {
+            (Ok(named), Ok(own)) if (named.dev(), named.ino()) == (own.dev(), own.ino()) => {
+                return own.len();
             }
+            // If the log's path cannot be checked, for example for lack of permission, keep writing to the open file.
+            (Err(error), _) => error.kind() == io::ErrorKind::NotFound,
+            (Ok(_), _) => true,
+        };
+        if is_moved && let Ok(file) = open(&self.path, self.mode) {
+            self.file = file;
         }
         self.file.metadata().as_ref().map_or(0, Metadata::len)
     }
@@ -88,7 +86,7 @@ impl LogFile {
             old = rotated_name(&self.path, now, is_local_time);
         }
         fs::rename(&self.path, old)?;
-        (self.file, self.id) = open(&self.path, self.mode)?;
+        self.file = open(&self.path, self.mode)?;
         if self.mode != PRIVATE || before.mode() & OTHERS == 0 {
             // If the old file's permissions cannot be copied, the new file keeps its default mode.
             self.file.set_permissions(before.permissions()).ok();
@@ -150,14 +148,8 @@ impl Rotating {
     }
 }
 
-fn open(path: &Path, mode: u32) -> io::Result<(File, (u64, u64))> {
-    let file = OpenOptions::new().create(true).append(true).mode(mode).open(path)?;
-    let id = identify(&file.metadata()?);
-    Ok((file, id))
-}
-
-fn identify(metadata: &Metadata) -> (u64, u64) {
-    (metadata.dev(), metadata.ino())
+fn open(path: &Path, mode: u32) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).mode(mode).open(path)
 }
 
 /// Returns the length of the longest beginning of `bytes` that has only whole lines and at most `space` bytes.

@@ -4,12 +4,12 @@ use std::fmt;
 use std::io;
 use std::panic::PanicHookInfo;
 use std::path::Path;
+use std::time::SystemTime;
 
+use chrono::{DateTime, SecondsFormat, Utc};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::Layer;
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::Context;
 use urd_config::log::Format;
 
@@ -65,6 +65,11 @@ impl<S: Subscriber> Layer<S> for Lines {
         };
         self.queue.push(&fields.line(level, caller.as_deref()));
     }
+}
+
+/// Formats the field `ts` of a log line: UTC with microseconds, such as `2026-01-02T03:04:05.678901Z`.
+pub fn timestamp(time: SystemTime) -> String {
+    DateTime::<Utc>::from(time).to_rfc3339_opts(SecondsFormat::Micros, true)
 }
 
 /// Formats a source location as `directory/file:line`, like the field `caller` in etcd's log.
@@ -123,9 +128,7 @@ impl Fields {
     }
 
     fn line(&self, level: &str, caller: Option<&str>) -> String {
-        let mut time = String::new();
-        let written = SystemTime.format_time(&mut Writer::new(&mut time));
-        written.expect("invariant: writing to a string does not fail");
+        let time = timestamp(SystemTime::now());
         let json = &self.json;
         match self.format {
             Format::Json => {

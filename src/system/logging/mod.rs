@@ -36,8 +36,8 @@ use urd_base::ownership;
 use urd_config::log::{Format, Level, Options, Output, Rotation};
 
 use self::file::LogFile;
-pub use self::line::FATAL;
 use self::line::Lines;
+pub use self::line::{FATAL, timestamp};
 pub use self::sink::Sink;
 use self::writer::LogQueue;
 
