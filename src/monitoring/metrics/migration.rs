@@ -25,24 +25,21 @@ impl MigrationMetrics {
             page.gauge("urd_migration_held_leases", help, self.held_leases.load(Relaxed));
             let help = "Watchers that are left at etcd after the switch. 0 on followers.";
             page.gauge("urd_migration_source_watchers", help, self.watchers.load(Relaxed));
-            self.show_failures(page);
         }
-        let Some(mirror) = published.view.mirror() else { return };
-        let help = "Phase of the migration: 0 copying, 1 following, 2 switching, 3 aborted.";
-        page.gauge("urd_migration_phase", help, mirror.phase);
-        let help = "Newest revision that was copied from etcd.";
-        page.gauge("urd_migration_revision", help, mirror.revision);
-        let help = "Newest revision that etcd has reported.";
-        page.gauge("urd_migration_source_revision", help, mirror.source_revision);
-        let help =
-            "Unix time up to which all changes of etcd are copied. Only the leader updates it.";
-        page.gauge("urd_migration_caught_up_time_seconds", help, self.caught_up.load(Relaxed));
-        self.show_failures(page);
-    }
-
-    fn show_failures(&self, page: &mut MetricsPage) {
-        let failures = self.failures.load(Relaxed);
-        let help = "Errors that interrupted the copying from etcd.";
-        page.counter("urd_migration_failures_total", help, failures);
+        if let Some(mirror) = published.view.mirror() {
+            let help = "Phase of the migration: 0 copying, 1 following, 2 switching, 3 aborted.";
+            page.gauge("urd_migration_phase", help, mirror.phase);
+            let help = "Newest revision that was copied from etcd.";
+            page.gauge("urd_migration_revision", help, mirror.revision);
+            let help = "Newest revision that etcd has reported.";
+            page.gauge("urd_migration_source_revision", help, mirror.source_revision);
+            let help =
+                "Unix time up to which all changes of etcd are copied. Only the leader updates it.";
+            page.gauge("urd_migration_caught_up_time_seconds", help, self.caught_up.load(Relaxed));
+        }
+        if published.view.hold().is_some() || published.view.mirror().is_some() {
+            let help = "Errors that interrupted the copying from etcd.";
+            page.counter("urd_migration_failures_total", help, self.failures.load(Relaxed));
+        }
     }
 }
