@@ -1,4 +1,4 @@
-//! Rebuilds a tree from a stream: verifies each page, gives it the next page id, and lays it out for a file.
+//! Rebuilds a tree from a stream: verifies each page, and builds a new tree from the records.
 //!
 //! # Verification
 //!
@@ -8,23 +8,22 @@
 //! key order, so comparing each key with the one before is enough. No page can be
 //! missing or come twice, because each takes the place of one reference.
 //!
-//! # New ids
+//! # Memory
 //!
-//! A page gets its id once all pages beneath it have theirs; its references are set then. So the file has no holes and is
-//! written from front to back, and memory holds only the pages from the root to the newest one, and one long key or value.
-//!
-//! [`receive`](super::receive) writes the pages.
+//! Each record goes to a [`Build`] when it has arrived. So memory holds only the pages from the root to the newest one, of both
+//! trees, and their long keys. [`receive`](super::receive) writes the new pages.
 
+use bytes::BytesMut;
 use urd_base::limits::RECEIVED_NUMBER_MAX;
 use urd_engine::EngineError;
 
+use super::build::{Build, Piece};
 use super::cell::{CellKey, CellValue, RunRef};
 use super::damage::{Damage, Mismatch, ensure, show};
-use super::file::{META_PAGES, Meta};
-use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES, PAGES_MAX, seal, u32_at, u64_at, verify};
+use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES, PAGES_MAX, u32_at, u64_at, verify};
 use super::page::{BRANCH_KEY_BYTES_MAX, KIND_AT, KIND_RUN, Kind, LEAF_KEY_BYTES_MAX, Node};
 use super::page_id::PageId;
-use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, run_pages, write_run};
+use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, run_pages};
 use super::stream::{
     self, CHUNK_BYTES, CHUNK_HEAD_BYTES, END_BYTES, END_CRC_AT, HEADER_BYTES, Header,
 };
@@ -50,54 +49,36 @@ pub(super) struct Assembly {
     intake: Intake,
     /// The sequence number that the next received chunk of the snapshot must have.
     chunk: u64,
-    builder: Option<Builder>,
+    /// `None` until the header has arrived.
+    tree: Option<IncomingTree>,
     is_ended: bool,
 }
 
 /// Buffers the received bytes of a snapshot until a whole page has arrived, and computes their checksum.
 #[derive(Default)]
 struct Intake {
-    bytes: Vec<u8>,
-    /// Number of buffered bytes that were already consumed.
-    taken: usize,
+    bytes: BytesMut,
     /// Offset of the first buffered byte in the received snapshot stream.
-    before: u64,
+    offset: u64,
     checksum: crc32fast::Hasher,
 }
 
 impl Intake {
     /// Consumes the next `len` bytes. `None` if they have not all arrived.
-    fn take(&mut self, len: usize) -> Option<&[u8]> {
-        let taken = self.bytes.get(self.taken..)?.get(..len)?;
-        self.checksum.update(taken);
-        self.taken += len;
-        Some(taken)
-    }
-
-    fn has_more(&self) -> bool {
-        self.taken < self.bytes.len()
-    }
-
-    fn offset(&self) -> u64 {
-        self.before + self.taken as u64
-    }
-
-    fn add(&mut self, bytes: &[u8]) {
-        self.before = self.offset();
-        self.bytes.drain(..self.taken);
-        self.taken = 0;
-        self.bytes.extend_from_slice(bytes);
+    fn take(&mut self, len: usize) -> Option<BytesMut> {
+        self.checksum.update(self.bytes.get(..len)?);
+        self.offset += len as u64;
+        Some(self.bytes.split_to(len))
     }
 }
 
 impl Assembly {
-    /// Verifies the next chunk of a snapshot, and assembles the pages that it completes.
-    pub(super) fn take(&mut self, chunk: &[u8]) -> Result<(), EngineError> {
-        let begin = self.intake.offset();
-        self.number(chunk).map_err(|wrong| self.error(begin, &wrong.into()))?;
-        self.intake.add(&chunk[CHUNK_HEAD_BYTES..]);
+    /// Verifies the next chunk of a snapshot. Returns the pages of the new tree that it completes.
+    pub(super) fn take(&mut self, chunk: &[u8]) -> Result<Piece, EngineError> {
+        self.number(chunk).map_err(|wrong| self.error(self.intake.offset, &wrong.into()))?;
+        self.intake.bytes.extend_from_slice(&chunk[CHUNK_HEAD_BYTES..]);
         loop {
-            let begin = self.intake.offset();
+            let begin = self.intake.offset;
             match self.step() {
                 Ok(true) => {}
                 Ok(false) => break,
@@ -105,39 +86,20 @@ impl Assembly {
             }
         }
         self.chunk += 1;
-        Ok(())
+        Ok(self.tree.as_mut().map(|tree| tree.build.take_pages()).unwrap_or_default())
     }
 
-    /// Takes the assembled pages, for the caller to append to the tree's file. Their ids are consecutive, from `FIRST_PAGE`.
-    pub(super) fn pages(&mut self) -> Vec<u8> {
-        self.builder.as_mut().map(|builder| std::mem::take(&mut builder.out)).unwrap_or_default()
-    }
-
-    /// Returns the bitmap of free pages, which ends the tree's file, and the meta page. Fails if the snapshot is incomplete.
-    pub(super) fn finish(&self) -> Result<(Vec<u8>, Meta), EngineError> {
-        let (builder, root) = match &self.builder {
-            Some(builder @ Builder { root: Some(root), .. }) if self.is_ended => (builder, *root),
-            _ => {
-                let begin = self.intake.offset();
-                let wrong = Mismatch::new("the rest of the stream", "no more chunks");
-                return Err(self.error(begin, &wrong.into()));
+    /// Returns the remaining pages of the new tree, and its meta page. Fails if the snapshot is incomplete.
+    pub(super) fn finish(self) -> Result<[Piece; 2], EngineError> {
+        match self.tree {
+            Some(IncomingTree { build, header, .. }) if self.is_ended => {
+                Ok(build.finish(header.stamp, header.format))
             }
-        };
-        let header = &builder.header;
-        let free = builder.next;
-        let pages = full_set(free, header.version);
-        let meta = Meta {
-            format: header.format,
-            number: 1,
-            version: header.version,
-            root,
-            depth: header.depth,
-            records: header.records,
-            end: PageId(free.0 + (pages.len() / PAGE_BYTES) as u64),
-            free,
-            stamp: header.stamp,
-        };
-        Ok((pages, meta))
+            _ => {
+                let wrong = Mismatch::new("the rest of the stream", "no more chunks");
+                Err(self.error(self.intake.offset, &wrong.into()))
+            }
+        }
     }
 
     fn error(&self, offset: u64, wrong: &Wrong) -> EngineError {
@@ -162,31 +124,29 @@ impl Assembly {
 
     /// Consumes the next part of a received snapshot: its header, a page or its trailer. False if that has not arrived yet.
     fn step(&mut self) -> Result<bool, Wrong> {
-        let Some(builder) = &mut self.builder else {
+        let Some(tree) = &mut self.tree else {
             let Some(header) = self.intake.take(HEADER_BYTES) else { return Ok(false) };
             let header = header.first_chunk().expect("invariant: of the requested length");
-            self.builder = Some(Builder::new(Header::decode(header)?)?);
+            self.tree = Some(IncomingTree::new(Header::decode(header)?)?);
             return Ok(true);
         };
-        if let Some(wanted) = builder.wanted {
+        if let Some(wanted) = tree.wanted {
             let Some(bytes) = self.intake.take(wanted.bytes()) else { return Ok(false) };
-            builder.put(wanted, bytes)?;
+            tree.put(wanted, &bytes)?;
             return Ok(true);
         }
         if self.is_ended {
-            return match self.intake.has_more() {
-                true => Err(Mismatch::new("nothing after the end", "more").into()),
-                false => Ok(false),
+            return match self.intake.bytes.is_empty() {
+                true => Ok(false),
+                false => Err(Mismatch::new("nothing after the end", "more").into()),
             };
         }
         let expected = self.intake.checksum.clone();
-        let pages = builder.pages();
         let Some(end) = self.intake.take(END_BYTES) else { return Ok(false) };
-        check_end(end, pages, expected)?;
-        let records = builder.records;
-        let promised = builder.header.records;
-        if records != promised {
-            return Err(Mismatch::new(format!("{promised} records"), records).into());
+        check_end(&end, tree.pages, expected)?;
+        let promised = tree.header.records;
+        if tree.records != promised {
+            return Err(Mismatch::new(format!("{promised} records"), tree.records).into());
         }
         self.is_ended = true;
         Ok(true)
@@ -209,17 +169,6 @@ fn check_end(found: &[u8], pages: u64, mut checksum: crc32fast::Hasher) -> Resul
         return Err(Mismatch::new(show(expected), show(found)));
     }
     Ok(())
-}
-
-/// Encodes the bitmap of free pages, with no page marked as free. It begins at page `free`, after the tree's last page.
-pub(super) fn full_set(free: PageId, version: u64) -> Vec<u8> {
-    let bytes = |end: u64| 8 * end.div_ceil(u64::from(u64::BITS));
-    // The bitmap of free pages needs bits for its own pages too: compute its length first without them, then with them.
-    let len = |end| usize::try_from(bytes(end)).expect("invariant: below PAGES_MAX");
-    let len = len(free.0 + run_pages(len(free.0)) as u64 + 1);
-    let mut pages = Vec::new();
-    write_run(&vec![0; len], version, free, &mut pages);
-    pages
 }
 
 /// The page that must come next in a received snapshot: a tree node, or the overflow pages of a long key or value.
@@ -265,7 +214,8 @@ impl Frame {
     }
 }
 
-struct Builder {
+/// Verifies the pages of a received tree in the order of the stream, and copies its records.
+struct IncomingTree {
     header: Header,
     /// The tree node or overflow pages that must come next in the snapshot stream. `None` once the whole tree has arrived.
     wanted: Option<Wanted>,
@@ -273,15 +223,13 @@ struct Builder {
     stack: Vec<Frame>,
     order: Order,
     records: u64,
-    /// The next page id to give out.
-    next: PageId,
-    /// Verified and renumbered pages that are yet to be taken for writing to the tree's file.
-    out: Vec<u8>,
-    root: Option<PageId>,
+    /// Number of the snapshot's pages received so far.
+    pages: u64,
+    build: Build,
 }
 
-impl Builder {
-    fn new(header: Header) -> Result<Builder, Mismatch> {
+impl IncomingTree {
+    fn new(header: Header) -> Result<IncomingTree, Mismatch> {
         let Stamp { index, term } = header.stamp;
         for (what, number) in [("version", header.version), ("index", index.0), ("term", term.0)] {
             if number > RECEIVED_NUMBER_MAX {
@@ -292,21 +240,15 @@ impl Builder {
         if !(1..=DEPTH_MAX as u64).contains(&header.depth) {
             return Err(Mismatch::new(format!("a depth up to {DEPTH_MAX}"), header.depth));
         }
-        Ok(Builder {
+        Ok(IncomingTree {
             wanted: Some(Wanted::Node(header.root)),
             header,
             stack: Vec::new(),
             order: Order::default(),
             records: 0,
-            next: FIRST_PAGE,
-            out: Vec::new(),
-            root: None,
+            pages: 0,
+            build: Build::default(),
         })
-    }
-
-    /// Number of the snapshot's pages received so far.
-    fn pages(&self) -> u64 {
-        self.next.0 - FIRST_PAGE.0 + self.stack.len() as u64
     }
 
     /// Verifies `bytes` as the page that `wanted` describes, and determines which page must follow.
@@ -321,7 +263,7 @@ impl Builder {
     }
 
     fn node(&mut self, page: PageId, bytes: &[u8]) -> Result<(), Damage> {
-        verify(page, bytes).map_err(|mismatch| mismatch.at(page))?;
+        self.accept(page, bytes)?;
         let body = bytes.first_chunk().expect("invariant: a page is longer than its body");
         let node = untrusted::node(page, body)?;
         self.check_version(page, node.version())?;
@@ -343,41 +285,35 @@ impl Builder {
     }
 
     fn key_run(&mut self, run: RunRef, bytes: &[u8]) -> Result<(), Damage> {
-        let id = self.run(run, bytes)?;
+        let key = self.run(run, bytes)?;
         let frame = self.stack.last_mut().expect("invariant: a page refers to the run");
-        let key = &bytes[RUN_HEADER_BYTES..RUN_HEADER_BYTES + run.len as usize];
         let page = frame.page;
         let inline_max = frame.inline_max();
         let prefix = frame.node.key(frame.cell).part();
         ensure!(key.len() > inline_max, page, "a short key in its cell", "in a run");
         ensure!(key.starts_with(prefix), page, "the run's first bytes", show(prefix));
         self.order.check_next(frame, key)?;
-        frame.node.set_key_run(frame.cell, id);
         frame.has_key = true;
         Ok(())
     }
 
     fn value_run(&mut self, run: RunRef, bytes: &[u8]) -> Result<(), Damage> {
-        let id = self.run(run, bytes)?;
+        let value = self.run(run, bytes)?;
         let frame = self.stack.last_mut().expect("invariant: a page refers to the run");
-        frame.node.set_value_run(frame.cell, id);
+        self.build.add(&self.order.last, value, frame.node.record(frame.cell).counted);
         frame.next_cell();
         Ok(())
     }
 
-    /// Verifies the overflow pages of a long key or value, and appends them to the output. Returns their new page id.
-    fn run(&mut self, run: RunRef, bytes: &[u8]) -> Result<PageId, Damage> {
+    /// Verifies the overflow pages of a long key or value, and returns that key or value.
+    fn run<'a>(&mut self, run: RunRef, bytes: &'a [u8]) -> Result<&'a [u8], Damage> {
         let page = run.page;
-        verify(page, bytes).map_err(|mismatch| mismatch.at(page))?;
+        self.accept(page, bytes)?;
         ensure!(bytes[KIND_AT] == KIND_RUN, page, "a run", format!("kind {}", bytes[KIND_AT]));
         let len = u32_at(bytes, RUN_LEN_AT);
         ensure!(len == run.len, page, format!("a run of {} bytes", run.len), len);
         self.check_version(page, u64_at(bytes, RUN_VERSION_AT))?;
-        let id = self.allocate(page, run_pages(len as usize))?;
-        let begin = self.out.len();
-        self.out.extend_from_slice(bytes);
-        seal(id, &mut self.out[begin..]);
-        Ok(id)
+        Ok(&bytes[RUN_HEADER_BYTES..][..len as usize])
     }
 
     fn check_version(&self, page: PageId, found: u64) -> Result<(), Damage> {
@@ -386,16 +322,17 @@ impl Builder {
         Ok(())
     }
 
-    fn allocate(&mut self, page: PageId, pages: usize) -> Result<PageId, Damage> {
-        let id = self.next;
-        let end = id.0 + pages as u64;
+    /// Verifies the trailer of a node or of overflow pages, and counts the pages.
+    fn accept(&mut self, page: PageId, bytes: &[u8]) -> Result<(), Damage> {
+        verify(page, bytes).map_err(|mismatch| mismatch.at(page))?;
+        self.pages += (bytes.len() / PAGE_BYTES) as u64;
+        let end = FIRST_PAGE.0 + self.pages;
         let bound = PAGES_MAX - PAGES_RESERVED;
         ensure!(end <= bound, page, format!("a tree of up to {bound} pages"), end);
-        self.next = PageId(end);
-        Ok(id)
+        Ok(())
     }
 
-    /// Returns the page that must come next in the snapshot, or `None` after the last. Queues fully verified pages for writing.
+    /// Returns the page that must come next in the snapshot, or `None` after the last. Copies the records before that page.
     fn advance(&mut self) -> Result<Option<Wanted>, Damage> {
         while let Some(frame) = self.stack.last_mut() {
             if frame.cell == frame.node.count() {
@@ -420,19 +357,20 @@ impl Builder {
                 }
                 frame.has_key = true;
             }
-            match frame.node.kind() {
-                Kind::Branch => return Ok(Some(Wanted::Node(frame.node.child(frame.cell)))),
-                Kind::Leaf => match frame.node.record(frame.cell).value {
-                    CellValue::Inline(_) => frame.next_cell(),
-                    CellValue::Run(run) => return bounded(frame.page, Wanted::Value(run)),
-                },
+            if frame.node.kind() == Kind::Branch {
+                return Ok(Some(Wanted::Node(frame.node.child(frame.cell))));
             }
+            let record = frame.node.record(frame.cell);
+            match record.value {
+                CellValue::Inline(value) => self.build.add(&self.order.last, value, record.counted),
+                CellValue::Run(run) => return bounded(frame.page, Wanted::Value(run)),
+            }
+            frame.next_cell();
         }
         Ok(None)
     }
 
-    /// Finishes the tree node on top of `stack`, once all its children have arrived: gives it a new page id, queues it for
-    /// writing, and stores that id in its parent.
+    /// Removes the tree node on top of `stack`, once all its children have arrived, and checks its sum of live keys.
     fn complete(&mut self) -> Result<(), Damage> {
         let Some(Frame { page, node, .. }) = self.stack.pop() else { return Ok(()) };
         if node.kind() == Kind::Leaf {
@@ -441,16 +379,10 @@ impl Builder {
         // The page's total of live keys must be the sum over its entries. A branch's entries were checked against its children.
         let sum = (0..node.count()).try_fold(0_u64, |sum, at| sum.checked_add(node.weight(at)));
         ensure!(sum == Some(node.sum()), page, format!("a sum of {sum:?}"), node.sum());
-        let id = self.allocate(page, 1)?;
-        node.write(id, &mut self.out);
-        let Some(above) = self.stack.last_mut() else {
-            self.root = Some(id);
-            return Ok(());
-        };
+        let Some(above) = self.stack.last_mut() else { return Ok(()) };
         let counted = above.node.weight(above.cell);
         let beneath = node.sum();
         ensure!(counted == beneath, above.page, format!("{beneath} beneath page {page}"), counted);
-        above.node.set_child(above.cell, id);
         above.next_cell();
         Ok(())
     }
@@ -487,8 +419,3 @@ impl Order {
         Ok(())
     }
 }
-
-/// File offset of the first page after the meta pages.
-pub(super) const BEGIN_BYTES: u64 = FIRST_PAGE.0 * PAGE_BYTES as u64;
-
-const _: () = assert!(FIRST_PAGE.0 == META_PAGES);

@@ -1,17 +1,15 @@
 //! Builds the pages of a tree from sorted records: each page once, full, and in the order of the file.
 //!
-//! [`Build`] numbers the pages without holes and lays them out for a checkpoint file. The caller writes them.
+//! [`Build`] numbers the pages without holes and lays them out for a checkpoint file. The caller writes them. Memory holds one
+//! incomplete page for each level of the tree.
 
-use super::assemble::full_set;
 use super::cell::{
     BRANCH_HEAD_BYTES, BranchCell, CellKey, CellValue, KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, LeafCell,
     RUN_REF_BYTES, RunRef,
 };
-use super::file::{Format, Meta};
+use super::file::{Format, META_PAGES, Meta};
 use super::layout::{FIRST_PAGE, PAGE_BYTES};
-use super::page::{
-    BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, Kind, LEAF_KEY_BYTES_MAX, Node, SLOT_BYTES, USABLE_BYTES,
-};
+use super::page::{BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, Kind, LEAF_KEY_BYTES_MAX, Node};
 use super::page_id::PageId;
 use super::run::{run_pages, write_run};
 use crate::meta::Stamp;
@@ -19,59 +17,44 @@ use crate::meta::Stamp;
 /// Each page records the version of the copy-on-write tree in which it was written. A newly built file has only this version.
 const VERSION: u64 = 1;
 
+const _: () = assert!(FIRST_PAGE.0 == META_PAGES);
+
+/// An offset in the tree's file, and the pages to write there.
+pub(super) type Piece = (u64, Vec<u8>);
+
 pub(super) struct Build {
-    next: PageId,
     /// Complete pages that the caller has not taken for writing yet.
     out: Vec<u8>,
+    /// The offset in the file at which `out` belongs.
+    offset: u64,
     records: u64,
-    /// The leaf that takes the next record.
-    leaf: Box<Node>,
-    /// The key that separates the current leaf from the previous one.
-    separator: Vec<u8>,
     /// The key of the last record that was added.
     last: Vec<u8>,
-    /// For each level of the B+tree, lowest first: the branch page that is still being filled.
-    levels: Vec<Branch>,
-    /// The complete branches of the lowest level. Their parents are written after the last leaf.
-    lowest: Vec<Child>,
+    /// The incomplete page of each level of the tree, from the leaf up.
+    levels: Vec<OpenPage>,
 }
 
-/// A page with the key that separates it from the page before.
-struct Child {
+/// A leaf or a branch that still accepts cells.
+struct OpenPage {
+    node: Node,
+    /// The key that separates the page from the previous page of its level.
     separator: Vec<u8>,
-    page: PageId,
-    counted: u64,
 }
 
-impl Child {
-    /// Bytes that the child's separator takes in a branch.
-    fn key_bytes(&self) -> usize {
-        match self.separator.len() {
-            ..=BRANCH_KEY_BYTES_MAX => self.separator.len(),
-            _ => KEY_PREFIX_BYTES + RUN_REF_BYTES,
-        }
+impl OpenPage {
+    fn new(kind: Kind) -> OpenPage {
+        OpenPage { node: Node::new(kind, VERSION), separator: Vec::new() }
     }
-}
-
-/// A branch page that still accepts children.
-#[derive(Default)]
-struct Branch {
-    children: Vec<Child>,
-    /// Bytes of the branch page that the references to its children and their separator keys take.
-    bytes: usize,
 }
 
 impl Default for Build {
     fn default() -> Build {
         Build {
-            next: FIRST_PAGE,
             out: Vec::new(),
+            offset: FIRST_PAGE.0 * PAGE_BYTES as u64,
             records: 0,
-            leaf: Box::new(Node::new(Kind::Leaf, VERSION)),
-            separator: Vec::new(),
             last: Vec::new(),
-            levels: Vec::new(),
-            lowest: Vec::new(),
+            levels: vec![OpenPage::new(Kind::Leaf)],
         }
     }
 }
@@ -81,124 +64,113 @@ impl Build {
     pub(super) fn add(&mut self, key: &[u8], value: &[u8], counted: bool) {
         let is_next = self.records == 0 || self.last.as_slice() < key;
         assert!(is_next, "invariant: the records are added in their order");
-        let key_run = if key.len() > LEAF_KEY_BYTES_MAX { Some(self.add_run(key)) } else { None };
+        let cell_key = self.add_key(key, LEAF_KEY_BYTES_MAX);
         let is_long = LEAF_HEAD_BYTES + key.len() + value.len() > CELL_BYTES_MAX;
         let value = match is_long {
             true => CellValue::Run(self.add_run(value)),
             false => CellValue::Inline(value),
         };
-        let cell = LeafCell { counted, key: CellKey::new(key, key_run), value };
-        if !self.leaf.fits(cell.len()) {
-            self.end_leaf();
-            self.separator = separator(&self.last, key);
+        let cell = LeafCell { counted, key: cell_key, value };
+        if !self.levels[0].node.fits(cell.len()) {
+            self.end_page(0);
+            self.levels[0].separator = separator(&self.last, key);
         }
-        self.leaf.push_record(&cell);
+        self.levels[0].node.push_record(&cell);
         key.clone_into(&mut self.last);
         self.records += 1;
     }
 
-    /// Takes the pages built so far. In the tree's file they follow those of the previous call, or begin at `BEGIN_BYTES`.
-    pub(super) fn take_pages(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.out)
+    /// Takes the pages that were completed since the previous call.
+    pub(super) fn take_pages(&mut self) -> Piece {
+        let offset = self.offset;
+        self.offset += self.out.len() as u64;
+        (offset, std::mem::take(&mut self.out))
     }
 
-    /// Length of what [`Build::take_pages`] would return.
+    /// Length of the pages that [`Build::take_pages`] would return.
     pub(super) fn ready_bytes(&self) -> usize {
         self.out.len()
     }
 
-    /// Completes the tree, and returns its meta page. Write the remaining pages first, and the meta page last.
-    pub(super) fn finish(&mut self, stamp: Stamp, format: Format) -> Meta {
-        self.end_leaf();
-        let (root, depth) = self.end_branches();
-        let free = self.next;
-        let set = full_set(free, VERSION);
-        self.next.0 += (set.len() / PAGE_BYTES) as u64;
-        self.out.extend_from_slice(&set);
-        Meta {
+    /// Completes the tree. Returns the remaining pages and the meta page, which must be written in this order.
+    pub(super) fn finish(mut self, stamp: Stamp, format: Format) -> [Piece; 2] {
+        let mut top = 0;
+        while top + 1 < self.levels.len() {
+            self.end_page(top);
+            top += 1;
+        }
+        let root = self.next_page();
+        self.levels[top].node.write(root, &mut self.out);
+        let free = self.add_run(&no_free_pages(self.next_page())).page;
+        let meta = Meta {
             format,
             number: 1,
             version: VERSION,
             root,
-            depth,
+            depth: self.levels.len() as u64,
             records: self.records,
-            end: self.next,
+            end: self.next_page(),
             free,
             stamp,
-        }
+        };
+        [self.take_pages(), (meta.offset(), meta.encode())]
     }
 
-    /// Completes the branches. Returns the root and the depth.
-    fn end_branches(&mut self) -> (PageId, u64) {
-        for child in std::mem::take(&mut self.lowest) {
-            self.add_child(1, child);
+    /// Completes the page of `level`, and appends it to the branch above. If that branch is full, completes it first.
+    fn end_page(&mut self, level: usize) {
+        let next = OpenPage::new(self.levels[level].node.kind());
+        let OpenPage { node, separator } = std::mem::replace(&mut self.levels[level], next);
+        let child = self.next_page();
+        node.write(child, &mut self.out);
+        let above = level + 1;
+        if above == self.levels.len() {
+            self.levels.push(OpenPage::new(Kind::Branch));
         }
-        let mut level = 0;
-        loop {
-            let branch = std::mem::take(&mut self.levels[level]);
-            level += 1;
-            if level == self.levels.len()
-                && let [root] = &branch.children[..]
-            {
-                return (root.page, level as u64);
-            }
-            let child = self.end_branch(branch);
-            self.add_child(level, child);
+        if !self.levels[above].node.fits(branch_cell_bytes(&separator)) {
+            self.end_page(above);
         }
+        let key = if self.levels[above].node.count() == 0 {
+            // The first child's separator takes no space: it is stored in the branch's parent.
+            self.levels[above].separator = separator;
+            CellKey::EMPTY
+        } else {
+            self.add_key(&separator, BRANCH_KEY_BYTES_MAX)
+        };
+        self.levels[above].node.push_child(&BranchCell { key, child, counted: node.sum() });
     }
 
-    fn end_leaf(&mut self) {
-        let leaf = std::mem::replace(&mut *self.leaf, Node::new(Kind::Leaf, VERSION));
-        let page = self.add_node(&leaf);
-        let separator = std::mem::take(&mut self.separator);
-        self.add_child(0, Child { separator, page, counted: leaf.sum() });
-    }
-
-    /// Appends a page to the incomplete branch of a level. If that branch is full, completes it and begins the next one.
-    fn add_child(&mut self, level: usize, child: Child) {
-        if self.levels.len() == level {
-            self.levels.push(Branch::default());
+    /// The form in which a cell stores `key`. Adds overflow pages for it, if it is longer than `inline_max`.
+    fn add_key<'a>(&mut self, key: &'a [u8], inline_max: usize) -> CellKey<'a> {
+        match key.len() > inline_max {
+            true => CellKey::Run { prefix: &key[..KEY_PREFIX_BYTES], run: self.add_run(key) },
+            false => CellKey::Inline(key),
         }
-        let bytes = SLOT_BYTES + BRANCH_HEAD_BYTES;
-        if self.levels[level].bytes + bytes + child.key_bytes() > USABLE_BYTES {
-            let full = std::mem::take(&mut self.levels[level]);
-            let full = self.end_branch(full);
-            if level == 0 { self.lowest.push(full) } else { self.add_child(level + 1, full) }
-        }
-        let branch = &mut self.levels[level];
-        // The first child's separator takes no space: it is stored in the branch's parent.
-        let key_bytes = if branch.children.is_empty() { 0 } else { child.key_bytes() };
-        branch.bytes += bytes + key_bytes;
-        branch.children.push(child);
-    }
-
-    fn end_branch(&mut self, branch: Branch) -> Child {
-        let mut node = Node::new(Kind::Branch, VERSION);
-        let mut first = Vec::new();
-        for (index, Child { separator, page, counted }) in branch.children.into_iter().enumerate() {
-            let is_long = index > 0 && separator.len() > BRANCH_KEY_BYTES_MAX;
-            let run = if is_long { Some(self.add_run(&separator)) } else { None };
-            let key = if index == 0 { CellKey::EMPTY } else { CellKey::new(&separator, run) };
-            node.push_child(&BranchCell { key, child: page, counted });
-            if index == 0 {
-                first = separator;
-            }
-        }
-        Child { separator: first, page: self.add_node(&node), counted: node.sum() }
-    }
-
-    fn add_node(&mut self, node: &Node) -> PageId {
-        let page = self.next;
-        node.write(page, &mut self.out);
-        self.next.0 += 1;
-        page
     }
 
     fn add_run(&mut self, data: &[u8]) -> RunRef {
-        let run = write_run(data, VERSION, self.next, &mut self.out);
-        self.next.0 += run_pages(data.len()) as u64;
-        run
+        write_run(data, VERSION, self.next_page(), &mut self.out)
     }
+
+    /// The id of the next page that is appended to `out`.
+    fn next_page(&self) -> PageId {
+        PageId((self.offset + self.out.len() as u64) / PAGE_BYTES as u64)
+    }
+}
+
+/// Length of the cell that refers to a child with this separator.
+fn branch_cell_bytes(separator: &[u8]) -> usize {
+    match separator.len() {
+        len @ ..=BRANCH_KEY_BYTES_MAX => BRANCH_HEAD_BYTES + len,
+        _ => BRANCH_HEAD_BYTES + KEY_PREFIX_BYTES + RUN_REF_BYTES,
+    }
+}
+
+/// The bitmap of free pages, with no page marked as free. It will be stored at page `free`, after the tree's last page.
+fn no_free_pages(free: PageId) -> Vec<u8> {
+    let bytes = |pages: usize| 8 * pages.div_ceil(u64::BITS as usize);
+    let tree_pages = usize::try_from(free.0).expect("invariant: below PAGES_MAX");
+    // The bitmap needs bits for its own pages too: compute its length first without them, then with them.
+    vec![0; bytes(tree_pages + run_pages(bytes(tree_pages)) + 1)]
 }
 
 /// The shortest key that is after `before` and not after `first`.

@@ -3,7 +3,9 @@
 //! A cell is read and written through the same type, which borrows the page. Keys and values too long for a page leave a
 //! [`RunRef`] in the cell; a key also leaves its first bytes, which decide most comparisons without its overflow pages.
 
-use super::layout::{set_u16_at, u16_at, u32_at, u64_at};
+use bytes::BufMut;
+
+use super::layout::{to_u16, u16_at, u32_at, u64_at};
 use super::page_id::PageId;
 
 /// Bytes of a long key that are also in its cell. The whole key is in overflow pages.
@@ -40,9 +42,9 @@ impl RunRef {
         RunRef { page: PageId(u64_at(bytes, 0)), len: u32_at(bytes, 8) }
     }
 
-    fn write(self, out: &mut [u8]) {
-        out[..8].copy_from_slice(&self.page.0.to_le_bytes());
-        out[8..RUN_REF_BYTES].copy_from_slice(&self.len.to_le_bytes());
+    fn write(self, out: &mut impl BufMut) {
+        out.put_u64_le(self.page.0);
+        out.put_u32_le(self.len);
     }
 }
 
@@ -57,14 +59,6 @@ pub(super) enum CellKey<'a> {
 
 impl<'a> CellKey<'a> {
     pub(super) const EMPTY: CellKey<'static> = CellKey::Inline(&[]);
-
-    /// The form in which a cell stores `key`. `run` refers to its overflow pages, if it is too long to be inline.
-    pub(super) fn new(key: &'a [u8], run: Option<RunRef>) -> CellKey<'a> {
-        match run {
-            None => CellKey::Inline(key),
-            Some(run) => CellKey::Run { prefix: &key[..KEY_PREFIX_BYTES], run },
-        }
-    }
 
     #[inline]
     fn read(flags: u8, part: &'a [u8]) -> CellKey<'a> {
@@ -103,13 +97,10 @@ impl<'a> CellKey<'a> {
         }
     }
 
-    fn write(&self, out: &mut [u8]) {
-        match self {
-            CellKey::Inline(key) => out.copy_from_slice(key),
-            CellKey::Run { prefix, run } => {
-                out[..prefix.len()].copy_from_slice(prefix);
-                run.write(&mut out[prefix.len()..]);
-            }
+    fn write(&self, out: &mut impl BufMut) {
+        out.put_slice(self.part());
+        if let Some(run) = self.run() {
+            run.write(out);
         }
     }
 }
@@ -170,16 +161,16 @@ impl<'a> LeafCell<'a> {
     }
 
     /// Encodes the leaf cell into `out`, which must have exactly the cell's encoded length.
-    pub(super) fn write(&self, out: &mut [u8]) {
+    pub(super) fn write(&self, mut out: &mut [u8]) {
         let counted = if self.counted { FLAG_COUNTED } else { 0 };
         let value_flag = if self.value.run().is_some() { FLAG_VALUE_IN_RUN } else { 0 };
-        write_head(out, counted | self.key.flag() | value_flag, self.key.len());
-        set_u16_at(out, VALUE_LEN_AT, self.value.len());
-        let (key, value) = out[LEAF_HEAD_BYTES..].split_at_mut(self.key.len());
-        self.key.write(key);
+        out.put_u8(counted | self.key.flag() | value_flag);
+        out.put_u16_le(to_u16(self.key.len()));
+        out.put_u16_le(to_u16(self.value.len()));
+        self.key.write(&mut out);
         match self.value {
-            CellValue::Inline(bytes) => value.copy_from_slice(bytes),
-            CellValue::Run(run) => run.write(value),
+            CellValue::Inline(bytes) => out.put_slice(bytes),
+            CellValue::Run(run) => run.write(&mut out),
         }
     }
 }
@@ -199,11 +190,12 @@ impl BranchCell<'_> {
     }
 
     /// Encodes the branch cell into `out`, which must have exactly the cell's encoded length.
-    pub(super) fn write(&self, out: &mut [u8]) {
-        write_head(out, self.key.flag(), self.key.len());
-        out[CHILD_AT..CHILD_AT + 8].copy_from_slice(&self.child.0.to_le_bytes());
-        out[COUNTED_AT..COUNTED_AT + 8].copy_from_slice(&self.counted.to_le_bytes());
-        self.key.write(&mut out[BRANCH_HEAD_BYTES..]);
+    pub(super) fn write(&self, mut out: &mut [u8]) {
+        out.put_u8(self.key.flag());
+        out.put_u16_le(to_u16(self.key.len()));
+        out.put_u64_le(self.child.0);
+        out.put_u64_le(self.counted);
+        self.key.write(&mut out);
     }
 }
 
@@ -212,9 +204,4 @@ impl BranchCell<'_> {
 pub(super) fn key_part(bytes: &[u8], head: usize) -> CellKey<'_> {
     let key_len = u16_at(bytes, KEY_LEN_AT);
     CellKey::read(bytes[0], &bytes[head..head + key_len])
-}
-
-fn write_head(out: &mut [u8], flags: u8, key_len: usize) {
-    out[0] = flags;
-    set_u16_at(out, KEY_LEN_AT, key_len);
 }

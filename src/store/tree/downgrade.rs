@@ -38,8 +38,8 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), En
             }
             None => {
                 let mut pieces = Vec::new();
-                let keep = |offset, piece| {
-                    pieces.push((offset, piece));
+                let keep = |piece| {
+                    pieces.push(piece);
                     Ok::<_, WriteFailure>(())
                 };
                 build_tree(view, keep)?;
@@ -63,7 +63,7 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), En
 
 fn write_file(view: &View, path: &std::path::Path) -> Result<(), WriteFailure> {
     let file = std::fs::File::options().write(true).open(path)?;
-    build_tree(view, |offset, piece| {
+    build_tree(view, |(offset, piece)| {
         std::os::unix::fs::FileExt::write_all_at(&file, &piece, offset)?;
         // Sync after each piece of the tree: a write to the raft log would otherwise wait for all of the tree's dirty pages.
         Ok(file.sync_data()?)

@@ -3,7 +3,7 @@
 //! The pages beneath the root are sent as the file holds them. A page comes before the pages it refers to, in key order
 //! (`stream`), so the receiver always knows which page comes next.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::damage::Damage;
 use super::file::Meta;
@@ -17,12 +17,11 @@ pub(crate) struct Export {
     /// The pages still to be sent, the next one last.
     stack: Vec<Reference>,
     /// Exported bytes of the tree that are not sent yet. After a long value they may fill more than one chunk.
-    chunk: Vec<u8>,
+    unsent: BytesMut,
     /// The sequence number for the header of the exported tree's next chunk.
     number: u64,
     pages: u64,
     checksum: crc32fast::Hasher,
-    is_ended: bool,
     /// Size limit of a chunk: [`CHUNK_BYTES`], but less in tests.
     chunk_bytes: usize,
 }
@@ -35,11 +34,10 @@ impl Export {
         let mut export = Export {
             tree,
             stack,
-            chunk: vec![0; CHUNK_HEAD_BYTES],
+            unsent: BytesMut::new(),
             number: 0,
             pages: 0,
             checksum: crc32fast::Hasher::new(),
-            is_ended: false,
             chunk_bytes: CHUNK_BYTES,
         };
         export.push(&header.encode());
@@ -59,46 +57,39 @@ impl Export {
     /// The exported tree's next chunk, of [`CHUNK_BYTES`] at most; `None` after the last one. It may wait for the disk, so do not
     /// call it on a shard. An error means that a page of this member's own file is damaged; the export cannot continue.
     pub(crate) fn next_chunk(&mut self) -> Result<Option<Bytes>, Damage> {
-        while self.chunk.len() < self.chunk_bytes && !self.is_ended {
-            match self.stack.pop() {
-                Some(next) => self.page(next)?,
-                None => self.end(),
-            }
+        let space = self.chunk_bytes - CHUNK_HEAD_BYTES;
+        while self.unsent.len() < space
+            && let Some(next) = self.stack.pop()
+        {
+            self.page(next)?;
         }
-        if self.chunk.len() == CHUNK_HEAD_BYTES {
+        if self.unsent.is_empty() {
             return Ok(None);
         }
-        let mut next = Vec::with_capacity(self.chunk_bytes);
-        next.resize(CHUNK_HEAD_BYTES, 0);
-        next.extend_from_slice(self.chunk.get(self.chunk_bytes..).unwrap_or_default());
-        let mut chunk = std::mem::replace(&mut self.chunk, next);
-        chunk.truncate(self.chunk_bytes);
-        chunk[..CHUNK_HEAD_BYTES].copy_from_slice(&self.number.to_le_bytes());
+        let bytes = self.unsent.split_to(space.min(self.unsent.len()));
+        let chunk = [&self.number.to_le_bytes(), &bytes[..]].concat();
         self.number += 1;
         Ok(Some(Bytes::from(chunk)))
     }
 
-    /// Copies a page of the tree into the export's current chunk, and queues the pages that it refers to for export next.
+    /// Appends a page of the tree to the stream, and queues the pages that it refers to. After the last page, ends the stream.
     fn page(&mut self, next: Reference) -> Result<(), Damage> {
-        let begin = self.chunk.len();
-        self.tree.map.copy(next.shape, next.page, &mut self.chunk)?;
-        self.pages += ((self.chunk.len() - begin) / PAGE_BYTES) as u64;
-        self.checksum.update(&self.chunk[begin..]);
+        let bytes = self.tree.map.verified(next.shape, next.page)?;
+        self.pages += (bytes.len() / PAGE_BYTES) as u64;
+        self.checksum.update(bytes);
+        self.unsent.extend_from_slice(bytes);
         if next.shape == Shape::Node {
             self.stack.extend(references(self.tree.map.node(next.page)).rev());
+        }
+        if self.stack.is_empty() {
+            self.push(&stream::end(self.pages));
+            self.unsent.extend_from_slice(&self.checksum.clone().finalize().to_le_bytes());
         }
         Ok(())
     }
 
-    fn end(&mut self) {
-        self.push(&stream::end(self.pages));
-        let checksum = self.checksum.clone().finalize();
-        self.chunk.extend_from_slice(&checksum.to_le_bytes());
-        self.is_ended = true;
-    }
-
     fn push(&mut self, bytes: &[u8]) {
         self.checksum.update(bytes);
-        self.chunk.extend_from_slice(bytes);
+        self.unsent.extend_from_slice(bytes);
     }
 }

@@ -25,19 +25,19 @@ pub(super) const TRAILER_CRC_AT: usize = 12;
 
 /// Writes the trailer, with `id` and a checksum, into the last bytes of `pages`: one page, or consecutive overflow pages.
 pub(super) fn seal(id: PageId, pages: &mut [u8]) {
-    let (body, trailer) = pages.split_at_mut(pages.len() - TRAILER_BYTES);
-    trailer[TRAILER_PAGE_AT..TRAILER_ZERO_AT].copy_from_slice(&id.0.to_le_bytes());
-    trailer[TRAILER_ZERO_AT..TRAILER_CRC_AT].fill(0);
-    let crc = checksum(body, &trailer[..TRAILER_CRC_AT]);
-    trailer[TRAILER_CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+    let trailer = pages.len() - TRAILER_BYTES;
+    pages[trailer..][TRAILER_PAGE_AT..TRAILER_ZERO_AT].copy_from_slice(&id.0.to_le_bytes());
+    pages[trailer..][TRAILER_ZERO_AT..TRAILER_CRC_AT].fill(0);
+    let (covered, crc) = pages.split_at_mut(trailer + TRAILER_CRC_AT);
+    crc.copy_from_slice(&crc32fast::hash(covered).to_le_bytes());
 }
 
 /// Checks the trailer at the end of `pages`: the checksum must match, and the page id must be `id`.
 pub(super) fn verify(id: PageId, pages: &[u8]) -> Result<(), Mismatch> {
-    let (body, trailer) = pages.split_at(pages.len() - TRAILER_BYTES);
-    let expected = checksum(body, &trailer[..TRAILER_CRC_AT]);
-    compare_checksums(expected, u32_at(trailer, TRAILER_CRC_AT))?;
-    let found = u64_at(trailer, TRAILER_PAGE_AT);
+    let trailer = pages.len() - TRAILER_BYTES;
+    let (covered, crc) = pages.split_at(trailer + TRAILER_CRC_AT);
+    compare_checksums(crc32fast::hash(covered), u32_at(crc, 0))?;
+    let found = u64_at(pages, trailer + TRAILER_PAGE_AT);
     if found != id.0 {
         return Err(Mismatch::new(format!("page {id}"), format!("page {found}")));
     }
@@ -49,13 +49,6 @@ pub(super) fn compare_checksums(expected: u32, found: u32) -> Result<(), Mismatc
         return Ok(());
     }
     Err(Mismatch::new(format!("checksum {expected:08x}"), format!("checksum {found:08x}")))
-}
-
-fn checksum(body: &[u8], trailer: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(body);
-    hasher.update(trailer);
-    hasher.finalize()
 }
 
 #[inline]
@@ -76,6 +69,10 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 pub(super) fn set_u16_at(bytes: &mut [u8], at: usize, value: usize) {
-    let value = u16::try_from(value).expect("invariant: offsets and lengths lie within a page");
-    bytes[at..at + 2].copy_from_slice(&value.to_le_bytes());
+    bytes[at..at + 2].copy_from_slice(&to_u16(value).to_le_bytes());
+}
+
+/// An offset or a length within a page, as the page stores it.
+pub(super) fn to_u16(value: usize) -> u16 {
+    u16::try_from(value).expect("invariant: offsets and lengths lie within a page")
 }

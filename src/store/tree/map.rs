@@ -80,26 +80,13 @@ impl Map {
         &self.pages(id, run_pages(len))[RUN_HEADER_BYTES..RUN_HEADER_BYTES + len]
     }
 
-    /// Verifies the checksum and the type of page `id`. A checksum alone would accept the stale page that a lost write leaves.
-    pub(super) fn verify_as(&self, shape: Shape, id: PageId) -> Result<(), Damage> {
-        self.try_verify(id).map_err(|mismatch| mismatch.at(id))?;
-        let is_run = shape == Shape::Run;
-        let kind = self.header(id).kind();
-        if is_run == (kind == KIND_RUN) {
-            return Ok(());
-        }
-        let expected = if is_run { "a run" } else { "a leaf or a branch" };
-        Err(Mismatch::new(expected, format!("kind {kind}")).at(id))
+    /// The node or the overflow pages at `id`, with the trailer. Verifies the checksum, the version, and that they match `shape`.
+    /// A checksum alone would accept the stale page that a lost write leaves.
+    pub(super) fn verified(&self, shape: Shape, id: PageId) -> Result<&[u8], Damage> {
+        self.try_verify(shape, id).map_err(|mismatch| mismatch.at(id))
     }
 
-    /// Appends the node or overflow pages at `id` to `out`, with the trailer. Fails if they are damaged, or do not match `shape`.
-    pub(super) fn copy(&self, shape: Shape, id: PageId, out: &mut Vec<u8>) -> Result<(), Damage> {
-        self.verify_as(shape, id)?;
-        out.extend_from_slice(self.pages(id, self.header(id).pages()));
-        Ok(())
-    }
-
-    fn try_verify(&self, id: PageId) -> Result<(), Mismatch> {
+    fn try_verify(&self, shape: Shape, id: PageId) -> Result<&[u8], Mismatch> {
         if id >= self.end() {
             let found = format!("a file of {} pages", self.end());
             return Err(Mismatch::new(format!("page {id} in the file"), found));
@@ -121,7 +108,13 @@ impl Map {
             let expected = format!("a page of publication {newest} or before");
             return Err(Mismatch::new(expected, format!("one of publication {version}")));
         }
-        Ok(())
+        match (shape, kind) {
+            (Shape::Run, KIND_RUN) | (Shape::Node, KIND_LEAF | KIND_BRANCH) => {
+                Ok(self.pages(id, pages))
+            }
+            (Shape::Run, _) => Err(Mismatch::new("a run", format!("kind {kind}"))),
+            (Shape::Node, _) => Err(Mismatch::new("a leaf or a branch", format!("kind {kind}"))),
+        }
     }
 
     /// The bytes of the tree's meta page with the page id `place`. `None` if the file ends before it.

@@ -14,7 +14,7 @@ use std::ops::Range;
 
 use super::cell::{
     BRANCH_HEAD_BYTES, BranchCell, CHILD_AT, COUNTED_AT, CellKey, FLAG_COUNTED, KEY_LEN_AT,
-    KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, LeafCell, RUN_REF_BYTES, VALUE_LEN_AT, key_part,
+    KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, LeafCell, VALUE_LEN_AT, key_part,
 };
 use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal, set_u16_at, u16_at, u64_at};
 use super::page_id::PageId;
@@ -119,18 +119,15 @@ impl Node {
         u64_at(&self.bytes, VERSION_AT)
     }
 
-    /// The page's bytes without its trailer (id and checksum). Its free space may hold stale bytes; in a file it has zeros.
+    /// The page's bytes without its trailer (id and checksum).
     pub(super) fn body(&self) -> &[u8; BODY_BYTES] {
         &self.bytes
     }
 
-    /// Appends the page to `out` as it is stored in a file: with its free space zeroed, and a trailer with `id` and a checksum.
+    /// Appends the page to `out` as it is stored in a file: with a trailer that has `id` and a checksum.
     pub(super) fn write(&self, id: PageId, out: &mut Vec<u8>) {
         let begin = out.len();
-        let gap = self.gap();
-        out.extend_from_slice(&self.bytes[..gap.start]);
-        out.resize(begin + gap.end, 0);
-        out.extend_from_slice(&self.bytes[gap.end..]);
+        out.extend_from_slice(&self.bytes);
         out.resize(begin + PAGE_BYTES, 0);
         seal(id, &mut out[begin..]);
     }
@@ -224,44 +221,17 @@ impl Node {
         self.put_u64(SUM_AT, self.sum() + cell.counted);
     }
 
-    pub(super) fn set_child(&mut self, index: usize, child: PageId) {
-        debug_assert_eq!(self.kind(), Kind::Branch);
-        self.put_u64(self.slot(index) + CHILD_AT, child.0);
-    }
-
-    /// Sets the first of the overflow pages that hold the key of cell `index`.
-    pub(super) fn set_key_run(&mut self, index: usize, run: PageId) {
-        debug_assert!(self.key(index).run().is_some());
-        let end = self.slot(index) + self.head_bytes() + self.key(index).len();
-        self.put_u64(end - RUN_REF_BYTES, run.0);
-    }
-
-    /// Sets the first of the overflow pages that hold the value of record `index`.
-    pub(super) fn set_value_run(&mut self, index: usize, run: PageId) {
-        debug_assert!(self.record(index).value.run().is_some());
-        let end = self.slot(index) + self.cell_len(index);
-        self.put_u64(end - RUN_REF_BYTES, run.0);
-    }
-
     /// Fills the slot of the cell just appended with the four bytes of its `key` that follow the page's common key prefix.
-    /// Shortens that prefix if `key` does not share it.
+    /// If `key` does not share that prefix, shortens it and fills all slots again.
     fn index_key(&mut self, key: &[u8]) {
         let first = self.first_compared();
-        let index = self.count() - 1;
-        if index == first {
-            return self.set_common_len(key.len().min(COMMON_BYTES_MAX));
-        }
-        let common = common_len(key, self.key(first).part());
-        if common < self.common_len() {
-            return self.set_common_len(common);
-        }
-        let head = Head::new(key, self.common_len());
-        head.write(&mut self.bytes, slot_at(index) + SLOT_HEAD_AT);
-    }
-
-    fn set_common_len(&mut self, common: usize) {
+        let last = self.count() - 1;
+        let common_max = if last == first { COMMON_BYTES_MAX } else { self.common_len() };
+        let pairs = key.iter().zip(self.key(first).part()).take(common_max);
+        let common = pairs.take_while(|(a, b)| a == b).count();
+        let outdated = if common == self.common_len() { last } else { first };
         self.bytes[COMMON_AT] = u8::try_from(common).expect("invariant: at most COMMON_BYTES_MAX");
-        for index in self.first_compared()..self.count() {
+        for index in outdated..=last {
             let head = Head::new(self.key(index).part(), common);
             head.write(&mut self.bytes, slot_at(index) + SLOT_HEAD_AT);
         }
@@ -337,10 +307,6 @@ impl Head {
     fn write(self, bytes: &mut [u8; BODY_BYTES], at: usize) {
         bytes[at..at + HEAD_BYTES].copy_from_slice(&self.0.to_be_bytes());
     }
-}
-
-fn common_len(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take(COMMON_BYTES_MAX).take_while(|(a, b)| a == b).count()
 }
 
 #[inline]

@@ -4,7 +4,8 @@
 use urd_engine::{EngineError, StagedStore};
 use urd_wal::disk::{Disk, File};
 
-use super::assemble::{Assembly, BEGIN_BYTES};
+use super::assemble::Assembly;
+use super::build::Piece;
 use super::upgrade::{convert, open_written};
 
 /// The file that holds the tree until it is converted. Opening the directory removes it.
@@ -15,8 +16,6 @@ pub(crate) struct Receiver<D: Disk> {
     disk: D,
     file: D::File,
     assembly: Box<Assembly>,
-    /// The offset in the tree's file at which the next received page is written.
-    end: u64,
 }
 
 impl<D: Disk> Receiver<D> {
@@ -26,7 +25,7 @@ impl<D: Disk> Receiver<D> {
             .open_cached(TREE_FILE)
             .await
             .map_err(EngineError::of(&disk, "create", TREE_FILE))?;
-        Ok(Self { disk, file, assembly: Box::default(), end: BEGIN_BYTES })
+        Ok(Self { disk, file, assembly: Box::default() })
     }
 
     pub(crate) async fn write(mut self, chunk: &[u8]) -> Result<Self, EngineError> {
@@ -39,24 +38,15 @@ impl<D: Disk> Receiver<D> {
 
     /// Verifies the next chunk, and writes all pages that are now complete.
     async fn write_pages(&mut self, chunk: &[u8]) -> Result<(), EngineError> {
-        self.assembly.take(chunk)?;
-        let pages = self.assembly.pages();
-        let offset = self.end;
-        self.end += pages.len() as u64;
-        self.write_at(offset, pages).await
-    }
-
-    async fn write_at(&self, offset: u64, bytes: Vec<u8>) -> Result<(), EngineError> {
-        let pieces = std::iter::once((offset, bytes)).filter(|(_, bytes)| !bytes.is_empty());
-        let written = self.file.write_pieces(pieces, 0).await;
-        written.map_err(|(_, source)| EngineError::of(&self.disk, "write", TREE_FILE)(source))
+        let piece = self.assembly.take(chunk)?;
+        write_piece(&self.disk, &self.file, piece).await
     }
 
     /// Completes the tree's file with its meta page, and closes it. Fails if chunks are still missing.
     async fn close(self) -> Result<(), EngineError> {
-        let (set, meta) = self.assembly.finish()?;
-        self.write_at(self.end, set).await?;
-        self.write_at(meta.offset(), meta.encode()).await?;
+        for piece in self.assembly.finish()? {
+            write_piece(&self.disk, &self.file, piece).await?;
+        }
         self.file.close().await.map_err(EngineError::of(&self.disk, "close", TREE_FILE))
     }
 
@@ -79,4 +69,10 @@ impl<D: Disk> Receiver<D> {
         // Ignore a failure to remove the partly received snapshot: the next start removes it.
         urd_engine::remove(&self.disk, TREE_FILE).await.ok();
     }
+}
+
+async fn write_piece<D: Disk>(disk: &D, file: &D::File, piece: Piece) -> Result<(), EngineError> {
+    let pieces = std::iter::once(piece).filter(|(_, bytes)| !bytes.is_empty());
+    let written = file.write_pieces(pieces, 0).await;
+    written.map_err(|(_, source)| EngineError::of(disk, "write", TREE_FILE)(source))
 }

@@ -15,8 +15,7 @@ use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::Revision;
 use urd_engine::{Checked, Damage, Engine, EngineError};
 
-use super::assemble::BEGIN_BYTES;
-use super::build::Build;
+use super::build::{Build, Piece};
 use super::file::Format;
 use super::open::Tree;
 use crate::change_id::ChangeId;
@@ -205,19 +204,13 @@ impl Format {
 /// Converts `view` to the B+tree of earlier releases. `write` gets pages with their file offset, the meta page last.
 pub(super) fn build_tree<E: From<Box<Damage>>>(
     view: &View,
-    mut write: impl FnMut(u64, Vec<u8>) -> Result<(), E>,
+    mut write: impl FnMut(Piece) -> Result<(), E>,
 ) -> Result<(), E> {
     let mut build = Build::default();
-    let mut end = BEGIN_BYTES;
     let reader = view.snapshot();
-    let mut write_next = |pages: Vec<u8>| {
-        let offset = end;
-        end += pages.len() as u64;
-        write(offset, pages)
-    };
     let mut add = |key: &[u8], value: &[u8], is_counted| {
         build.add(key, value, is_counted);
-        if build.ready_bytes() >= 1 << 20 { write_next(build.take_pages()) } else { Ok(()) }
+        if build.ready_bytes() >= 1 << 20 { write(build.take_pages()) } else { Ok(()) }
     };
     let mut tables = reader.cursor_in(&[], vec![REV])?;
     let mut record = Vec::new();
@@ -270,7 +263,5 @@ pub(super) fn build_tree<E: From<Box<Damage>>>(
     for key in deleted.iter().rev() {
         add(key, DELETION, false)?;
     }
-    let meta = build.finish(view.stamp(), Format::of(view));
-    write_next(build.take_pages())?;
-    write(meta.offset(), meta.encode())
+    build.finish(view.stamp(), Format::of(view)).into_iter().try_for_each(write)
 }

@@ -16,7 +16,7 @@ impl Tree {
         let mut records = 0;
         let mut waiting = vec![(Shape::Node, self.meta.root, self.meta.depth)];
         while let Some((shape, id, depth)) = waiting.pop() {
-            self.map.verify_as(shape, id)?;
+            self.map.verified(shape, id)?;
             let was_seen = std::mem::replace(&mut seen[id.0 as usize], true);
             ensure!(!was_seen, id, "one reference to the page", "two");
             if shape == Shape::Node {
