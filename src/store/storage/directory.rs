@@ -3,8 +3,7 @@
 use urd_engine::{Engine, EngineError};
 use urd_wal::disk::{Disk, ReadDisk};
 
-use crate::tree::{self, CheckpointFile};
-use crate::view::View;
+use crate::tree;
 
 /// Bytes that one step of converting an earlier release's data buffers in memory, before they can be written to disk.
 pub(super) const STEP_BYTES: u64 = 128 << 20;
@@ -20,7 +19,7 @@ pub async fn open_in_steps<D: Disk>(
     free_bytes: u64,
     step_bytes: u64,
 ) -> Result<Engine, EngineError> {
-    if tree::is_in(disk).await? {
+    if tree::is_downgraded(disk).await? {
         return tree::convert_directory(disk, free_bytes, step_bytes).await;
     }
     urd_engine::open(disk).await
@@ -31,26 +30,8 @@ pub async fn read<D: ReadDisk>(
     disk: &D,
     warnings: &mut Vec<String>,
 ) -> Result<Engine, EngineError> {
-    if tree::is_in(disk).await? {
-        return tree::read_directory(disk, warnings, STEP_BYTES).await;
+    if tree::is_downgraded(disk).await? {
+        return tree::read_directory(disk, warnings).await;
     }
     urd_engine::read(disk).await
-}
-
-/// Reads `name`, a copy of a checkpoint file, without any other file. Fails if it has data, and they are damaged.
-pub async fn read_checkpoint_file<D: ReadDisk>(
-    disk: &D,
-    name: &str,
-) -> Result<CheckpointFile, EngineError> {
-    tree::read_file(disk, name, STEP_BYTES).await
-}
-
-/// Replaces the engine's files by the data of `view` in the format of release 0.1.0. A crash leaves one of the two intact.
-pub async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), EngineError> {
-    tree::downgrade(disk, view).await
-}
-
-/// Whether the store's directory has the format of release 0.1.0, which [`downgrade`] writes and [`open`] converts.
-pub async fn is_downgraded<D: ReadDisk>(disk: &D) -> Result<bool, EngineError> {
-    tree::is_in(disk).await
 }

@@ -10,9 +10,7 @@ mod send;
 
 pub use urd_engine::{CHECKPOINT_FILE, EngineError};
 
-pub use self::directory::{
-    downgrade, is_downgraded, open, open_in_steps, read, read_checkpoint_file,
-};
+pub use self::directory::{open, open_in_steps, read};
 pub use self::receive::SnapshotImport;
 pub use self::send::SnapshotExport;
-pub use crate::tree::CheckpointFile;
+pub use crate::tree::{CheckpointFile, downgrade, is_downgraded, read_checkpoint_file};

@@ -10,8 +10,8 @@ use super::layout::PAGE_BYTES;
 /// The last bytes of a file, in which the engine's trailer is.
 const END_BYTES: u64 = 64;
 
-/// Whether the checkpoint file in `disk` is a tree, which the engine does not read.
-pub(crate) async fn is_in<D: ReadDisk>(disk: &D) -> Result<bool, EngineError> {
+/// Whether the store's directory has the format of release 0.1.0: its checkpoint file is a tree, which the engine does not read.
+pub async fn is_downgraded<D: ReadDisk>(disk: &D) -> Result<bool, EngineError> {
     let io = EngineError::of(disk, "read", CHECKPOINT_FILE);
     let listed = disk.list().await.map_err(&io)?;
     let Some(file) = listed.iter().find(|file| file.name == CHECKPOINT_FILE && file.bytes > 0)

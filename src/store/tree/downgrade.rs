@@ -19,8 +19,8 @@ enum WriteFailure {
     Damaged(#[from] Box<Damage>),
 }
 
-/// Replaces the engine's files by an earlier release's B+tree with the data of `view`. A crash leaves one of the two intact.
-pub(crate) async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), EngineError> {
+/// Replaces the engine's files by the data of `view` in the format of release 0.1.0. A crash leaves one of the two intact.
+pub async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), EngineError> {
     const DRAFT: &str = "checkpoint.tree";
     write_tree(disk, view, DRAFT).await?;
     urd_engine::replace(disk, DRAFT).await

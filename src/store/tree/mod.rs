@@ -16,7 +16,6 @@ mod detect;
 mod downgrade;
 mod export;
 mod file;
-
 mod layout;
 mod map;
 mod open;
@@ -34,11 +33,12 @@ mod verify;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use detect::is_in;
-pub(crate) use downgrade::{downgrade, export};
+pub use detect::is_downgraded;
+pub use downgrade::downgrade;
+pub(crate) use downgrade::export;
 pub(crate) use export::Export;
 #[cfg(test)]
 pub(crate) use file::Format;
 pub(crate) use receive::Receiver;
-pub use upgrade::CheckpointFile;
-pub(crate) use upgrade::{convert_directory, read_directory, read_file};
+pub use upgrade::{CheckpointFile, read_checkpoint_file};
+pub(crate) use upgrade::{convert_directory, read_directory};

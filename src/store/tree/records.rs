@@ -130,7 +130,7 @@ impl FromTree {
         let from = self.last.take().map_or(Vec::new(), |last| [&last[..], &[0]].concat());
         let mut last = None;
         let mut head = Vec::new();
-        let until = engine.statistics().unwritten_bytes + step_bytes;
+        let until = engine.statistics().unwritten_bytes.saturating_add(step_bytes);
         for (key, value) in self.tree.records(&from).take_while(|(key, _)| key.first() != Some(&KV))
         {
             let invalid = || self.tree.invalid(unreadable(key));

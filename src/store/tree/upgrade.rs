@@ -34,10 +34,9 @@ pub(crate) async fn convert_directory<D: Disk>(
 pub(crate) async fn read_directory<D: ReadDisk>(
     disk: &D,
     warnings: &mut Vec<String>,
-    step_bytes: u64,
 ) -> Result<Engine, EngineError> {
     match open(disk, CHECKPOINT_FILE, warnings).await? {
-        Some(tree) => in_memory(tree, step_bytes),
+        Some(tree) => in_memory(tree),
         None => Ok(Engine::new()),
     }
 }
@@ -52,24 +51,22 @@ pub enum CheckpointFile {
     Unknown,
 }
 
-/// Converts the file `name` in memory, if it is a tree. Fails if that tree is damaged.
-pub(crate) async fn read_file<D: ReadDisk>(
+/// Reads `name`, a copy of a checkpoint file, without any other file. Fails if it has data, and they are damaged.
+pub async fn read_checkpoint_file<D: ReadDisk>(
     disk: &D,
     name: &str,
-    step_bytes: u64,
 ) -> Result<CheckpointFile, EngineError> {
     Ok(match open(disk, name, &mut Vec::new()).await {
-        Ok(Some(tree)) => CheckpointFile::Whole(Box::new(in_memory(tree, step_bytes)?)),
+        Ok(Some(tree)) => CheckpointFile::Whole(Box::new(in_memory(tree)?)),
         Err(EngineError::Newer { .. }) => CheckpointFile::List,
         Ok(None) | Err(_) => CheckpointFile::Unknown,
     })
 }
 
 /// Converts a tree into an engine, without writing a file.
-fn in_memory(tree: Tree, step_bytes: u64) -> Result<Engine, EngineError> {
-    let mut source = verified(tree)?;
+fn in_memory(tree: Tree) -> Result<Engine, EngineError> {
     let mut engine = Engine::new();
-    while !source.step(&mut engine, step_bytes)? {}
+    verified(tree)?.step(&mut engine, u64::MAX)?;
     engine.publish();
     Ok(engine)
 }
