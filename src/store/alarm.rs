@@ -10,12 +10,10 @@ use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_engine::{Checked, Engine, EngineReader};
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
-use urd_proto::etcdserverpb::request_op::Request;
-use urd_proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, RequestOp, TxnRequest,
-};
+use urd_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 
 use super::command::Command;
+use super::compressed::any_put;
 use super::encoding::header;
 use super::keys;
 use super::table_scan::TableScan;
@@ -72,18 +70,10 @@ impl RaisedAlarms {
 fn grows(command: &Command) -> bool {
     match command {
         Command::Put(_) | Command::CompressedPut(_) | Command::LeaseGrant(_) => true,
-        Command::Txn(request) | Command::CompressedTxn(request) => has_put(request),
+        Command::Txn(request) | Command::CompressedTxn(request) => any_put(request, &|_| true),
         Command::V2(request) => request.may_grow(),
         _ => false,
     }
-}
-
-fn has_put(request: &TxnRequest) -> bool {
-    request.success.iter().chain(&request.failure).any(|op: &RequestOp| match &op.request {
-        Some(Request::RequestPut(_)) => true,
-        Some(Request::RequestTxn(inner)) => has_put(inner),
-        _ => false,
-    })
 }
 
 pub(super) fn apply(

@@ -291,7 +291,9 @@ impl Command {
         let is_valid = |marked: &[u8]| compressed::value(marked).is_some_and(&is_value_valid);
         match self {
             Self::CompressedPut(request) => is_valid(&request.value),
-            Self::CompressedTxn(request) => compressed::all_values(request, is_valid),
+            Self::CompressedTxn(request) => {
+                !compressed::any_put(request, &|put| !is_valid(&put.value))
+            }
             Self::Mirror(request) => request.all_values(is_value_valid),
             _ => true,
         }

@@ -35,9 +35,7 @@ pub fn put(request: &PutRequest) -> Option<PutRequest> {
 
 /// A copy of the transaction with compressed values. `None` if that saves too little.
 pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
-    let mut has_long = false;
-    for_each_put(request, &mut |put| has_long |= put.value.len() >= VALUE_BYTES_MIN);
-    if !has_long {
+    if !any_put(request, &|put| put.value.len() >= VALUE_BYTES_MIN) {
         return None;
     }
     let mut request = request.clone();
@@ -131,13 +129,6 @@ pub(super) fn value(marked: &[u8]) -> Option<StoredValue<'_>> {
         .filter(|value| value.is_sound())
 }
 
-/// Whether `is_valid` holds for all values of a transaction's puts.
-pub(super) fn all_values(request: &TxnRequest, is_valid: impl Fn(&[u8]) -> bool) -> bool {
-    let mut all = true;
-    for_each_put(request, &mut |put| all = all && is_valid(&put.value));
-    all
-}
-
 /// Decompresses the value of a put, which gives the request as its client sent it.
 pub(super) fn plain_put(request: &PutRequest) -> PutRequest {
     PutRequest { value: plain(&request.value), ..request.clone() }
@@ -154,14 +145,13 @@ fn plain(marked: &[u8]) -> Bytes {
     value(marked).filter(|value| value.is_readable()).map(StoredValue::to_bytes).unwrap_or_default()
 }
 
-fn for_each_put(request: &TxnRequest, show: &mut impl FnMut(&PutRequest)) {
-    for RequestOp { request } in request.success.iter().chain(&request.failure) {
-        match request {
-            Some(Request::RequestPut(put)) => show(put),
-            Some(Request::RequestTxn(nested)) => for_each_put(nested, show),
-            _ => {}
-        }
-    }
+/// Whether `holds` is true for a put of the transaction, in any branch and at any depth.
+pub(super) fn any_put(request: &TxnRequest, holds: &impl Fn(&PutRequest) -> bool) -> bool {
+    request.success.iter().chain(&request.failure).any(|op| match &op.request {
+        Some(Request::RequestPut(put)) => holds(put),
+        Some(Request::RequestTxn(nested)) => any_put(nested, holds),
+        _ => false,
+    })
 }
 
 fn change_puts(request: &mut TxnRequest, change: &mut impl FnMut(&mut PutRequest)) {

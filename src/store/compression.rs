@@ -20,6 +20,7 @@ use super::dictionary::DICTIONARY;
 const LEVELS: [i32; 2] = [-1, 1];
 /// A level that skips quickly over bytes without repetitions.
 const TRIAL_LEVEL: i32 = -3;
+const VALID: &str = "invariant: zstd accepts these constant parameters";
 
 static ENCODERS: LazyLock<[EncoderDictionary<'static>; LEVELS.len()]> =
     LazyLock::new(|| LEVELS.map(|level| EncoderDictionary::copy(DICTIONARY, level)));
@@ -27,9 +28,11 @@ static DECODER: LazyLock<DecoderDictionary<'static>> =
     LazyLock::new(|| DecoderDictionary::copy(DICTIONARY));
 
 thread_local! {
-    static COMPRESSORS: RefCell<[Option<Compressor<'static>>; LEVELS.len()]> = const { RefCell::new([None, None]) };
-    static TRIAL: RefCell<Option<Compressor<'static>>> = const { RefCell::new(None) };
-    static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
+    static COMPRESSORS: RefCell<[Compressor<'static>; LEVELS.len()]> =
+        RefCell::new(ENCODERS.each_ref().map(|encoder| new_compressor(encoder).expect(VALID)));
+    static TRIAL: RefCell<Compressor<'static>> = RefCell::new(Compressor::new(TRIAL_LEVEL).expect(VALID));
+    static DECOMPRESSOR: RefCell<Decompressor<'static>> =
+        RefCell::new(Decompressor::with_prepared_dictionary(&DECODER).expect(VALID));
 }
 
 /// Appends `value` to `out`, compressed with zstd. Returns false, and appends nothing, if the result would exceed `bytes_max`, or
@@ -42,13 +45,7 @@ pub(super) fn compress(value: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> boo
     let begin = out.len();
     out.resize(begin + bytes_max, 0);
     let written = COMPRESSORS.with_borrow_mut(|compressors| {
-        compressors.iter_mut().zip(&*ENCODERS).find_map(|(compressor, encoder)| {
-            let compressor = match compressor {
-                Some(compressor) => compressor,
-                none => none.insert(new_compressor(encoder).ok()?),
-            };
-            compressor.compress_to_buffer(value, &mut out[begin..]).ok()
-        })
+        compressors.iter_mut().find_map(|it| it.compress_to_buffer(value, &mut out[begin..]).ok())
     });
     out.truncate(begin + written.unwrap_or(0));
     written.is_some()
@@ -56,14 +53,8 @@ pub(super) fn compress(value: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> boo
 
 /// Whether `value` shrinks to `bytes_max` without the dictionary. For random bytes, this is much quicker than [`compress`].
 pub(super) fn has_repetitions(value: &[u8], bytes_max: usize) -> bool {
-    let written = TRIAL.with_borrow_mut(|compressor| {
-        let compressor = match compressor {
-            Some(compressor) => compressor,
-            none => none.insert(Compressor::new(TRIAL_LEVEL)?),
-        };
-        compressor.compress_to_buffer(value, &mut Vec::with_capacity(bytes_max))
-    });
-    written.is_ok()
+    let mut out = Vec::with_capacity(bytes_max);
+    TRIAL.with_borrow_mut(|compressor| compressor.compress_to_buffer(value, &mut out).is_ok())
 }
 
 fn new_compressor(encoder: &'static EncoderDictionary<'static>) -> io::Result<Compressor<'static>> {
@@ -93,12 +84,6 @@ pub(super) fn is_frame(bytes: &[u8]) -> bool {
 /// # Errors
 /// The frame is damaged.
 pub(super) fn decompress(frame: &[u8], out: &mut [u8]) -> io::Result<()> {
-    let written = DECOMPRESSOR.with_borrow_mut(|decompressor| {
-        let decompressor = match decompressor {
-            Some(decompressor) => decompressor,
-            none => none.insert(Decompressor::with_prepared_dictionary(&DECODER)?),
-        };
-        decompressor.decompress_to_buffer(frame, out)
-    })?;
+    let written = DECOMPRESSOR.with_borrow_mut(|it| it.decompress_to_buffer(frame, out))?;
     if written == out.len() { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
 }
