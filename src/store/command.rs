@@ -316,7 +316,7 @@ impl Command {
         }
     }
 
-    /// Decodes the protobuf message of a request. `None` if this release does not know the request.
+    /// Decodes the protobuf message of a request. `None` for a change of users that this release does not know.
     fn decode(kind: CommandKind, message: Bytes) -> Result<Option<Self>, prost::DecodeError> {
         Ok(Some(match kind {
             CommandKind::Put => Self::Put(PutRequest::decode(message)?),
@@ -347,13 +347,7 @@ impl Command {
             CommandKind::Auth => {
                 return Ok(Envelope::decode(message)?.request.map(Self::Auth));
             }
-            CommandKind::Mirror => {
-                let request = mirror::MirrorRequest::decode(message)?;
-                if request.step.is_none() {
-                    return Ok(None);
-                }
-                Self::Mirror(request)
-            }
+            CommandKind::Mirror => Self::Mirror(mirror::MirrorRequest::decode(message)?),
         }))
     }
 }
@@ -661,11 +655,10 @@ impl Batch {
     ) -> Result<Command, DecodeError> {
         let command = Command::decode(kind, message);
         let command = command.map_err(|source| DecodeError::Message { at, source })?;
-        let unknown = match kind {
-            CommandKind::Mirror => DecodeError::Mirror { at },
-            _ => DecodeError::Auth { at },
-        };
-        match command.ok_or(unknown)? {
+        match command.ok_or(DecodeError::Auth { at })? {
+            Command::Mirror(mirror::MirrorRequest { step: None }) => {
+                Err(DecodeError::Mirror { at })
+            }
             Command::V2(V2Request { action: found, .. }) if !V2Action::is_valid(found) => {
                 Err(DecodeError::V2Action { at, found })
             }

@@ -16,7 +16,7 @@ pub(super) const KVS_TAG: u8 = 2 << 3 | 2;
 /// Tags of the fields of `KeyValue`.
 const KEY_TAG: u8 = 1 << 3 | 2;
 const CREATE_REVISION_TAG: u8 = 2 << 3;
-const MOD_REVISION_TAG: u8 = 3 << 3;
+pub(super) const MOD_REVISION_TAG: u8 = 3 << 3;
 const VERSION_TAG: u8 = 4 << 3;
 const VALUE_TAG: u8 = 5 << 3 | 2;
 const LEASE_TAG: u8 = 6 << 3;
@@ -113,8 +113,7 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
         if !self.is_long() {
             out.reserve(field_bytes(bytes));
         }
-        out.put_u8(KVS_TAG);
-        encode_varint(bytes as u64, out);
+        encode_tagged(KVS_TAG, bytes as u64, out);
     }
 
     /// Writes the beginning of a `RangeResponse.kvs` element: all bytes before those of the value.
@@ -131,8 +130,7 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
             encode_number(tag, number, out);
         }
         if self.value_bytes > 0 {
-            out.put_u8(VALUE_TAG);
-            encode_varint(self.value_bytes as u64, out);
+            encode_tagged(VALUE_TAG, self.value_bytes as u64, out);
         }
     }
 
@@ -173,9 +171,15 @@ impl<'a> KeyValueFields<'a> {
 /// Encodes a varint field, unless it is zero: proto3 omits zeros.
 fn encode_number(tag: u8, number: i64, out: &mut impl BufMut) {
     if number != 0 {
-        out.put_u8(tag);
-        encode_varint(number as u64, out);
+        encode_tagged(tag, number as u64, out);
     }
+}
+
+/// Encodes a tag of one byte and a varint: the value of an integer field, or the length of a length-delimited one.
+#[inline]
+pub(super) fn encode_tagged(tag: u8, number: u64, out: &mut impl BufMut) {
+    out.put_u8(tag);
+    encode_varint(number, out);
 }
 
 /// The size of a length-delimited protobuf field with a tag of one byte and `content` bytes.
@@ -188,8 +192,7 @@ pub(super) fn field_bytes(content: usize) -> usize {
 #[inline]
 pub(super) fn encode_key(user_key: &[u8], out: &mut impl BufMut) {
     if !user_key.is_empty() {
-        out.put_u8(KEY_TAG);
-        encode_varint(user_key.len() as u64, out);
+        encode_tagged(KEY_TAG, user_key.len() as u64, out);
         out.put_slice(user_key);
     }
 }

@@ -62,6 +62,7 @@ const LEASE_KEY_BYTES: usize = 1 + 8;
 
 pub(super) const META_KEY: &[u8] = &[META];
 pub(super) const LEASES_BEGIN: &[u8] = &[LEASE];
+pub(super) const LEASES_END: &[u8] = &[LEASE + 1];
 pub(super) const ATTACHED_BEGIN: &[u8] = &[ATTACHED];
 pub(super) const ATTACHED_END: &[u8] = &[ATTACHED + 1];
 /// `MEMBERS_BEGIN..MEMBERS_END` spans the tables `member` and `removed`.
@@ -70,6 +71,8 @@ pub(super) const MEMBERS_END: &[u8] = &[REMOVED + 1];
 pub(super) const VERSION_KEY: &[u8] = &[VERSION];
 pub(super) const AUTH_KEY: &[u8] = &[AUTH];
 pub(super) const USERS_BEGIN: &[u8] = &[USER];
+pub(super) const USERS_END: &[u8] = &[USER + 1];
+pub(super) const ROLES_END: &[u8] = &[ROLE + 1];
 pub(super) const MIRROR_KEY: &[u8] = &[MIRROR];
 pub(super) const HOLD_KEY: &[u8] = &[MIRROR, 0];
 pub(super) const SOURCE_KEY: &[u8] = &[MIRROR, 1];
@@ -81,8 +84,9 @@ pub(super) const LOG_ID_KEY: &[u8] = &[HISTORY, 0];
 pub(super) const DISKS_END: &[u8] = &[DISK + 1];
 pub(super) const V2_NUMBERS_KEY: &[u8] = &[V2_NUMBERS];
 
-/// The lower bound of the keys in all tables of v2.
+/// `V2_BEGIN..V2_END` spans all tables of v2.
 pub(super) const V2_BEGIN: &[u8] = &[V2_EXPIRING];
+pub(super) const V2_END: &[u8] = &[V2_NUMBERS + 1];
 
 pub(super) fn alarm(kind: i32, member: u64) -> Vec<u8> {
     [&[ALARM][..], &kind.to_be_bytes(), &member.to_be_bytes()].concat()
@@ -224,10 +228,6 @@ pub(super) fn attached_key(key: &[u8]) -> Option<(LeaseId, &[u8])> {
 }
 
 fn lease_and_rest(key: &[u8], table: u8) -> Option<(LeaseId, &[u8])> {
-    let (head, rest) = key.split_first_chunk::<LEASE_KEY_BYTES>()?;
-    let [found, id @ ..] = head;
-    if *found != table {
-        return None;
-    }
+    let (id, rest) = key.strip_prefix(&[table])?.split_first_chunk()?;
     Some((LeaseId(i64::from_be_bytes(*id) ^ i64::MIN), rest))
 }

@@ -336,25 +336,17 @@ impl LongValue {
         let live = Loaded::known(view.snapshot(), self.id)?;
         let fields = KeyValueFields::of(&live, KeyValueShape::Whole);
         let value = fields.value();
-        let made = self.made;
-        let copy = |value: &[u8], out: &mut BytesMut| {
-            let rest = &value[made..];
-            let taken = &rest[..rest.len().min(space)];
-            out.put_slice(taken);
-            (taken.len(), taken.len() == rest.len())
-        };
-        let (taken, is_over) = match &self.decompressed {
-            Some(value) => copy(value, out),
-            None if made == 0 && value.len() <= space => {
-                value.write(out);
-                (value.len(), true)
-            }
-            None if value.is_kept_decompressed() => {
-                copy(self.decompressed.insert(value.to_bytes()), out)
-            }
-            None => value.with(|value| copy(value, out)),
-        };
-        self.made += taken;
+        let end = value.len().min(self.made.saturating_add(space));
+        let part = self.made..end;
+        if part.len() == value.len() {
+            value.write(out);
+        } else if value.is_kept_decompressed() {
+            out.put_slice(&self.decompressed.get_or_insert_with(|| value.to_bytes())[part]);
+        } else {
+            value.with(|value| out.put_slice(&value[part]));
+        }
+        self.made = end;
+        let is_over = end == value.len();
         if is_over {
             fields.encode_tail(out);
         }

@@ -23,8 +23,6 @@ use super::store::Store;
 use super::value::ValueForm;
 use super::{auth, keys, v2};
 
-const OUT_OF_ORDER: &str = "not after the change before it";
-
 #[derive(Clone, Copy, Debug)]
 pub struct ImportedChange<'a> {
     pub revision: Revision,
@@ -85,7 +83,7 @@ impl ImportedTables {
     /// Sets whether authentication is enabled, and the auth revision.
     pub fn auth(&mut self, is_enabled: bool, revision: u64) {
         if let Some(record) = auth::numbers(is_enabled, revision) {
-            self.records.insert(keys::AUTH_KEY.to_vec(), record.to_vec());
+            self.records.insert(keys::AUTH_KEY.to_vec(), record);
         }
     }
 
@@ -143,13 +141,7 @@ impl ImportedTables {
         let mut last = None;
         for change in changes {
             let change = change.map_err(LoadError::Other)?;
-            let refused =
-                |reason| LoadError::Change { revision: change.revision, sub: change.sub, reason };
-            let at = change_id(&change).map_err(refused)?;
-            if last >= Some(at) {
-                return Err(refused(OUT_OF_ORDER));
-            }
-            last = Some(at);
+            let at = next_id(&change, &mut last)?;
             let lease = change.put.map_or(Lease::NONE, |put| put.lease);
             if lease == Lease::NONE || self.leases.contains(&lease) {
                 orphans.remove(change.key);
@@ -191,12 +183,7 @@ impl Loader {
     }
 
     pub fn add<E>(&mut self, change: &ImportedChange<'_>) -> Result<(), LoadError<E>> {
-        let refused =
-            |reason| LoadError::Change { revision: change.revision, sub: change.sub, reason };
-        let at = change_id(change).map_err(refused)?;
-        if self.last.replace(at) >= Some(at) {
-            return Err(refused(OUT_OF_ORDER));
-        }
+        let at = next_id(change, &mut self.last)?;
         let Self { engine, orphans, scratch, compressed, .. } = self;
         let put = change.put.map(|put| {
             let lease = if orphans.0.contains(&at) { Lease::NONE } else { put.lease };
@@ -212,9 +199,8 @@ impl Loader {
     /// Looks for keys with a lease that `contents` lack. If there are any, returns the orphans for a new loader.
     pub fn find_orphans(&self, contents: &ImportedTables) -> Checked<Option<Orphans>> {
         let mut orphans = self.orphans.clone();
-        let mut first = Vec::new();
-        keys::attached(&mut first, LeaseId(i64::MIN), &[]);
-        let mut attached = self.engine.cursor_in(&first, keys::attached_end(LeaseId(i64::MAX)))?;
+        let mut attached =
+            self.engine.cursor_in(keys::ATTACHED_BEGIN, keys::ATTACHED_END.to_vec())?;
         while let Some((record, _)) = attached.try_next()?
             && let Some((lease, key)) = keys::attached_key(record)
         {
@@ -247,6 +233,19 @@ impl Loader {
         engine.publish();
         Store::open(engine)
     }
+}
+
+/// The id of a valid change that follows the change `last`. Sets `last` to it.
+fn next_id<E>(
+    change: &ImportedChange<'_>,
+    last: &mut Option<ChangeId>,
+) -> Result<ChangeId, LoadError<E>> {
+    let refused = |reason| LoadError::Change { revision: change.revision, sub: change.sub, reason };
+    let at = change_id(change).map_err(refused)?;
+    if last.replace(at) >= Some(at) {
+        return Err(refused("not after the change before it"));
+    }
+    Ok(at)
 }
 
 /// The id of an imported change. Fails if its key is empty, or a revision or its version is out of range.

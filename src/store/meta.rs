@@ -60,9 +60,10 @@ impl Meta {
 
     /// Decodes the store's meta record. `None` if the bytes are invalid.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let bytes: &[u8; META_BYTES] = bytes.try_into().ok()?;
-        let (numbers, _) = bytes.as_chunks::<8>();
-        let [applied, term, revision, compacted, finished_compaction] = numbers.try_into().ok()?;
+        let (&[applied, term, revision, compacted, finished_compaction], []) = bytes.as_chunks()
+        else {
+            return None;
+        };
         let meta = Self {
             applied: Index(u64::from_be_bytes(applied)),
             term: Term(u64::from_be_bytes(term)),

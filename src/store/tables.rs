@@ -1,5 +1,8 @@
 //! Leases, users, roles and v2's records with the order and keys of etcd's buckets, for copies of the store in etcd's format.
 
+use std::borrow::Cow;
+use std::ops::Range;
+
 use urd_base::ids::{LeaseId, MemberId};
 use urd_engine::Checked;
 
@@ -20,28 +23,30 @@ pub enum ExportedTable {
 }
 
 impl ExportedTable {
-    /// Converts a key in one of etcd's bbolt buckets to the key of the same record in Urd's storage engine.
-    fn place(self, key: &[u8]) -> Vec<u8> {
+    /// The ranges of the engine's keys that have the table's records from the bucket's key `from` on, in the bucket's order.
+    fn ranges(self, from: &[u8]) -> Vec<Range<Vec<u8>>> {
+        let lease = |id| keys::lease(id).to_vec();
         match self {
-            Self::Leases => keys::lease(lease_of(key)).to_vec(),
-            Self::Users => keys::user(key),
-            Self::Roles => keys::role(key),
-            Self::V2 if key.is_empty() => keys::V2_BEGIN.to_vec(),
-            Self::V2 => key.to_vec(),
+            // The engine sorts negative lease ids first, and etcd last.
+            Self::Leases if lease_of(from).0 < 0 => vec![lease(lease_of(from))..lease(LeaseId(0))],
+            Self::Leases => vec![
+                lease(lease_of(from))..keys::LEASES_END.to_vec(),
+                lease(LeaseId(i64::MIN))..lease(LeaseId(0)),
+            ],
+            Self::Users => vec![keys::user(from)..keys::USERS_END.to_vec()],
+            Self::Roles => vec![keys::role(from)..keys::ROLES_END.to_vec()],
+            Self::V2 => vec![from.max(keys::V2_BEGIN).to_vec()..keys::V2_END.to_vec()],
         }
     }
 
-    /// Converts a key in the engine's tables to the key of etcd's bucket, in `buffer`. `None` if it is of another table.
-    fn key(self, key: &[u8], buffer: &mut Vec<u8>) -> Option<()> {
-        buffer.clear();
-        match self {
-            Self::Leases => buffer.extend_from_slice(&keys::lease_key(key)?.0.to_be_bytes()),
-            Self::Users => buffer.extend_from_slice(keys::user_key(key)?),
-            Self::Roles => buffer.extend_from_slice(keys::role_key(key)?),
-            Self::V2 if keys::is_v2(key) => buffer.extend_from_slice(key),
-            Self::V2 => return None,
-        }
-        Some(())
+    /// Converts a key in one of the table's ranges to the key of etcd's bucket. `None` if it is malformed.
+    fn key(self, key: &[u8]) -> Option<Cow<'_, [u8]>> {
+        Some(match self {
+            Self::Leases => keys::lease_key(key)?.0.to_be_bytes().to_vec().into(),
+            Self::Users => keys::user_key(key)?.into(),
+            Self::Roles => keys::role_key(key)?.into(),
+            Self::V2 => key.into(),
+        })
     }
 }
 
@@ -58,25 +63,17 @@ impl View {
         from: &[u8],
         mut show: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> Checked<()> {
-        let mut key = Vec::new();
-        let mut cursor = self.snapshot().cursor_at(&table.place(from))?;
-        let mut is_first_half = table == ExportedTable::Leases && lease_of(from).0 >= 0;
-        loop {
-            let found =
-                cursor.try_next()?.filter(|(stored, _)| table.key(stored, &mut key).is_some());
-            let Some((_, value)) = found else {
-                // After the highest lease id, continue with the negative ids: the engine sorts them first, and etcd last.
-                if !std::mem::take(&mut is_first_half) {
+        for Range { start, end } in table.ranges(from) {
+            let mut cursor = self.snapshot().cursor_in(&start, end)?;
+            while let Some((stored, value)) = cursor.try_next()?
+                && let Some(key) = table.key(stored)
+            {
+                if !show(&key, value) {
                     return Ok(());
                 }
-                cursor.seek(&keys::lease(LeaseId(i64::MIN)))?;
-                continue;
-            };
-            let is_end = table == ExportedTable::Leases && !is_first_half && lease_of(&key).0 >= 0;
-            if is_end || !show(&key, value) {
-                return Ok(());
             }
         }
+        Ok(())
     }
 
     pub fn removed_members(&self) -> Vec<MemberId> {

@@ -6,14 +6,17 @@
 use std::ops::{ControlFlow, Range};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use prost::encoding::{encode_varint, encoded_len_varint};
+use prost::encoding::encoded_len_varint;
 use urd_base::ids::Revision;
 use urd_engine::Checked;
 use urd_proto::mvccpb::event::EventType;
 use urd_proto::mvccpb::{Event, KeyValue};
 
 use super::change_id::ChangeId;
-use super::encoding::{KeyValueFields, KeyValueShape, encode_key, field_bytes, key_value};
+use super::encoding::{
+    KeyValueFields, KeyValueShape, MOD_REVISION_TAG, encode_key, encode_tagged, field_bytes,
+    key_value,
+};
 use super::record::Loaded;
 use super::view::View;
 use super::walk::find;
@@ -21,12 +24,11 @@ use super::walk::find;
 /// Reading the history for watchers has a budget in bytes. Each change costs this much of it, plus the size of its event.
 pub const CHANGE_COST_BYTES: usize = 256;
 
-/// Tags of `WatchResponse.events`, of the fields of `Event`, and of `KeyValue.mod_revision`.
+/// Tags of `WatchResponse.events`, and of the fields of `Event`.
 const EVENTS_TAG: u8 = 11 << 3 | 2;
 const TYPE_TAG: u8 = 1 << 3;
 const KV_TAG: u8 = 2 << 3 | 2;
 const PREV_KV_TAG: u8 = 3 << 3 | 2;
-const MOD_REVISION_TAG: u8 = 3 << 3;
 
 /// The place of a change in the order of all changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,24 +138,19 @@ impl EventField<'_> {
     }
 
     pub fn encode(&self, out: &mut BytesMut) {
-        let head = |tag: u8, bytes: usize, out: &mut BytesMut| {
-            out.put_u8(tag);
-            encode_varint(bytes as u64, out);
-        };
         out.reserve(self.bytes());
-        head(EVENTS_TAG, self.event_bytes(), out);
+        encode_tagged(EVENTS_TAG, self.event_bytes() as u64, out);
         if let Some(kv) = &self.kv {
-            head(KV_TAG, kv.encoded_len(), out);
+            encode_tagged(KV_TAG, kv.encoded_len() as u64, out);
             kv.encode(out);
         } else {
             out.put_slice(&[TYPE_TAG, EventType::Delete as u8]);
-            head(KV_TAG, self.tombstone_bytes(), out);
+            encode_tagged(KV_TAG, self.tombstone_bytes() as u64, out);
             encode_key(self.change.key, out);
-            out.put_u8(MOD_REVISION_TAG);
-            encode_varint(self.change.revision().0.cast_unsigned(), out);
+            encode_tagged(MOD_REVISION_TAG, self.change.revision().0.cast_unsigned(), out);
         }
         if let Some(prev_kv) = &self.prev_kv {
-            head(PREV_KV_TAG, prev_kv.encoded_len(), out);
+            encode_tagged(PREV_KV_TAG, prev_kv.encoded_len() as u64, out);
             prev_kv.encode(out);
         }
     }

@@ -400,12 +400,8 @@ impl Auth {
         faults
     }
 
-    pub(super) fn numbers(&self) -> [u8; NUMBERS_BYTES] {
-        let mut record = [0; NUMBERS_BYTES];
-        let (is_enabled, revision) = record.split_at_mut(1);
-        is_enabled.copy_from_slice(&[u8::from(self.is_enabled)]);
-        revision.copy_from_slice(&self.revision.to_be_bytes());
-        record
+    pub(super) fn numbers(&self) -> Vec<u8> {
+        [&[u8::from(self.is_enabled)][..], &self.revision.to_be_bytes()].concat()
     }
 
     /// Reads the auth state, with all users and roles, from the tables. `None` if a record is invalid.
@@ -448,7 +444,7 @@ impl fmt::Debug for Auth {
 }
 
 /// Encodes the record of whether auth is enabled, and its revision. `None` for a new cluster's defaults, which need no record.
-pub(crate) fn numbers(is_enabled: bool, revision: u64) -> Option<[u8; NUMBERS_BYTES]> {
+pub(crate) fn numbers(is_enabled: bool, revision: u64) -> Option<Vec<u8>> {
     let auth = Auth { is_enabled, revision: revision.max(FIRST_REVISION), ..Auth::default() };
     if auth == Auth::default() {
         return None;
