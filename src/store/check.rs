@@ -17,7 +17,7 @@ use urd_engine::Checked;
 
 use super::auth::{self, Auth};
 use super::change_id::ChangeId;
-use super::fault::StoreFault;
+use super::fault::{StoreFault, if_valid};
 use super::keys;
 use super::lease::{self, Lease};
 use super::members::Members;
@@ -121,8 +121,7 @@ impl Check<'_> {
 
     /// Checks that the view's decoded members equal the stored records, and are consistent.
     fn members(&mut self) -> Checked<()> {
-        let snapshot = self.view.snapshot();
-        match Members::read(snapshot)? {
+        match if_valid(Members::read(self.view.snapshot()))? {
             Some(members) if members == *self.view.members() => {
                 for fault in members.faults() {
                     self.fault(fault);
@@ -140,7 +139,7 @@ impl Check<'_> {
 
     /// Checks that the view's decoded users and roles equal the stored records, and are consistent.
     fn auth(&mut self) -> Checked<()> {
-        match Auth::read(self.view.snapshot())? {
+        match if_valid(Auth::read(self.view.snapshot()))? {
             Some(auth) if auth == **self.view.auth() => {
                 for fault in auth.faults() {
                     self.fault(fault);

@@ -1,7 +1,7 @@
 //! Inconsistencies in the data.
 
 use urd_base::version::NEWER;
-use urd_engine::Damage;
+use urd_engine::{Checked, Damage};
 
 /// The error for a store whose data are damaged, inconsistent, or written by a newer release.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,5 +36,13 @@ impl StoreFault {
 impl From<Box<Damage>> for StoreFault {
     fn from(damage: Box<Damage>) -> Self {
         Self { text: damage.to_string(), is_newer: false, damage: Some(damage) }
+    }
+}
+
+/// Keeps the damage of a failed read as an error. Any other fault gives `None`: the records were read, and are invalid.
+pub(super) fn if_valid<T>(result: Result<T, StoreFault>) -> Checked<Option<T>> {
+    match result {
+        Err(StoreFault { damage: Some(damage), .. }) => Err(damage),
+        result => Ok(result.ok()),
     }
 }

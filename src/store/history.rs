@@ -16,6 +16,7 @@ use urd_base::history::{ClusterHistory, DiskId, LogId, Timeline};
 use urd_base::ids::MemberId;
 use urd_engine::{Checked, Engine, EngineReader};
 
+use super::fault::StoreFault;
 use super::keys;
 use super::table_scan::TableScan;
 
@@ -124,30 +125,30 @@ pub struct Recorded {
 }
 
 impl Recorded {
-    /// Reads the tables. `None` if a record is invalid.
-    pub(super) fn read(reader: &EngineReader) -> Checked<Option<Self>> {
+    /// Reads the tables. Fails with the fault that `invalid` makes if a record is invalid.
+    pub(super) fn read(
+        reader: &EngineReader,
+        invalid: fn() -> StoreFault,
+    ) -> Result<Self, StoreFault> {
         let mut recorded = Self::default();
         if let Some(bytes) = reader.get(keys::HISTORY_KEY)? {
-            let Some(history) = ClusterHistory::decode(bytes) else { return Ok(None) };
-            recorded.history = Some(history);
+            recorded.history = Some(ClusterHistory::decode(bytes).ok_or_else(invalid)?);
         }
         if let Some(bytes) = reader.get(keys::LOG_ID_KEY)? {
-            let Some(log) = LogId::decode(bytes) else { return Ok(None) };
-            recorded.log = Some(log);
+            recorded.log = Some(LogId::decode(bytes).ok_or_else(invalid)?);
         }
         let mut records = TableScan::new(reader, &keys::mark(0), keys::mark_key)?;
         while let Some((index, value)) = records.try_next()? {
-            let (&[term, number], []) = value.as_chunks::<8>() else { return Ok(None) };
+            let (&[term, number], []) = value.as_chunks::<8>() else { return Err(invalid()) };
             let term = u64::from_be_bytes(term);
             recorded.marks.push(Mark { index, term, number: u64::from_be_bytes(number) });
         }
         let mut records = TableScan::new(reader, &keys::disk(MemberId(0)), keys::disk_key)?;
         while let Some((member, value)) = records.try_next()? {
             let disk = value.try_into().ok().map(u64::from_le_bytes).and_then(DiskId::unless_zero);
-            let Some(disk) = disk else { return Ok(None) };
-            recorded.disks.insert(member, disk);
+            recorded.disks.insert(member, disk.ok_or_else(invalid)?);
         }
-        Ok(Some(recorded))
+        Ok(recorded)
     }
 }
 

@@ -42,27 +42,21 @@ pub struct Members {
 }
 
 impl Members {
-    /// Reads the members, the cluster version and the downgrade target from the tables. `None` if a record is invalid.
-    pub(super) fn read(reader: &EngineReader) -> Checked<Option<Self>> {
+    /// Reads the members, the cluster version and the downgrade target from the tables. Fails if a record is invalid.
+    pub(super) fn read(reader: &EngineReader) -> Result<Self, StoreFault> {
+        let invalid = || StoreFault::new("a member's record is not readable");
         let mut members = Vec::new();
         let mut records = TableScan::new(reader, &keys::member(MemberId(0)), keys::member_key)?;
         while let Some((id, value)) = records.try_next()? {
-            let Ok(member) = Member::decode(value) else { return Ok(None) };
-            if member.id != id.0 {
-                return Ok(None);
-            }
-            members.push(member);
+            let member = Member::decode(value).ok().filter(|member| member.id == id.0);
+            members.push(member.ok_or_else(invalid)?);
         }
         let version = match reader.get(keys::VERSION_KEY)? {
-            Some([]) => return Ok(None),
-            Some([number, ..]) => Version(*number),
+            Some(record) => Version(*record.first().ok_or_else(invalid)?),
             None => version::FIRST,
         };
         let downgrade = match reader.get(keys::DOWNGRADE_KEY)? {
-            Some(target) => match std::str::from_utf8(target) {
-                Ok(target) => Some(target.to_owned()),
-                Err(_) => return Ok(None),
-            },
+            Some(target) => Some(String::from_utf8(target.to_vec()).map_err(|_| invalid())?),
             None => None,
         };
         let mut removed = Vec::new();
@@ -70,8 +64,8 @@ impl Members {
         while let Some((id, _)) = records.try_next()? {
             removed.push(id);
         }
-        let recorded = Recorded::read(reader)?;
-        Ok(recorded.map(|recorded| Self { list: members, version, downgrade, recorded, removed }))
+        let recorded = Recorded::read(reader, invalid)?;
+        Ok(Self { list: members, version, downgrade, recorded, removed })
     }
 
     /// The history, the id of the log and the members' disks.
@@ -195,8 +189,7 @@ pub(super) fn remove(engine: &mut Engine, id: MemberId) -> Checked<()> {
 
 /// Reads the members of a store that may be damaged.
 pub(super) fn open(reader: &EngineReader) -> Result<Members, StoreFault> {
-    let members = Members::read(reader)?
-        .ok_or_else(|| StoreFault::new("a member's record is not readable"))?;
+    let members = Members::read(reader)?;
     let found = members.version;
     let highest = UNDERSTOOD.highest;
     if found > highest {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use urd_engine::{Checked, Engine, EngineReader};
 
 use super::alarm::RaisedAlarms;
-use super::auth::{self, Auth};
+use super::auth::Auth;
 use super::count::RecentCounts;
-use super::fault::StoreFault;
+use super::fault::{StoreFault, if_valid};
 use super::keys::COMPRESSED_KEY;
 use super::members::{self, Members};
 use super::meta::Meta;
@@ -35,7 +35,7 @@ impl StoreState {
         Ok(Self {
             meta,
             members: Arc::new(members::open(reader)?),
-            auth: Arc::new(auth::open(reader)?),
+            auth: Arc::new(Auth::read(reader)?),
             alarms: RaisedAlarms::read(reader)?,
             v2: Numbers::open(reader)?,
             mirror: mirror::open(reader)?.map(Arc::new),
@@ -47,7 +47,7 @@ impl StoreState {
 
     /// Decodes the members again, after their records have changed.
     pub(super) fn read_members(&mut self, reader: &EngineReader) -> Checked<()> {
-        let members = Members::read(reader)?.expect("invariant: they were written here");
+        let members = if_valid(Members::read(reader))?.expect("invariant: they were written here");
         self.members = Arc::new(members);
         Ok(())
     }

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
-use urd_engine::{Checked, EngineReader};
+use urd_engine::EngineReader;
 use urd_proto::authpb::{self, Permission, UserAddOptions, permission};
 
 use super::ranges::{Grants, KeyAccess, OPEN_END, PermittedRanges};
@@ -404,13 +404,13 @@ impl Auth {
         [&[u8::from(self.is_enabled)][..], &self.revision.to_be_bytes()].concat()
     }
 
-    /// Reads the auth state, with all users and roles, from the tables. `None` if a record is invalid.
-    pub(crate) fn read(reader: &EngineReader) -> Checked<Option<Self>> {
+    /// Reads the auth state, with all users and roles, from the tables. Fails if a record is invalid.
+    pub(crate) fn read(reader: &EngineReader) -> Result<Self, StoreFault> {
+        let invalid = || StoreFault::new("the record of a user or a role is not readable");
         let mut auth = Self::default();
         if let Some(numbers) = reader.get(keys::AUTH_KEY)? {
-            let Ok([is_enabled, revision @ ..]) = <[u8; NUMBERS_BYTES]>::try_from(numbers) else {
-                return Ok(None);
-            };
+            let [is_enabled, revision @ ..] =
+                <[u8; NUMBERS_BYTES]>::try_from(numbers).map_err(|_| invalid())?;
             auth.is_enabled = is_enabled != 0;
             auth.revision = u64::from_be_bytes(revision);
         }
@@ -418,16 +418,14 @@ impl Auth {
         while let Some((key, value)) = records.try_next()? {
             let record = || Bytes::copy_from_slice(value);
             if let Some(name) = keys::user_key(key) {
-                let Some(user) = User::decode(name, record()) else { return Ok(None) };
-                auth.set_user(user);
+                auth.set_user(User::decode(name, record()).ok_or_else(invalid)?);
             } else if let Some(name) = keys::role_key(key) {
-                let Some(role) = Role::decode(name, record()) else { return Ok(None) };
-                auth.set_role(role);
+                auth.set_role(Role::decode(name, record()).ok_or_else(invalid)?);
             } else {
                 break;
             }
         }
-        Ok(Some(auth))
+        Ok(auth)
     }
 }
 
@@ -463,10 +461,4 @@ pub(crate) fn is_sound(key: &[u8], value: &[u8]) -> bool {
         (_, Some(name)) => Role::decode(name, record).is_some(),
         _ => false,
     }
-}
-
-/// Reads the users and roles of tables that may be damaged.
-pub(crate) fn open(reader: &EngineReader) -> Result<Auth, StoreFault> {
-    Auth::read(reader)?
-        .ok_or_else(|| StoreFault::new("the record of a user or a role is not readable"))
 }
