@@ -30,7 +30,7 @@ impl Change<'_> {
         self.members.get(MemberId(id)).ok_or(Rejected::MemberNotFound)
     }
 
-    fn add(&mut self, request: &MemberAdd) -> Result<Member, RequestFailure> {
+    fn add(&mut self, request: &MemberAdd) -> Result<(), RequestFailure> {
         let MemberAdd { id, ref peer_urls, is_learner, learners_max, auto_promotes, .. } = *request;
         if id == 0 || self.members.is_removed(MemberId(id)) {
             return Err(Rejected::MemberNotFound.into());
@@ -59,7 +59,7 @@ impl Change<'_> {
             ..Member::default()
         };
         write(self.engine, &member)?;
-        Ok(member)
+        Ok(())
     }
 
     /// Removes a member, unless it is the last voter: raft needs at least one.
@@ -128,56 +128,47 @@ pub(super) fn apply(
     command: &Command,
 ) -> Result<CommandResponse, RequestFailure> {
     let mut change = Change { engine, members: &state.members };
+    match command {
+        Command::MemberAdd(request) => change.add(request)?,
+        Command::MemberRemove(request) => change.remove(request.id)?,
+        Command::MemberPromote(request) => change.promote(request.id)?,
+        Command::MemberUpdate(request) => change.update(request)?,
+        Command::MemberPublish(member) => change.publish(member)?,
+        Command::ClusterVersion(request) => change.raise_version(request.version())?,
+        Command::Identify(request) => request.apply(change.engine, change.members.recorded())?,
+        Command::Downgrade(request) => change.downgrade(request)?,
+        _ => unreachable!("invariant: the caller hands over requests about members"),
+    }
+    state.read_members(engine)?;
+    Ok(response(state, command))
+}
+
+/// The response to a request that [`apply`] has accepted. `state` has its change.
+fn response(state: &StoreState, command: &Command) -> CommandResponse {
     // Responses about members carry no revision. The API layer fills in the header.
     let header = None;
-    let mut response = match command {
+    let members = state.members.to_vec();
+    match command {
         Command::MemberAdd(request) => {
-            let member = Some(change.add(request)?);
-            CommandResponse::MemberAdd(MemberAddResponse { header, member, members: Vec::new() })
+            let member = state.members.get(MemberId(request.id)).cloned();
+            CommandResponse::MemberAdd(MemberAddResponse { header, member, members })
         }
-        Command::MemberRemove(request) => {
-            change.remove(request.id)?;
-            CommandResponse::MemberRemove(MemberRemoveResponse { header, members: Vec::new() })
+        Command::MemberRemove(_) => {
+            CommandResponse::MemberRemove(MemberRemoveResponse { header, members })
         }
-        Command::MemberPromote(request) => {
-            change.promote(request.id)?;
-            CommandResponse::MemberPromote(MemberPromoteResponse { header, members: Vec::new() })
+        Command::MemberPromote(_) => {
+            CommandResponse::MemberPromote(MemberPromoteResponse { header, members })
         }
-        Command::MemberUpdate(request) => {
-            change.update(request)?;
-            CommandResponse::MemberUpdate(MemberUpdateResponse { header, members: Vec::new() })
+        Command::MemberUpdate(_) => {
+            CommandResponse::MemberUpdate(MemberUpdateResponse { header, members })
         }
-        Command::MemberPublish(member) => {
-            change.publish(member)?;
-            CommandResponse::MemberPublish
-        }
-        Command::ClusterVersion(request) => {
-            change.raise_version(request.version())?;
-            CommandResponse::ClusterVersion
-        }
-        Command::Identify(request) => {
-            request.apply(change.engine, change.members.recorded())?;
-            CommandResponse::ClusterVersion
-        }
-        Command::Downgrade(request) => {
-            change.downgrade(request)?;
-            let header = crate::encoding::header(state.meta.revision);
-            let version = request.version.clone();
-            CommandResponse::Downgrade(DowngradeResponse { header, version })
-        }
-        _ => unreachable!("invariant: the caller hands over requests about members"),
-    };
-    state.read_members(engine)?;
-    match &mut response {
-        CommandResponse::MemberAdd(MemberAddResponse { members, .. })
-        | CommandResponse::MemberRemove(MemberRemoveResponse { members, .. })
-        | CommandResponse::MemberPromote(MemberPromoteResponse { members, .. })
-        | CommandResponse::MemberUpdate(MemberUpdateResponse { members, .. }) => {
-            *members = state.members.to_vec();
-        }
-        _ => {}
+        Command::MemberPublish(_) => CommandResponse::MemberPublish,
+        Command::Downgrade(request) => CommandResponse::Downgrade(DowngradeResponse {
+            header: crate::encoding::header(state.meta.revision),
+            version: request.version.clone(),
+        }),
+        _ => CommandResponse::ClusterVersion,
     }
-    Ok(response)
 }
 
 impl View {

@@ -188,15 +188,10 @@ impl Prefetch<'_> {
     /// Prefetches the keys of a range, and with `whole` their values.
     fn walk(&mut self, key: &[u8], range_end: &[u8], whole: bool) -> Checked<()> {
         let reader = self.view.snapshot();
-        let mut budget = self.budget;
         // Stop when the prefetch's byte budget is spent. The range's remaining keys are read when the request is applied.
-        _ = walk_newest(reader, &mut KeyBounds::new(key, range_end), &mut budget, |live| {
+        _ = walk_newest(reader, &mut KeyBounds::new(key, range_end), &mut self.budget, |live| {
             let value = if whole { live.record.value.read()?.stored_bytes() } else { &[] };
-            if self.spend(LOOKUP_COST_BYTES + value.len()) {
-                Ok(ControlFlow::Continue(LOOKUP_COST_BYTES + value.len()))
-            } else {
-                Ok(ControlFlow::Break(0))
-            }
+            Ok(ControlFlow::Continue(LOOKUP_COST_BYTES + value.len()))
         })?;
         Ok(())
     }
