@@ -7,7 +7,10 @@ use urd_base::ids::{Index, LeaseId, Revision};
 use urd_base::version::Feature;
 use urd_engine::{Checked, Engine};
 use urd_proto::etcdserverpb::response_op::Response as Operation;
-use urd_proto::etcdserverpb::{CompactionResponse, PutRequest, TxnRequest};
+use urd_proto::etcdserverpb::{
+    CompactionResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest,
+    TxnRequest,
+};
 
 use super::alarm::{self, RaisedAlarms};
 use super::auth::{self, Caller};
@@ -17,7 +20,7 @@ use super::compressed::ValueEncoding;
 use super::draft::Drafting;
 use super::encoding::header;
 use super::failure::RequestFailure;
-use super::lease::LeaseChange;
+use super::lease::{self, LeaseChange};
 use super::lease_requests::LeaseWriter;
 use super::look_ups::LookUps;
 use super::meta::Meta;
@@ -129,8 +132,12 @@ impl Applier<'_> {
                 std::mem::take(drafting).into_response(Operation::ResponseDeleteRange(response))
             }
             Command::LeaseRevoke(request) => {
-                let revoked = self.lease(changes, |leases| leases.revoke(request, work));
-                CommandResponse::LeaseRevoke(ready!(revoked)?)
+                let id = LeaseId(request.id);
+                lease::find(self.engine, id)?.ok_or(Rejected::LeaseNotFound)?;
+                ready!(self.revoke(id, false, changes, work))?;
+                CommandResponse::LeaseRevoke(LeaseRevokeResponse {
+                    header: header(self.state.meta.revision),
+                })
             }
             Command::LeaseExpiry(request) => return self.expire(request, progress, work),
             Command::Mirror(request) => {
@@ -152,28 +159,33 @@ impl Applier<'_> {
             }
             _ => {
                 spend(work, work::OPERATION);
-                return self.apply_short(command, changes);
+                self.apply_short(command)?
             }
         };
         Poll::Ready(Ok(response))
     }
 
     /// Applies a request that always finishes in one call, such as a compaction, a lease grant or a membership change.
-    fn apply_short(
-        &mut self,
-        command: &Command,
-        changes: &mut u32,
-    ) -> Poll<Result<CommandResponse, RequestFailure>> {
-        Poll::Ready(match command {
-            Command::Compaction(request) => self.compact(Revision(request.revision)),
-            Command::LeaseGrant(request) => {
-                let granted = self.lease(changes, |leases| leases.grant(request).into());
-                ready!(granted).map(CommandResponse::LeaseGrant)
+    fn apply_short(&mut self, command: &Command) -> Result<CommandResponse, RequestFailure> {
+        let header = header(self.state.meta.revision);
+        match command {
+            Command::Compaction(request) => {
+                self.compactions.compact(&mut self.state.meta, Revision(request.revision))?;
+                Ok(CommandResponse::Compaction(CompactionResponse { header }))
             }
-            Command::LeaseCheckpoints(request) => ready!(self.lease(changes, |leases| {
-                leases.checkpoint(request)?;
-                Poll::Ready(Ok(CommandResponse::LeaseCheckpoints))
-            })),
+            &Command::LeaseGrant(LeaseGrantRequest { id, ttl }) => {
+                self.leases().grant(LeaseId(id), ttl)?;
+                Ok(CommandResponse::LeaseGrant(LeaseGrantResponse {
+                    header,
+                    id,
+                    ttl,
+                    error: String::new(),
+                }))
+            }
+            Command::LeaseCheckpoints(request) => {
+                self.leases().checkpoint(request)?;
+                Ok(CommandResponse::LeaseCheckpoints)
+            }
             Command::Alarm(request) => {
                 let response = alarm::apply(self.engine, self.state.meta.revision, request)?;
                 self.state.alarms = RaisedAlarms::read(self.engine)?;
@@ -189,9 +201,7 @@ impl Applier<'_> {
             | Command::Downgrade(_) => membership::apply(self.engine, self.state, command),
             Command::Auth(request) => {
                 auth::apply(self.engine, &mut self.state.auth, self.auth_changes, request)?;
-                Ok(CommandResponse::Auth(auth::Response {
-                    header: header(self.state.meta.revision),
-                }))
+                Ok(CommandResponse::Auth(auth::Response { header }))
             }
             Command::Put(_)
             | Command::CompressedPut(_)
@@ -203,14 +213,11 @@ impl Applier<'_> {
             | Command::Mirror(_)
             | Command::V2(_)
             | Command::V2Expiry(_) => unreachable!("invariant: the caller applies it"),
-        })
+        }
     }
 
-    fn compact(&mut self, revision: Revision) -> Result<CommandResponse, RequestFailure> {
-        self.compactions.compact(&mut self.state.meta, revision)?;
-        Ok(CommandResponse::Compaction(CompactionResponse {
-            header: header(self.state.meta.revision),
-        }))
+    fn leases(&mut self) -> LeaseWriter<'_> {
+        LeaseWriter { engine: self.engine, index: self.index, changes: self.lease_changes }
     }
 
     fn migrator(&mut self) -> Migrator<'_> {
@@ -267,26 +274,27 @@ impl Applier<'_> {
             if *work == 0 {
                 return Poll::Pending;
             }
-            ready!(self.lease(&mut progress.changes, |leases| {
-                leases.expire(LeaseId(id), Index(request.as_of), work).map_err(RequestFailure::from)
-            }))?;
+            if self.leases().find_as_of(LeaseId(id), Index(request.as_of))?.is_some() {
+                ready!(self.revoke(LeaseId(id), true, &mut progress.changes, work))?;
+            }
             progress.leases += 1;
         }
         Poll::Ready(Ok(CommandResponse::LeaseExpiry))
     }
 
-    fn lease<T>(
+    /// Deletes a lease's keys, and then the lease. Returns `Pending` when the budget `work` is spent: call it again to continue.
+    fn revoke(
         &mut self,
+        id: LeaseId,
+        expired: bool,
         changes: &mut u32,
-        request: impl FnOnce(&mut LeaseWriter<'_, '_>) -> Poll<Result<T, RequestFailure>>,
-    ) -> Poll<Result<T, RequestFailure>> {
-        let index = self.index;
-        let mut lease_changes = std::mem::take(self.lease_changes);
-        let result = self.write(ValueEncoding::Plain, changes, |writer, _| {
-            request(&mut LeaseWriter { writer, index, changes: &mut lease_changes })
-        });
-        *self.lease_changes = lease_changes;
-        result
+        work: &mut usize,
+    ) -> Poll<Result<(), RequestFailure>> {
+        ready!(self.write(ValueEncoding::Plain, changes, |writer, _| {
+            writer.delete_attached(id, work).map_err(RequestFailure::from)
+        }))?;
+        spend(work, work::OPERATION);
+        Poll::Ready(Ok(self.leases().remove(id, expired)?))
     }
 
     /// Runs `request`, which may change keys and may pause, and advances the store's revision once it has finished. `changes`

@@ -1,73 +1,31 @@
-//! Applies requests about leases.
-
-use std::task::{Poll, ready};
+//! Changes the records of leases for requests about them. [`apply`](super::apply) deletes the keys of a revoked lease first.
 
 use urd_base::error::Rejected;
 use urd_base::ids::{Index, LeaseId};
-use urd_engine::Checked;
-use urd_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
-};
+use urd_engine::{Checked, Engine};
 
 use super::command::LeaseCheckpoints;
-use super::encoding::header;
 use super::failure::RequestFailure;
 use super::lease::{Lease, LeaseChange, find, insert, remove};
-use super::mvcc::KeyWriter;
-use super::work::{self, spend};
 
-pub(super) struct LeaseWriter<'a, 'engine> {
-    pub(super) writer: &'a mut KeyWriter<'engine>,
+pub(super) struct LeaseWriter<'a> {
+    pub(super) engine: &'a mut Engine,
     /// Raft index of the entry that is being applied.
     pub(super) index: Index,
     pub(super) changes: &'a mut Vec<LeaseChange>,
 }
 
-impl LeaseWriter<'_, '_> {
-    pub(super) fn grant(
-        &mut self,
-        request: &LeaseGrantRequest,
-    ) -> Result<LeaseGrantResponse, RequestFailure> {
-        let id = LeaseId(request.id);
-        let ttl = request.ttl;
+impl LeaseWriter<'_> {
+    pub(super) fn grant(&mut self, id: LeaseId, ttl: i64) -> Result<(), RequestFailure> {
         if id == Lease::NONE {
             return Err(Rejected::LeaseNotFound.into());
         }
-        if find(self.writer.engine(), id)?.is_some() {
+        if find(self.engine, id)?.is_some() {
             return Err(Rejected::LeaseExists.into());
         }
-        insert(self.writer.engine_mut(), id, &Lease { ttl, remaining: 0, granted: self.index })?;
+        insert(self.engine, id, &Lease { ttl, remaining: 0, granted: self.index })?;
         self.changes.push(LeaseChange::Granted { id, ttl });
-        Ok(LeaseGrantResponse {
-            header: header(self.writer.revision()),
-            id: id.0,
-            ttl,
-            error: String::new(),
-        })
-    }
-
-    pub(super) fn revoke(
-        &mut self,
-        request: &LeaseRevokeRequest,
-        work: &mut usize,
-    ) -> Poll<Result<LeaseRevokeResponse, RequestFailure>> {
-        let id = LeaseId(request.id);
-        find(self.writer.engine(), id)?.ok_or(Rejected::LeaseNotFound)?;
-        ready!(self.remove(id, false, work))?;
-        Poll::Ready(Ok(LeaseRevokeResponse { header: header(self.writer.revision()) }))
-    }
-
-    /// Revokes a lease that a leader found expired when it had applied entries up to `as_of`.
-    pub(super) fn expire(
-        &mut self,
-        id: LeaseId,
-        as_of: Index,
-        work: &mut usize,
-    ) -> Poll<Checked<()>> {
-        if self.find_as_of(id, as_of)?.is_some() {
-            ready!(self.remove(id, true, work))?;
-        }
-        Poll::Ready(Ok(()))
+        Ok(())
     }
 
     pub(super) fn checkpoint(&mut self, request: &LeaseCheckpoints) -> Checked<()> {
@@ -75,24 +33,22 @@ impl LeaseWriter<'_, '_> {
             let id = LeaseId(checkpoint.id);
             let remaining = checkpoint.remaining_ttl;
             if let Some(lease) = self.find_as_of(id, Index(request.as_of))? {
-                insert(self.writer.engine_mut(), id, &Lease { remaining, ..lease })?;
+                insert(self.engine, id, &Lease { remaining, ..lease })?;
             }
         }
         Ok(())
     }
 
     /// Finds the lease `id`, unless it was granted after raft index `as_of`: then it is a new lease that reuses the id.
-    fn find_as_of(&self, id: LeaseId, as_of: Index) -> Checked<Option<Lease>> {
-        Ok(find(self.writer.engine(), id)?.filter(|lease| lease.granted <= as_of))
+    pub(super) fn find_as_of(&self, id: LeaseId, as_of: Index) -> Checked<Option<Lease>> {
+        Ok(find(self.engine, id)?.filter(|lease| lease.granted <= as_of))
     }
 
-    /// Deletes a lease's keys, and then the lease. Returns `Pending` when the budget `work` is spent: call it again to continue.
-    fn remove(&mut self, id: LeaseId, expired: bool, work: &mut usize) -> Poll<Checked<()>> {
-        ready!(self.writer.delete_attached(id, work))?;
-        spend(work, work::OPERATION);
-        let found = remove(self.writer.engine_mut(), id)?;
+    /// Removes a lease that exists, and has no keys left.
+    pub(super) fn remove(&mut self, id: LeaseId, expired: bool) -> Checked<()> {
+        let found = remove(self.engine, id)?;
         assert!(found, "invariant: lease {id} was found");
         self.changes.push(LeaseChange::Revoked { id, expired });
-        Poll::Ready(Ok(()))
+        Ok(())
     }
 }
