@@ -2,20 +2,24 @@
 
 use crate::meta::Stamp;
 use crate::tree::assemble::{Assembly, RUN_BYTES_MAX};
+use crate::tree::build::{Build, Piece};
 use crate::tree::cell::{
     BRANCH_HEAD_BYTES, BranchCell, CHILD_AT, COUNTED_AT, CellKey, CellValue, FLAG_COUNTED,
     FLAG_KEY_IN_RUN, FLAG_VALUE_IN_RUN, KEY_LEN_AT, KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, LeafCell,
     RUN_REF_BYTES, RunRef, VALUE_LEN_AT,
 };
+use crate::tree::export::Export;
 use crate::tree::file::{
     Format, MAGIC, META_DEPTH_AT, META_END_AT, META_FORMAT_AT, META_FREE_AT, META_INDEX_AT,
     META_MAGIC_AT, META_NUMBER_AT, META_PAGE_BYTES_AT, META_PAGES, META_RECORDS_AT, META_ROOT_AT,
-    META_TERM_AT, META_VERSION_AT,
+    META_TERM_AT, META_VERSION_AT, Meta,
 };
 use crate::tree::layout::FIRST_PAGE;
 use crate::tree::layout::{
     PAGE_BYTES, TRAILER_BYTES, TRAILER_CRC_AT, TRAILER_PAGE_AT, TRAILER_ZERO_AT, seal, verify,
 };
+use crate::tree::map::Map;
+use crate::tree::open::Tree;
 use crate::tree::page::{
     BODY_BYTES, BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, CELLS_AT, COMMON_AT, COMMON_BYTES_MAX,
     HEADER_BYTES, HEAP_START_AT, HOLES_AT, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_RUN, Kind,
@@ -236,6 +240,45 @@ fn only_the_root_may_be_an_empty_leaf() {
     receive(&[(PageId(5), &empty)]).unwrap();
     let error = receive(&[(PageId(7), &branch_of_two()), (PageId(5), &empty)]).unwrap_err();
     assert!(error.to_string().contains("page 5: expected 1 cells or more"), "{error}");
+}
+
+fn file_of(pieces: impl IntoIterator<Item = Piece>) -> Vec<u8> {
+    let mut file = Vec::new();
+    for (offset, bytes) in pieces {
+        let range = offset as usize..offset as usize + bytes.len();
+        file.resize(file.len().max(range.end), 0);
+        file[range].copy_from_slice(&bytes);
+    }
+    file
+}
+
+#[test]
+fn a_deep_tree_is_built_sent_and_received() {
+    // Separators that fill a branch soon, separators in overflow pages, and keys in overflow pages.
+    for (key_bytes, depth) in [(250, 4), (300, 3), (1100, 3)] {
+        let key = |number: usize| format!("{number:0key_bytes$}").into_bytes();
+        let value = |number: usize| vec![7; if number.is_multiple_of(50) { 5000 } else { 1700 }];
+        let records: Vec<_> = (0..1000).map(|number| (key(number), value(number))).collect();
+        let mut build = Build::default();
+        for (key, value) in &records {
+            build.add(key, value, value.len() < 5000);
+        }
+        let file = file_of(build.finish(Stamp::default(), Format::V2));
+        let map = Map::loaded("tree".to_owned(), file.clone());
+        let meta = Meta::decode(PageId(1), map.meta_page(PageId(1)).unwrap()).unwrap();
+        let tree = Tree { map, meta };
+        assert_eq!((tree.verify(), meta.depth), (Ok(()), depth), "keys of {key_bytes} bytes");
+        assert!(tree.records(&[]).eq(records.iter().map(|(key, value)| (&key[..], &value[..]))));
+
+        let mut export = Export::new(tree).in_chunks_of(3000);
+        let mut assembly = Assembly::default();
+        let mut pieces = Vec::new();
+        while let Some(chunk) = export.next_chunk().unwrap() {
+            pieces.push(assembly.take(&chunk).unwrap());
+        }
+        pieces.extend(assembly.finish().unwrap());
+        assert!(file_of(pieces) == file, "keys of {key_bytes} bytes");
+    }
 }
 
 /// The parts of a page that are not zero, as offset and hexadecimal bytes.
