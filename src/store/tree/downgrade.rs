@@ -19,8 +19,8 @@ enum WriteFailure {
     Damaged(#[from] Box<Damage>),
 }
 
-/// Replaces the engine's files by an earlier release's B+tree with the data of `view`. A crash leaves one of the two intact.
-pub(crate) async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), EngineError> {
+/// Replaces the engine's files by the data of `view` in the format of release 0.1.0. A crash leaves one of the two intact.
+pub async fn downgrade<D: Disk>(disk: &D, view: &View) -> Result<(), EngineError> {
     const DRAFT: &str = "checkpoint.tree";
     write_tree(disk, view, DRAFT).await?;
     urd_engine::replace(disk, DRAFT).await
@@ -38,8 +38,8 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), En
             }
             None => {
                 let mut pieces = Vec::new();
-                let keep = |offset, piece| {
-                    pieces.push((offset, piece));
+                let keep = |piece| {
+                    pieces.push(piece);
                     Ok::<_, WriteFailure>(())
                 };
                 build_tree(view, keep)?;
@@ -63,7 +63,7 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), En
 
 fn write_file(view: &View, path: &std::path::Path) -> Result<(), WriteFailure> {
     let file = std::fs::File::options().write(true).open(path)?;
-    build_tree(view, |offset, piece| {
+    build_tree(view, |(offset, piece)| {
         std::os::unix::fs::FileExt::write_all_at(&file, &piece, offset)?;
         // Sync after each piece of the tree: a write to the raft log would otherwise wait for all of the tree's dirty pages.
         Ok(file.sync_data()?)
