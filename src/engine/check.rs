@@ -10,7 +10,7 @@ use crate::change::ChangeId;
 use crate::damage::{Checked, Damage};
 use crate::history::{HistoryChange, HistoryPart, SLOT_BYTES, cost};
 use crate::index::Index;
-use crate::reader::{EngineReader, MergedEntries, RECORD_BYTES};
+use crate::reader::{EngineReader, RECORD_BYTES};
 use crate::run::IndexEntry;
 
 const SMALL_TABLES_BYTES: usize = 32 << 20;
@@ -106,12 +106,12 @@ fn chains<'a>(
     index: &'a Index,
     mut accepts: impl FnMut(IndexEntry<'a>, bool, Option<IndexEntry<'a>>) -> bool,
 ) -> Checked<()> {
-    let mut entries = MergedEntries::new(index, &[])?;
+    let mut entries = index.entries(&[])?;
     let mut next = entries.try_next()?;
     let mut is_newest = true;
-    while let Some(entry) = next {
+    while let Some((entry, _)) = next {
         next = entries.try_next()?;
-        let older = next.filter(|older| older.key == entry.key);
+        let older = next.map(|(older, _)| older).filter(|older| older.key == entry.key);
         let follows = entry.was_live == older.is_some_and(|older| older.is_live);
         if !follows || !accepts(entry, is_newest, older) {
             let key = entry.key[..entry.key.len().min(100)].escape_ascii();

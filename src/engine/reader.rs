@@ -12,7 +12,7 @@ use crate::damage::Checked;
 use crate::history::{History, HistoryChange, HistoryCursor, ReplacedVersions};
 use crate::index::{ALL_COMPACTED, CachedLookUps, CountProgress, Index, KeyCursor, TableCursor};
 use crate::output::FileRole;
-use crate::run::{IndexEntry, Residence, RunCursor, descend};
+use crate::run::{IndexEntry, Residence, RunQueue, descend};
 use crate::sizes::EngineSizes;
 
 /// Approximate overhead of a record in the unversioned tables (leases, users and so on), beyond its key and value.
@@ -118,7 +118,7 @@ impl EngineReader {
 
     /// All uncompacted versions of the keys from `from` on, sorted by key, each key's newest first. May miss unpublished ones.
     pub fn versions(&self, from: &[u8]) -> Checked<VersionCursor<'_>> {
-        let entries = MergedEntries::new(&self.keys, from)?;
+        let entries = self.keys.entries(from)?;
         let compacted_before = self.history.compacted_before;
         Ok(VersionCursor { entries, compacted_before, compacted_key: None })
     }
@@ -256,31 +256,9 @@ impl EngineReader {
     }
 }
 
-/// Reads the entries of all runs of an index: sorted by key, each key's newest entry first.
-pub(crate) struct MergedEntries<'a>(Vec<RunCursor<'a>>);
-
-impl<'a> MergedEntries<'a> {
-    pub(crate) fn new(index: &'a Index, from: &[u8]) -> Checked<Self> {
-        let mut cursors: Vec<_> = index.runs.iter().rev().map(|run| RunCursor::new(run)).collect();
-        for cursor in &mut cursors {
-            cursor.seek(from, ChangeId::MAX)?;
-        }
-        Ok(Self(cursors))
-    }
-
-    pub(crate) fn try_next(&mut self) -> Checked<Option<IndexEntry<'a>>> {
-        let valid = self.0.iter_mut().filter_map(|cursor| Some((cursor.entry?, cursor)));
-        let Some((entry, cursor)) = valid.min_by_key(|(entry, _)| entry.key) else {
-            return Ok(None);
-        };
-        cursor.step()?;
-        Ok(Some(entry))
-    }
-}
-
 /// Reads the versions that no compaction has removed: sorted by key, each key's newest first.
 pub struct VersionCursor<'a> {
-    entries: MergedEntries<'a>,
+    entries: RunQueue<'a>,
     compacted_before: u64,
     /// The key of the last entry that was before the compacted revision.
     compacted_key: Option<&'a [u8]>,
@@ -289,7 +267,7 @@ pub struct VersionCursor<'a> {
 impl<'a> VersionCursor<'a> {
     /// The next version. `None` after the last one.
     pub fn try_next(&mut self) -> Checked<Option<IndexEntry<'a>>> {
-        while let Some(entry) = self.entries.try_next()? {
+        while let Some((entry, _)) = self.entries.try_next()? {
             if entry.id.revision >= self.compacted_before {
                 return Ok(Some(entry));
             }

@@ -3,7 +3,7 @@
 use super::Index;
 use crate::change::ChangeId;
 use crate::damage::Checked;
-use crate::run::{Direction, IndexEntry, Run, RunCursor, RunQueue, enqueue};
+use crate::run::{Direction, IndexEntry, Run, RunCursor, RunQueue};
 
 /// After this many deleted keys in a row, `next_live` skips further ones by binary search, which is then faster than iterating.
 const DEAD_BEFORE_COUNT: usize = 512;
@@ -14,10 +14,8 @@ pub struct KeyCursor<'a> {
     index: &'a Index,
     until: ChangeId,
     direction: Direction,
-    /// A cursor for each run, the oldest run first. Each is at the newest entry of a key.
-    cursors: Vec<RunCursor<'a>>,
-    /// The cursors that are not at their end, by their positions in `cursors`.
-    order: RunQueue<'a>,
+    /// The cursors of the runs. Each is at the newest entry of a key.
+    runs: RunQueue<'a>,
     /// The index run in which this iterator found the key that it yielded last.
     last_run: Option<&'a Run>,
 }
@@ -28,46 +26,29 @@ impl<'a> KeyCursor<'a> {
         let mut cursors = Vec::with_capacity(index.runs.len() + 1);
         cursors.extend(runs.map(|run| RunCursor::new(run)));
         cursors.push(RunCursor::of_leaf(index.pending()));
-        let order = Vec::with_capacity(cursors.len());
-        Self { index, until, direction, cursors, order, last_run: None }
+        Self { index, until, direction, runs: RunQueue::new(cursors), last_run: None }
     }
 
     pub(crate) fn from(index: &'a Index, from: &[u8], until: ChangeId) -> Checked<Self> {
         let mut keys = Self::new(index, until, Direction::Ascending);
-        keys.seek(from)?;
+        keys.runs.seek(from)?;
         Ok(keys)
     }
 
     /// Iterates over the keys below `end` in descending order, or over all keys if `end` is `None`.
     pub(crate) fn before(index: &'a Index, end: Option<&[u8]>, until: ChangeId) -> Checked<Self> {
         let mut keys = Self::new(index, until, Direction::Descending);
-        for number in 0..keys.cursors.len() {
-            keys.cursors[number].seek_before(end)?;
-            keys.enqueue(number);
+        for number in 0..keys.runs.cursors.len() {
+            keys.runs.cursors[number].seek_before(end)?;
+            keys.runs.enqueue(number, Direction::Descending);
         }
         Ok(keys)
-    }
-
-    fn seek(&mut self, from: &[u8]) -> Checked<()> {
-        self.order.clear();
-        for number in 0..self.cursors.len() {
-            self.cursors[number].seek(from, ChangeId::MAX)?;
-            self.enqueue(number);
-        }
-        Ok(())
-    }
-
-    /// Inserts the cursor of index run `number` into `order`, sorted by its key. For equal keys, the newer run is read first.
-    #[inline(always)]
-    fn enqueue(&mut self, number: usize) {
-        let Some(IndexEntry { key, .. }) = self.cursors[number].entry else { return };
-        enqueue(&mut self.order, key, number, self.direction);
     }
 
     /// The key that the next call of `try_next` yields. `None` after the last key.
     #[inline]
     pub fn peek(&self) -> Option<&'a [u8]> {
-        self.order.last().map(|(key, _)| *key)
+        self.runs.peek()
     }
 
     /// The next key before `end` that exists now. Long stretches of deleted keys are skipped by a binary search.
@@ -88,7 +69,7 @@ impl<'a> KeyCursor<'a> {
                 && let Some(last) = self.index.last_dead(run, key)?
                 && last > key
             {
-                self.seek(last)?;
+                self.runs.seek(last)?;
             }
         }
         Ok(None)
@@ -97,11 +78,11 @@ impl<'a> KeyCursor<'a> {
     /// The next key, with its newest entry up to `until` if it has one. `None` after the last key.
     #[inline]
     pub fn try_next(&mut self) -> Checked<Option<(&'a [u8], Option<IndexEntry<'a>>)>> {
-        let Some((key, mut number)) = self.order.pop() else { return Ok(None) };
-        self.last_run = self.cursors[number].run;
+        let Some((key, mut number)) = self.runs.order.pop() else { return Ok(None) };
+        self.last_run = self.runs.cursors[number].run;
         let mut visible = None;
         loop {
-            let cursor = &mut self.cursors[number];
+            let cursor = &mut self.runs.cursors[number];
             let mut is_at_key = true;
             if visible.is_none() {
                 if cursor.entry.is_some_and(|entry| entry.id > self.until) {
@@ -117,8 +98,8 @@ impl<'a> KeyCursor<'a> {
                 Direction::Ascending => {}
                 Direction::Descending => cursor.seek_before(Some(key))?,
             }
-            let same = self.order.pop_if(|(other, _)| *other == key);
-            self.enqueue(number);
+            let same = self.runs.order.pop_if(|(other, _)| *other == key);
+            self.runs.enqueue(number, self.direction);
             let Some((_, next)) = same else { return Ok(Some((key, visible))) };
             number = next;
         }
@@ -138,7 +119,7 @@ impl<'a> TableCursor<'a> {
 
     /// Continues with the first record at or after `key`.
     pub fn seek(&mut self, key: &[u8]) -> Checked<()> {
-        self.keys.seek(key)
+        self.keys.runs.seek(key)
     }
 
     /// The next record's key and value. `None` after the last record.

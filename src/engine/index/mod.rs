@@ -17,7 +17,7 @@ pub(crate) use self::writer::{MemoryMerges, tier};
 use crate::change::ChangeId;
 use crate::damage::{Checked, of_heap};
 use crate::run::filter::KeyHash;
-use crate::run::{IndexEntry, Run, RunNode, find_newest};
+use crate::run::{IndexEntry, Run, RunCursor, RunNode, RunQueue, find_newest};
 
 /// The compacted revision for merging tables without history, such as leases: each key keeps only its newest entry.
 pub(crate) const ALL_COMPACTED: u64 = u64::MAX;
@@ -74,6 +74,13 @@ impl Index {
     /// The number of the index's sorted runs that are in files, and not only in memory.
     pub(crate) fn files(&self) -> usize {
         self.runs.partition_point(|run| run.blob.file().is_some())
+    }
+
+    /// Reads the entries of all runs from the key `from` on: sorted by key, each key's newest entry first.
+    pub(crate) fn entries(&self, from: &[u8]) -> Checked<RunQueue<'_>> {
+        let mut entries = RunQueue::new(self.runs.iter().map(|run| RunCursor::new(run)).collect());
+        entries.seek(from)?;
+        Ok(entries)
     }
 
     /// The number of entries in the write buffer that sort before `(key, id)`.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::filter::KeyHash;
 use super::{IndexEntry, Run, RunNode};
+use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::Checked;
 
@@ -13,12 +14,18 @@ const STEPS_BEFORE_SEEK: usize = 8;
 pub(crate) struct RunCursor<'a> {
     /// The run that the cursor reads. `None` if it reads a single leaf outside any run, such as the index's write buffer.
     pub(crate) run: Option<&'a Run>,
+    /// Whether the cursor reads ahead, and verifies even the pages that were verified before.
+    is_copying: bool,
     leaf: RunNode<'a>,
     index: usize,
+    /// The byte offset of `leaf` in the run. A seek does not set it.
+    pub(super) offset: usize,
     /// The byte offset, in the run, of the node that follows the cursor's current leaf.
     next: usize,
     /// The index entry at the cursor. `None` before the first seek, and at the end of the run.
     pub(crate) entry: Option<IndexEntry<'a>>,
+    /// The encoded bytes of `entry`.
+    pub(super) cell: &'a [u8],
 }
 
 impl<'a> RunCursor<'a> {
@@ -29,7 +36,34 @@ impl<'a> RunCursor<'a> {
 
     #[inline]
     pub(crate) fn of_leaf(leaf: RunNode<'a>) -> Self {
-        Self { run: None, leaf, index: 0, next: 0, entry: None }
+        Self {
+            run: None,
+            is_copying: false,
+            leaf,
+            index: 0,
+            offset: 0,
+            next: 0,
+            entry: None,
+            cell: &[],
+        }
+    }
+
+    /// A cursor for a merge or a check, which read all of a run. It begins at entry `index` of the first leaf at or after the
+    /// byte `offset`.
+    pub(super) fn copying(run: &'a Run, offset: usize, index: usize) -> Checked<Self> {
+        let mut cursor = Self { is_copying: true, next: offset, ..Self::new(run) };
+        cursor.next_leaf()?;
+        cursor.index = index;
+        cursor.load()?;
+        Ok(cursor)
+    }
+
+    /// The `offset` and `index` with which [`RunCursor::copying`] continues at this cursor's entry.
+    pub(super) fn place(&self) -> (usize, usize) {
+        match self.entry {
+            Some(_) => (self.offset, self.index),
+            None => (self.next, 0),
+        }
     }
 
     /// Moves to the first entry that is not before `(key, id)`.
@@ -67,27 +101,39 @@ impl<'a> RunCursor<'a> {
         self.load()
     }
 
+    /// Decodes the entry at the cursor's position, which moves to the next leaf if it is past the current one.
     #[inline(always)]
-    fn load(&mut self) -> Checked<()> {
-        if self.index >= self.leaf.len() {
-            self.next_leaf()?;
+    pub(super) fn load(&mut self) -> Checked<()> {
+        if self.index >= self.leaf.len() && !self.next_leaf()? {
+            self.entry = None;
+            return Ok(());
         }
-        self.entry = self.leaf.get(self.index)?;
+        let (entry, cell) = self.leaf.cell(self.index)?;
+        self.entry = Some(entry);
+        self.cell = cell;
         Ok(())
     }
 
-    fn next_leaf(&mut self) -> Checked<()> {
-        let Some(run) = self.run else { return Ok(()) };
+    /// Moves to the beginning of the next leaf. Returns false at the end of the run.
+    fn next_leaf(&mut self) -> Checked<bool> {
+        let Some(run) = self.run else { return Ok(false) };
         while self.next < run.end() {
-            let (node, next) = run.node(self.next)?;
+            self.offset = self.next;
+            let (node, next) = match self.is_copying {
+                true => run.try_node(self.offset, Blob::verified)?,
+                false => run.node(self.offset)?,
+            };
+            if self.is_copying {
+                run.blob.read_ahead(self.offset, next);
+            }
             self.next = next;
             if !node.is_branch() {
                 self.leaf = node;
                 self.index = 0;
-                break;
+                return Ok(true);
             }
         }
-        Ok(())
+        Ok(false)
     }
 
     /// Skips the entries of `key` that are newer than the change `id`. The cursor must be at an entry of `key`.

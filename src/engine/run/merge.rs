@@ -6,9 +6,7 @@
 use std::sync::Arc;
 
 use super::build::RunBuilder;
-use super::queue::{Direction, RunQueue, enqueue};
-use super::{IndexEntry, Run, RunNode, filter, total_bytes, total_entries};
-use crate::blob::Blob;
+use super::{IndexEntry, Run, RunCursor, RunNode, RunQueue, filter, total_bytes, total_entries};
 use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::numbers::NUMBER_LIMIT;
@@ -20,69 +18,6 @@ pub(crate) struct Merge {
     places: Vec<(usize, usize)>,
     builder: RunBuilder,
     compacted_before: u64,
-}
-
-/// A sequential reader of the index entries of one input run of a merge. It checks the run for damage as it reads.
-struct Scan<'a> {
-    /// The run that is read. `None` if the input is a single leaf of new index entries that are in no run yet.
-    run: Option<&'a Run>,
-    node: RunNode<'a>,
-    offset: usize,
-    next: usize,
-    index: usize,
-    /// This input run's next index entry to merge, decoded and as encoded bytes. `None` at the end of the run.
-    cell: Option<(IndexEntry<'a>, &'a [u8])>,
-}
-
-impl<'a> Scan<'a> {
-    /// Begins at entry `index` of the first leaf at or after the byte `offset`.
-    fn at(run: &'a Run, offset: usize, index: usize) -> Checked<Self> {
-        let node = RunNode::default();
-        let mut scan = Self { run: Some(run), node, offset, next: offset, index, cell: None };
-        scan.next_leaf(index)?;
-        scan.load()?;
-        Ok(scan)
-    }
-
-    fn next_leaf(&mut self, index: usize) -> Checked<()> {
-        self.node = RunNode::default();
-        self.offset = self.next;
-        self.index = index;
-        let Some(run) = self.run else { return Ok(()) };
-        while self.offset < run.end() {
-            let (node, next) = run.try_node(self.offset, Blob::verified)?;
-            run.blob.read_ahead(self.offset, next);
-            self.next = next;
-            if !node.is_branch() {
-                self.node = node;
-                break;
-            }
-            self.offset = next;
-        }
-        Ok(())
-    }
-
-    #[inline(always)]
-    fn load(&mut self) -> Checked<()> {
-        if self.index >= self.node.len() {
-            self.next_leaf(0)?;
-            if self.node.len() == 0 {
-                self.cell = None;
-                return Ok(());
-            }
-        }
-        self.cell = self.node.try_cell(self.index);
-        match (&self.cell, self.run) {
-            (None, Some(run)) => Err(run.blob.damage(self.offset, "an invalid cell")),
-            _ => Ok(()),
-        }
-    }
-
-    #[inline(always)]
-    fn step(&mut self) -> Checked<()> {
-        self.index += 1;
-        self.load()
-    }
 }
 
 impl Merge {
@@ -97,10 +32,10 @@ impl Merge {
     /// Merges about `bytes` of input entries, and appends the new run's next bytes to `out`. True once the merge is complete.
     pub(crate) fn step(&mut self, bytes: usize, out: &mut Vec<u8>) -> Checked<bool> {
         let inputs = self.inputs.iter().zip(&self.places);
-        let scans = inputs.map(|(run, &(offset, index))| Scan::at(run, offset, index));
-        let mut scans = scans.collect::<Checked<Vec<_>>>()?;
-        let is_complete = merge(&mut scans, self.compacted_before, bytes, &mut self.builder, out)?;
-        self.places = scans.iter().map(|scan| (scan.offset, scan.index)).collect();
+        let cursors = inputs.map(|(run, &(offset, index))| RunCursor::copying(run, offset, index));
+        let mut queue = RunQueue::new(cursors.collect::<Checked<_>>()?);
+        let is_complete = merge(&mut queue, self.compacted_before, bytes, &mut self.builder, out)?;
+        self.places = queue.cursors.iter().map(RunCursor::place).collect();
         Ok(is_complete)
     }
 
@@ -110,59 +45,35 @@ impl Merge {
         leaf: RunNode<'_>,
         compacted_before: u64,
     ) -> Checked<Vec<u8>> {
-        let mut scans = runs.iter().map(|run| Scan::at(run, 0, 0)).collect::<Checked<Vec<_>>>()?;
-        let mut scan = Scan { run: None, node: leaf, offset: 0, next: 0, index: 0, cell: None };
-        scan.load()?;
-        scans.push(scan);
+        let mut cursors =
+            runs.iter().map(|run| RunCursor::copying(run, 0, 0)).collect::<Checked<Vec<_>>>()?;
+        let mut newest = RunCursor::of_leaf(leaf);
+        newest.load()?;
+        cursors.push(newest);
         let entries = total_entries(runs) + leaf.len() as u64;
         let mut builder = RunBuilder::new(filter::bytes_for(entries), compacted_before);
         let mut out = Vec::with_capacity(total_bytes(runs) as usize + 64 * leaf.len() + 256);
-        merge(&mut scans, compacted_before, usize::MAX, &mut builder, &mut out)?;
+        merge(&mut RunQueue::new(cursors), compacted_before, usize::MAX, &mut builder, &mut out)?;
         Ok(out)
     }
 }
 
-/// The unfinished inputs of a merge, by their positions among its scans.
-struct Order<'a>(RunQueue<'a>);
-
-impl<'a> Order<'a> {
-    /// Puts input run `number` into the merge's priority queue, by its current key.
-    #[inline(always)]
-    fn insert(&mut self, scans: &[Scan<'a>], number: usize) {
-        let Some((IndexEntry { key, .. }, _)) = scans[number].cell else { return };
-        enqueue(&mut self.0, key, number, Direction::Ascending);
-    }
-
-    /// Takes the next entry in merge order from its input run: (entry, its encoded bytes). `None` once all inputs are read.
-    #[inline(always)]
-    fn take(&mut self, scans: &mut [Scan<'a>]) -> Checked<Option<(IndexEntry<'a>, &'a [u8])>> {
-        let Some((_, number)) = self.0.pop() else { return Ok(None) };
-        let cell = scans[number].cell;
-        scans[number].step()?;
-        self.insert(scans, number);
-        Ok(cell)
-    }
-}
-
+/// Passes about `bytes` of entries from `queue` to `builder`. Returns true if these were the last, and the new run is complete.
 fn merge(
-    scans: &mut [Scan<'_>],
+    queue: &mut RunQueue<'_>,
     compacted_before: u64,
     mut bytes: usize,
     builder: &mut RunBuilder,
     out: &mut Vec<u8>,
 ) -> Checked<bool> {
-    let mut order = Order(Vec::with_capacity(scans.len()));
-    for number in 0..scans.len() {
-        order.insert(scans, number);
-    }
     while bytes > 0
-        && let Some((mut entry, cell)) = order.take(scans)?
+        && let Some((mut entry, cell)) = queue.try_next()?
     {
         let was_live = entry.was_live;
         bytes = bytes.saturating_sub(cell.len());
         if entry.id.revision < compacted_before {
-            while order.0.last().is_some_and(|(key, _)| *key == entry.key)
-                && let Some((older, cell)) = order.take(scans)?
+            while queue.peek() == Some(entry.key)
+                && let Some((older, cell)) = queue.try_next()?
             {
                 entry.was_live = older.was_live;
                 bytes = bytes.saturating_sub(cell.len());
@@ -175,10 +86,10 @@ fn merge(
         let cell = if entry.was_live == was_live { Some(cell) } else { None };
         builder.push(&entry, cell, out);
     }
-    if order.0.is_empty() {
+    if queue.order.is_empty() {
         builder.finish(out);
     }
-    Ok(order.0.is_empty())
+    Ok(queue.order.is_empty())
 }
 
 impl Run {
@@ -186,7 +97,7 @@ impl Run {
     pub(crate) fn check(&self) -> Checked<()> {
         let mut builder =
             RunBuilder::new(self.footer.filter_bytes as usize, self.footer.compacted_before);
-        let mut scan = Scan::at(self, 0, 0)?;
+        let mut cursor = RunCursor::copying(self, 0, 0)?;
         let mut out = Vec::new();
         let mut offset = 0;
         let mut compare = |out: &mut Vec<u8>| {
@@ -198,17 +109,17 @@ impl Run {
             Ok(offset)
         };
         let mut last: Option<IndexEntry<'_>> = None;
-        while let Some((entry, _)) = scan.cell {
+        while let Some(entry) = cursor.entry {
             let is_next = last.is_none_or(|last| last.order(entry.key, entry.id).is_lt());
             if !is_next || entry.id >= ChangeId::first_of(NUMBER_LIMIT) {
-                return Err(self.blob.damage(scan.offset, "an entry is out of order"));
+                return Err(self.blob.damage(cursor.offset, "an entry is out of order"));
             }
             builder.push(&entry, None, &mut out);
             if !out.is_empty() {
                 compare(&mut out)?;
             }
             last = Some(entry);
-            scan.step()?;
+            cursor.step()?;
         }
         builder.finish(&mut out);
         if compare(&mut out)? != self.blob.len() {

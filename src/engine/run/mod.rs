@@ -19,7 +19,7 @@ pub(crate) use self::node::RunNode;
 pub use self::prefetch::Residence;
 pub(crate) use self::prefetch::{descend, newest_entries};
 pub use self::queue::Direction;
-pub(crate) use self::queue::{RunQueue, enqueue};
+pub(crate) use self::queue::RunQueue;
 pub(crate) use self::sum::{KeyBounds, WeightSum};
 use crate::blob::Blob;
 use crate::change::ChangeId;

@@ -120,20 +120,20 @@ impl<'a> RunNode<'a> {
         (if self.flags & IS_WIDE == 0 { slot & 0xffff } else { slot }) as usize
     }
 
-    /// Decodes the node's entry `index`, and returns it with its encoded bytes. `None` if it is malformed.
+    /// Decodes the node's entry `index`, and returns it with its encoded bytes.
     #[inline(always)]
-    pub(super) fn try_cell(&self, index: usize) -> Option<(IndexEntry<'a>, &'a [u8])> {
-        let bytes = self.cells.get(self.offset(index)..)?;
+    pub(super) fn cell(&self, index: usize) -> Checked<(IndexEntry<'a>, &'a [u8])> {
+        let bytes = self.cells.get(self.offset(index)..).unwrap_or_default();
         let mut rest = ByteReader(bytes);
-        Some((IndexEntry::decode(&mut rest)?, &bytes[..bytes.len() - rest.0.len()]))
+        match IndexEntry::decode(&mut rest) {
+            Some(entry) => Ok((entry, &bytes[..bytes.len() - rest.0.len()])),
+            None => Err(self.damage()),
+        }
     }
 
     #[inline(always)]
     pub(crate) fn entry(&self, index: usize) -> Checked<IndexEntry<'a>> {
-        match self.try_cell(index) {
-            Some((entry, _)) => Ok(entry),
-            None => Err(self.damage()),
-        }
+        Ok(self.cell(index)?.0)
     }
 
     /// The node's entry `index`. `None` after its last entry.
