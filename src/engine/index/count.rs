@@ -3,7 +3,7 @@
 use super::Index;
 use crate::change::ChangeId;
 use crate::damage::{Checked, of_heap};
-use crate::run::{KeyBounds, Run, WeightSum};
+use crate::run::{IndexEntry, KeyBounds, Run, WeightSum};
 
 /// The progress of a resumable count of keys. All its steps must read the same snapshot.
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,12 +33,7 @@ impl Index {
         let mut sum = WeightSum { until, budget, done: count.done, sum: count.sum };
         for (number, run) in self.runs.iter().enumerate().skip(count.runs) {
             if !sum.add_run(run, bounds)? {
-                let is_complete = sum.done > run.footer.root;
-                *count = if is_complete {
-                    CountProgress { runs: number + 1, done: 0, sum: sum.sum }
-                } else {
-                    CountProgress { runs: number, done: sum.done, sum: sum.sum }
-                };
+                *count = CountProgress { runs: number, done: sum.done, sum: sum.sum };
                 return Ok(None);
             }
             sum.done = 0;
@@ -57,18 +52,8 @@ impl Index {
 
     /// The last key `k` of `run` for which `from..k` has no live key in the whole index. `None` if `run` has no such key.
     pub(super) fn last_dead<'a>(&self, run: &'a Run, from: &[u8]) -> Checked<Option<&'a [u8]>> {
-        let last = run.last_where(|node| {
-            let mut low = 0;
-            let mut high = node.len();
-            while low < high {
-                let middle = (low + high) / 2;
-                match self.count(from, Some(node.entry(middle)?.key))? {
-                    0 => low = middle + 1,
-                    _ => high = middle,
-                }
-            }
-            Ok(low)
-        })?;
+        let is_dead = |entry: IndexEntry<'_>| Ok(self.count(from, Some(entry.key))? == 0);
+        let last = run.last_where(|node| node.partition_point(0..node.len(), is_dead))?;
         Ok(last.map(|entry| entry.key))
     }
 }

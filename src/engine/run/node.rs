@@ -191,6 +191,25 @@ impl<'a> RunNode<'a> {
         first..first + self.slots[first..].iter().take_while(|slot| head(slot) == wanted).count()
     }
 
+    /// Searches `positions` for the first entry that is not `is_before`. Returns their end if there is none.
+    #[inline(always)]
+    pub(crate) fn partition_point(
+        &self,
+        positions: Range<usize>,
+        is_before: impl Fn(IndexEntry<'a>) -> Checked<bool>,
+    ) -> Checked<usize> {
+        let Range { start: mut low, end: mut high } = positions;
+        while low < high {
+            let middle = (low + high) / 2;
+            if is_before(self.entry(middle)?)? {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        Ok(low)
+    }
+
     #[inline(always)]
     fn search(
         &self,
@@ -199,15 +218,8 @@ impl<'a> RunNode<'a> {
         is_before: impl Fn(Ordering) -> bool,
     ) -> Checked<usize> {
         let prefix = usize::from(self.prefix);
-        let Range { start: mut low, end: mut high } = self.with_head_of(key);
-        while low < high {
-            let middle = (low + high) / 2;
-            if is_before(self.entry(middle)?.order(key, id)) {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
-        }
+        let low = self
+            .partition_point(self.with_head_of(key), |entry| Ok(is_before(entry.order(key, id))))?;
         if prefix == 0 {
             return Ok(low);
         }

@@ -28,7 +28,8 @@ impl WeightSum<'_> {
     /// Adds the keys that `run` creates within `bounds` to `sum`, minus those it deletes. False if `budget` ran out first.
     pub(crate) fn add_run(&mut self, run: &Run, bounds: KeyBounds<'_>) -> Checked<bool> {
         let footer = &run.footer;
-        if footer.weighted == 0 || footer.oldest > self.until.revision {
+        let is_counted = self.done > footer.root;
+        if is_counted || footer.weighted == 0 || footer.oldest > self.until.revision {
             return Ok(true);
         }
         self.add_node(run, footer.root, bounds)
