@@ -62,8 +62,8 @@ impl EngineReader {
             run.check()?;
         }
         let mut bytes = 0;
-        chains(&self.tables, |entry, is_newest, _| {
-            if is_newest && entry.is_live {
+        chains(&self.tables, |entry, newer, _| {
+            if newer.is_none() && entry.is_live {
                 bytes += (entry.key.len() + entry.payload.len()) as u64 + RECORD_BYTES;
             }
             entry.id == ChangeId::default()
@@ -73,16 +73,14 @@ impl EngineReader {
         }
         let compacted_before = self.history.compacted_before;
         let mut sum = 0_u64;
-        let mut compacted_key = None;
-        chains(&self.keys, |entry, _, older| {
+        chains(&self.keys, |entry, newer, older| {
             let previous = older.filter(|older| older.is_live).map(|older| older.id);
             if entry.id.revision >= compacted_before {
                 sum = sum.wrapping_add(hash(&entry, previous));
-            } else if compacted_key != Some(entry.key) {
-                compacted_key = Some(entry.key);
-                if entry.is_live {
-                    sum = sum.wrapping_add(hash(&entry, None));
-                }
+            } else if entry.is_live && newer.is_none_or(|newer| newer.revision >= compacted_before)
+            {
+                // Of a key's compacted changes, the history keeps only the newest, and only if it is a put.
+                sum = sum.wrapping_add(hash(&entry, None));
             }
             older.is_none_or(|older| older.id < entry.id)
         })?;
@@ -101,23 +99,23 @@ impl EngineReader {
 }
 
 /// Checks that each index entry agrees with its key's previous entry on whether the key existed between them. Also fails if
-/// `accepts(entry, is_newest_of_its_key, previous_entry)` returns false.
+/// `accepts(entry, id_of_the_next_change_of_its_key, previous_entry)` returns false.
 fn chains<'a>(
     index: &'a Index,
-    mut accepts: impl FnMut(IndexEntry<'a>, bool, Option<IndexEntry<'a>>) -> bool,
+    mut accepts: impl FnMut(IndexEntry<'a>, Option<ChangeId>, Option<IndexEntry<'a>>) -> bool,
 ) -> Checked<()> {
     let mut entries = index.entries(&[])?;
     let mut next = entries.try_next()?;
-    let mut is_newest = true;
+    let mut newer = None;
     while let Some((entry, _)) = next {
         next = entries.try_next()?;
         let older = next.map(|(older, _)| older).filter(|older| older.key == entry.key);
         let follows = entry.was_live == older.is_some_and(|older| older.is_live);
-        if !follows || !accepts(entry, is_newest, older) {
+        if !follows || !accepts(entry, newer, older) {
             let key = entry.key[..entry.key.len().min(100)].escape_ascii();
             return Err(mismatch(&format!("the entries of \"{key}\" do not follow each other")));
         }
-        is_newest = older.is_none();
+        newer = if older.is_some() { Some(entry.id) } else { None };
     }
     Ok(())
 }

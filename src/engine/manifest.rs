@@ -84,28 +84,22 @@ impl Manifest {
 
     pub(crate) fn decode(blob: &Blob) -> Checked<Self> {
         let body = blob.verified(0..blob.len())?;
-        // Encode the manifest again and compare the bytes, to verify the padding and the trailer, which no page checksum covers.
+        // Encode the manifest again and compare the bytes, to verify the magic bytes, the format and the length, as well as the
+        // padding and the trailer, which no page checksum covers.
         match Self::decode_body(body) {
             Some(manifest) if manifest.encode() == blob.all() => Ok(manifest),
             _ => Err(blob.damage(0, "the list of files is invalid")),
         }
     }
 
-    /// Parses the manifest's file without its page checksums and trailer. `None` unless `body` is exactly one manifest of this
-    /// release's format, with counters in range and files in the order of their roles.
+    /// Parses the fields of a manifest that follow its magic bytes and format. `None` if `body` is cut short, a counter is out of
+    /// range, or the files are not in the order of their roles.
     fn decode_body(body: &[u8]) -> Option<Self> {
-        let mut input = ByteReader(body.strip_prefix(&MAGIC)?);
-        if input.u32()? != FORMAT {
-            return None;
-        }
+        let mut input = ByteReader(body.get(MAGIC.len() + size_of_val(&FORMAT)..)?);
         let [number, compacted_before, kept_bytes, table_bytes, file_count] = input.numbers()?;
         let files = (0..file_count).map(|_| decode_file(&mut input)).collect::<Option<Vec<_>>>()?;
         let largest_counter = number.max(compacted_before).max(kept_bytes).max(table_bytes);
-        let has_trailing_bytes = !input.0.is_empty();
-        if has_trailing_bytes
-            || largest_counter >= NUMBER_LIMIT
-            || !files.is_sorted_by_key(|file| file.role)
-        {
+        if largest_counter >= NUMBER_LIMIT || !files.is_sorted_by_key(|file| file.role) {
             return None;
         }
         Some(Self { files, number, compacted_before, kept_bytes, table_bytes })
