@@ -33,13 +33,22 @@ pub struct EngineExport {
     manifest: Manifest,
     /// Number of the snapshot's files that are completely exported.
     files: usize,
-    /// The next data to send of the snapshot file that is being exported: the file's kind, the offset in the file, and the bytes.
-    ready: (u32, u64, VecDeque<u8>),
+    unsent: UnsentPiece,
     is_ended: bool,
     /// Most bytes of file contents in one chunk.
     data_bytes: usize,
     sent: u64,
     total: u64,
+}
+
+/// The rest of the piece of a file that the next chunks carry.
+#[derive(Default)]
+struct UnsentPiece {
+    /// The kind of the file, as a chunk's header has it.
+    role: u32,
+    /// The offset of `data` in the file.
+    offset: u64,
+    data: VecDeque<u8>,
 }
 
 impl EngineExport {
@@ -66,9 +75,9 @@ impl EngineExport {
         outputs.sort_by_key(|output| output.role);
         let total = outputs.iter().map(|output| output.estimate + PAGE_BYTES as u64).sum();
         let outputs = outputs.into();
-        let ready = Default::default();
+        let unsent = UnsentPiece::default();
         let data_bytes = CHUNK_BYTES - PAGE_BYTES;
-        Self { outputs, manifest, files: 0, ready, is_ended: false, data_bytes, sent: 0, total }
+        Self { outputs, manifest, files: 0, unsent, is_ended: false, data_bytes, sent: 0, total }
     }
 
     /// Lowers the size limit of each exported chunk's payload to `bytes`, rounded up to one or more whole pages.
@@ -92,18 +101,19 @@ impl EngineExport {
     /// # Errors
     /// A file is damaged. The stream cannot go on.
     pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, Box<Damage>> {
-        while self.ready.2.is_empty() {
+        while self.unsent.data.is_empty() {
             let Some(output) = self.outputs.front_mut() else {
                 if self.is_ended {
                     return Ok(None);
                 }
                 self.is_ended = true;
-                self.ready = (MANIFEST, 0, self.manifest.encode().into());
+                self.unsent =
+                    UnsentPiece { role: MANIFEST, offset: 0, data: self.manifest.encode().into() };
                 break;
             };
             output.number = self.files as u64;
             if let Some((offset, piece)) = output.next_piece(self.data_bytes)? {
-                self.ready = (output.role as u32, offset, piece.into());
+                self.unsent = UnsentPiece { role: output.role as u32, offset, data: piece.into() };
             } else {
                 self.manifest.files[self.files].id =
                     output.file().expect("invariant: it is complete");
@@ -111,13 +121,13 @@ impl EngineExport {
                 self.files += 1;
             }
         }
-        let (role, offset, ready) = &mut self.ready;
-        let bytes = ready.len().min(self.data_bytes);
+        let UnsentPiece { role, offset, data } = &mut self.unsent;
+        let bytes = data.len().min(self.data_bytes);
         let mut chunk = Vec::with_capacity(HEAD_BYTES + bytes);
         chunk.extend(MAGIC.into_iter().chain(FORMAT.to_le_bytes()).chain(role.to_le_bytes()));
         chunk.extend((self.files as u64).to_le_bytes().into_iter().chain(offset.to_le_bytes()));
-        chunk.extend_from_slice(&ready.make_contiguous()[..bytes]);
-        ready.drain(..bytes);
+        chunk.extend_from_slice(&data.make_contiguous()[..bytes]);
+        data.drain(..bytes);
         *offset += bytes as u64;
         self.sent += bytes as u64;
         Ok(Some(chunk))
