@@ -41,8 +41,7 @@ impl<D: Disk> Log<D> {
     /// damaged or not durable, or if its segment is recycled meanwhile.
     pub fn read_entry(&self, index: u64) -> impl Future<Output = Option<Vec<u8>>> + use<D> {
         let entries = self.entries();
-        let run = entries.run(index, index.saturating_add(1), 1).unwrap_or_default();
-        let found = run.first().map(|location| (*location, entries.salt(location)));
+        let found = entries.locate(index).ok().map(|location| (location, entries.salt(&location)));
         let disk = self.disk.clone();
         async move {
             let (location, salt) = found?;
@@ -72,54 +71,41 @@ impl<D: ReadDisk> LogEntries<'_, D> {
         hi: u64,
         bytes_max: usize,
     ) -> Result<Vec<(u64, Vec<u8>)>, ReadError> {
-        let mut entries = Vec::new();
+        let mut locations = Vec::new();
         let mut bytes = 0;
-        let mut index = lo;
-        while index < hi && (entries.is_empty() || bytes < bytes_max) {
-            let run = match self.run(index, hi, bytes_max - bytes) {
-                Ok(run) => run,
-                // Return the entries read so far. The caller gets the error when it continues after them.
-                Err(_) if !entries.is_empty() => break,
+        for index in lo..hi {
+            let location = match self.locate(index) {
+                Ok(location) => location,
+                // Return the entries before this one. The caller gets the error when it continues after them.
+                Err(_) if index > lo => break,
                 Err(error) => return Err(error),
             };
-            bytes += run.iter().map(|location| location.bytes as usize).sum::<usize>();
-            self.read_run(index, &run, &mut entries)?;
-            index += run.len() as u64;
+            locations.push(location);
+            bytes += location.bytes as usize;
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        let mut entries = Vec::new();
+        for run in
+            locations.chunk_by(|one, next| one.segment == next.segment && one.offset < next.offset)
+        {
+            self.read_run(lo + entries.len() as u64, run, &mut entries)?;
         }
         Ok(entries)
     }
 
-    /// The locations of durable entries from `lo` on that follow each other in one segment: at least one, up to about
-    /// `bytes_max`.
-    fn run(&self, lo: u64, hi: u64, bytes_max: usize) -> Result<Vec<EntryLocation>, ReadError> {
-        if lo < self.index.first() {
-            return Err(ReadError::Trimmed { index: lo, first: self.index.first() });
+    /// The location of the entry at `index`, which must be durable.
+    fn locate(&self, index: u64) -> Result<EntryLocation, ReadError> {
+        match self.index.get(index) {
+            Some(location) if location.position() < self.durable_end => Ok(location),
+            Some(_) => Err(ReadError::InFlight { index }),
+            None if index < self.first() => Err(ReadError::Trimmed { index, first: self.first() }),
+            None => Err(ReadError::Beyond { index, last: self.last() }),
         }
-        let mut run: Vec<EntryLocation> = Vec::new();
-        let mut bytes = 0;
-        for index in lo..hi {
-            let Some(location) = self.index.get(index) else {
-                break;
-            };
-            if let Some(last) = run.last() {
-                let apart = location.segment != last.segment || location.offset < last.offset;
-                if apart || bytes >= bytes_max {
-                    break;
-                }
-            }
-            if location.position() >= self.durable_end {
-                return if run.is_empty() { Err(ReadError::InFlight { index }) } else { Ok(run) };
-            }
-            bytes += location.bytes as usize;
-            run.push(location);
-        }
-        if run.is_empty() {
-            return Err(ReadError::Beyond { index: lo, last: self.index.last() });
-        }
-        Ok(run)
     }
 
-    /// Reads consecutive entries of one segment, at the locations from [`run`](LogEntries::run), through one memory mapping.
+    /// Reads the entries from `lo` on through one memory mapping. `run` has their locations, which ascend within one segment.
     fn read_run(
         &self,
         lo: u64,
