@@ -427,19 +427,8 @@ pub(crate) fn check_end<D: ReadDisk>(
     Err(LostEnd { file, known, found: scan.end(), last: scan.index.last() })
 }
 
-/// The segment to name in a report: the one in which the valid log ends, or the next one if that has lost its first write.
-fn place_of(scan: &DirectoryScan) -> Option<&SegmentScan> {
-    let next = scan.later.first();
-    if scan.next == NextSegmentLink::Headless && next.is_some() {
-        return next;
-    }
-    scan.chain.last().or(next)
-}
-
-fn found(scan: &DirectoryScan) -> String {
-    let Some(tail) = place_of(scan) else {
-        return "nothing".to_owned();
-    };
+/// Describes the bytes after the last valid write of `tail`, and the link of the next segment that does not continue it.
+fn found(scan: &DirectoryScan, tail: &SegmentScan) -> String {
     let mut found = format!("{} ({})", tail.place, tail.fault);
     if !scan.chain.is_empty()
         && let Some((id, link)) =
@@ -465,9 +454,14 @@ fn damage<D: ReadDisk>(disk: &D, scan: &DirectoryScan, marker: Option<SyncMarker
         ),
         None => "a write that continues the log".to_owned(),
     };
-    let name = place_of(scan).map(|segment| segment::segment_name(segment.id()));
-    let offset = place_of(scan).map_or(0, |segment| u64::from(segment.end()));
-    Damage { file: disk.path(&name.unwrap_or_default()), offset, found: found(scan), expected }
+    // Name the segment in which the valid log ends, or the next one if that has lost its first write.
+    let place = match scan.next {
+        NextSegmentLink::Headless => scan.later.first(),
+        _ => scan.chain.last().or(scan.later.first()),
+    };
+    let place = place.expect("invariant: by the table, a directory without writes is a sound log");
+    let file = disk.path(&segment::segment_name(place.id()));
+    Damage { file, offset: place.end().into(), found: found(scan, place), expected }
 }
 
 /// Syncs the recovered log and removes the segment files outside it. Call it before appending. Writes to no file, since a killed

@@ -10,7 +10,7 @@ use urd_base::limits::NUMBER_MAX;
 use crate::disk::{Disk, ReadDisk};
 use crate::error::{Damage, FileError, failed};
 use crate::format::{self, Frame, FrameKind, LogPosition, SegmentHeader, WriteHead};
-use crate::scan::{head_at, inner_frames};
+use crate::scan::{frames_of, head_at};
 pub use crate::segment::segment_name as file_name;
 use crate::segment::{LogFileName, list_in_order};
 
@@ -34,24 +34,25 @@ impl Fragment {
     }
 
     fn apply(&mut self, frame: &Frame<'_>) {
-        let base = match frame.kind {
-            FrameKind::Write | FrameKind::Start => return,
-            FrameKind::HardState => {
-                self.hard_state = Some(frame.payload.to_vec());
-                return;
+        match frame.kind {
+            FrameKind::Write | FrameKind::Start => {}
+            FrameKind::HardState => self.hard_state = Some(frame.payload.to_vec()),
+            FrameKind::Restart => self.restart(frame.index),
+            FrameKind::Entry => {
+                let before = frame.index.saturating_sub(1);
+                if !(self.base..=self.last()).contains(&before) {
+                    self.restart(before);
+                }
+                self.entries.truncate((before - self.base) as usize);
+                self.entries.push(frame.payload.to_vec());
             }
-            FrameKind::Restart => frame.index,
-            FrameKind::Entry => frame.index.saturating_sub(1),
-        };
-        if frame.kind == FrameKind::Entry && (self.base..=self.last()).contains(&base) {
-            self.entries.truncate((base - self.base) as usize);
-        } else {
-            self.base = base;
-            self.entries = Vec::new();
         }
-        if frame.kind == FrameKind::Entry {
-            self.entries.push(frame.payload.to_vec());
-        }
+    }
+
+    /// Drops all entries. The next one has the index `base + 1`.
+    fn restart(&mut self, base: u64) {
+        self.base = base;
+        self.entries = Vec::new();
     }
 }
 
@@ -104,7 +105,7 @@ impl Walk {
             };
             offset += format::padded(head.bytes as usize, header.block);
             self.end = LogPosition { segment: header.id, offset: offset as u32 };
-            for frame in frames {
+            for (_, frame) in frames {
                 let last = self.fragments.last().map(Fragment::last);
                 let follows = frame.previous == self.crc && last == Some(frame.index);
                 if frame.kind == FrameKind::Write && !follows {
@@ -119,13 +120,14 @@ impl Walk {
     }
 }
 
-/// All frames of the write at the beginning of `bytes`, if they are valid.
-fn frames<'a>(bytes: &'a [u8], header: &SegmentHeader, head: WriteHead) -> Option<Vec<Frame<'a>>> {
-    let whole = bytes.get(..head.bytes as usize)?;
-    let first = Frame::decode(whole, header.salt).ok()?;
-    let rest = inner_frames(whole, &first, header).ok()?.into_iter().map(|(_, frame)| frame);
-    let all: Vec<_> = std::iter::once(first).chain(rest).collect();
-    if all.iter().any(|frame| frame.index > NUMBER_MAX) {
+/// All frames of the write at the beginning of `bytes`, with their offsets, if they are valid.
+fn frames<'a>(
+    bytes: &'a [u8],
+    header: &SegmentHeader,
+    head: WriteHead,
+) -> Option<Vec<(usize, Frame<'a>)>> {
+    let all = frames_of(bytes.get(..head.bytes as usize)?, header).ok()?;
+    if all.iter().any(|(_, frame)| frame.index > NUMBER_MAX) {
         return None;
     }
     Some(all)

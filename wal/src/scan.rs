@@ -247,7 +247,7 @@ fn next_write(rest: &[u8], run: &SegmentScan) -> Verdict<Write> {
     let whole = rest
         .get(..head.bytes as usize)
         .ok_or_else(|| torn(FrameFault::Short { need: head.bytes as usize, have: rest.len() }))?;
-    let frames = inner_frames(whole, &frame, header)?;
+    let frames = frames_of(whole, header)?;
     if head.durable > run.end_position() {
         return Err(contradiction(FrameFault::Structure("a write whose sync marker is after it")));
     }
@@ -269,32 +269,32 @@ fn first_frame<'a>(rest: &'a [u8], header: &SegmentHeader) -> Verdict<Frame<'a>>
     })
 }
 
-/// Decodes the frames that follow the `head` frame of a WAL write, with their offsets. Fails if their checksum chain is broken.
-pub(crate) fn inner_frames<'a>(
+/// Decodes all frames of the write `whole`, its head first, with their offsets. Fails if their checksum chain is broken.
+pub(crate) fn frames_of<'a>(
     whole: &'a [u8],
-    head: &Frame<'a>,
     header: &SegmentHeader,
 ) -> Verdict<Vec<(usize, Frame<'a>)>> {
-    let mut frames = Vec::new();
-    let mut previous = head.crc;
-    let mut at = head.bytes();
+    let mut frames: Vec<(usize, Frame<'a>)> = Vec::new();
+    let mut at = 0;
     while at < whole.len() {
         let rest = whole.get(at..).unwrap_or_default();
         let frame = Frame::decode(rest, header.salt).map_err(torn)?;
         if frame.segment != header.id {
             return Err(torn(FrameFault::Segment { found: frame.segment }));
         }
-        if frame.previous != previous {
-            return Err(torn(FrameFault::Previous { found: frame.previous, expected: previous }));
+        if let Some((_, before)) = frames.last()
+            && frame.previous != before.crc
+        {
+            return Err(torn(FrameFault::Previous { found: frame.previous, expected: before.crc }));
         }
-        previous = frame.crc;
         frames.push((at, frame));
         at += frame.bytes();
     }
     Ok(frames)
 }
 
-/// Decodes the verified frames of a write, and checks that their kinds and indexes continue the writes scanned so far.
+/// Decodes the verified `frames` of a write, which begin with `head`. Checks that their kinds and indexes continue the writes
+/// scanned so far.
 fn interpret(
     run: &SegmentScan,
     head: &Frame<'_>,
@@ -303,7 +303,7 @@ fn interpret(
 ) -> Verdict<Write> {
     let first = run.run.is_empty();
     // Reject huge indexes even if their checksum is valid, so that adding to an index cannot overflow.
-    if frames.iter().map(|(_, frame)| frame.index).chain([head.index]).any(|it| it > NUMBER_MAX) {
+    if frames.iter().any(|(_, frame)| frame.index > NUMBER_MAX) {
         return Err(contradiction(FrameFault::Structure("an index out of range")));
     }
     if !first && head.index != run.last() {
@@ -312,7 +312,7 @@ fn interpret(
     let mut last = head.index;
     let mut link = None;
     let mut events = Vec::new();
-    for (nth, (at, frame)) in frames.iter().enumerate() {
+    for (nth, (at, frame)) in frames.iter().skip(1).enumerate() {
         match frame.kind {
             FrameKind::Write => {
                 return Err(contradiction(FrameFault::Structure("a head inside a write")));
