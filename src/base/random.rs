@@ -9,14 +9,21 @@ use rustix::rand::{GetRandomFlags, getrandom};
 pub struct SplitMix64(u64);
 
 impl SplitMix64 {
+    /// The odd number that each draw adds to the state: 2^64 divided by the golden ratio.
+    pub const INCREMENT: u64 = 0x9e37_79b9_7f4a_7c15;
+
     /// Creates a generator. Equal seeds give equal sequences.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
     pub fn draw(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut number = self.0;
+        self.0 = self.0.wrapping_add(Self::INCREMENT);
+        Self::mix(self.0)
+    }
+
+    /// Scrambles `number`, so that every bit of the result depends on all of its bits.
+    pub fn mix(mut number: u64) -> u64 {
         number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         number ^ (number >> 31)

@@ -1,5 +1,7 @@
 //! The log's options, their bounds, and the sizes that follow from them.
 
+use urd_base::random::SplitMix64;
+
 use crate::error::OpenError;
 use crate::format::{self, SegmentHeader, SegmentId};
 
@@ -47,13 +49,9 @@ pub(crate) fn segment_bytes_min(block: u32) -> u32 {
     SEGMENT_BYTES_MIN.max(block * SEGMENT_BLOCKS_MIN)
 }
 
-/// The salt of one segment. This is splitmix64's finalizer: every bit of the result depends on every
-/// bit of both arguments.
+/// The salt of one segment. Every bit of the result depends on every bit of both arguments.
 fn mix(salt: u64, id: u64) -> u32 {
-    let mut z = salt ^ id.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    (z ^ (z >> 31)) as u32
+    SplitMix64::mix(salt ^ id.wrapping_mul(SplitMix64::INCREMENT)) as u32
 }
 
 /// Bytes of a log segment reserved for raft's hard states: a sixteenth of it up to 256 KiB, but at least four blocks.
