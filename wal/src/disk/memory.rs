@@ -354,7 +354,7 @@ impl MemoryDisk {
 
 /// Completes at once, unless the simulated disk has lost power: then it never completes.
 async fn alive(state: &Rc<RefCell<State>>) {
-    poll_fn(|_| if state.borrow().crashed() { Poll::Pending } else { Poll::Ready(()) }).await;
+    wait(state, 0).await;
 }
 
 /// Simulates I/O latency by returning `Pending` `polls` times. Never completes once the simulated disk has lost power.
@@ -471,10 +471,9 @@ impl Content {
 
     /// Completes the file's `nth` unsynced write: readers see its data from now on, but a power cut may still lose it.
     fn land(&mut self, nth: usize) {
-        if let Some(piece) = self.pieces.get_mut(nth) {
-            piece.progress = Progress::Done;
-            Content::put(&mut self.written, piece.offset, &piece.data);
-        }
+        let piece = &mut self.pieces[nth];
+        piece.progress = Progress::Done;
+        Content::put(&mut self.written, piece.offset, &piece.data);
     }
 
     fn after_crash(mut self, survival: Survival, random: &mut Random) -> Vec<u8> {

@@ -111,9 +111,14 @@ pub struct RealFile<T> {
     disk: RealDisk<T>,
 }
 
-impl<T> RealFile<T> {
-    fn threads(&self) -> &T {
-        &self.disk.0.threads
+impl<T: Threads> RealFile<T> {
+    /// Calls the blocking function `work` with the file, off the executor's thread.
+    fn run<R: Send + 'static>(
+        &self,
+        work: impl FnOnce(&fs::File) -> R + Send + 'static,
+    ) -> impl Future<Output = R> {
+        let file = Arc::clone(&self.file);
+        self.disk.0.threads.run(move || work(&file))
     }
 }
 
@@ -121,7 +126,7 @@ impl<T: Threads> File for RealFile<T> {
     type Buffer = RealBuffer;
 
     async fn write(&self, offset: u64, buffer: RealBuffer) -> io::Result<usize> {
-        self.threads().write(Arc::clone(&self.file), offset, buffer).await
+        self.disk.0.threads.write(Arc::clone(&self.file), offset, buffer).await
     }
 
     /// Computes the pieces on a helper thread, which writes them through its own ring where it can.
@@ -130,28 +135,24 @@ impl<T: Threads> File for RealFile<T> {
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
         at_once: usize,
     ) -> Result<(), (u64, io::Error)> {
-        let file = Arc::clone(&self.file);
         let has_ring = self.disk.uses_ring();
-        let write = move || match has_ring && ring::is_available() {
-            true => ring::write_pieces(&file, pieces, at_once),
-            false => pieces::write(&file, pieces, at_once),
+        let write = move |file: &fs::File| match has_ring && ring::is_available() {
+            true => ring::write_pieces(file, pieces, at_once),
+            false => pieces::write(file, pieces, at_once),
         };
-        self.threads().run(write).await
+        self.run(write).await
     }
 
     async fn sync(&self) -> io::Result<()> {
-        let file = Arc::clone(&self.file);
-        self.threads().run(move || file.sync_data()).await
+        self.run(fs::File::sync_data).await
     }
 
     async fn allocate(&self, bytes: u64) -> io::Result<()> {
-        let file = Arc::clone(&self.file);
-        self.threads().run(move || plain::allocate(&file, bytes)).await
+        self.run(move |file| plain::allocate(file, bytes)).await
     }
 
     async fn truncate(&self, bytes: u64) -> io::Result<()> {
-        let file = Arc::clone(&self.file);
-        self.threads().run(move || file.set_len(bytes)).await
+        self.run(move |file| file.set_len(bytes)).await
     }
 
     async fn close(self) -> io::Result<()> {

@@ -49,22 +49,19 @@ impl SpaceWaiters {
     /// Retries a failed log write at each `Log::repeat_writes`, for as long as its error is a full disk.
     pub(super) async fn repeat(
         &self,
-        mut error: WriteError,
+        error: WriteError,
         write: impl AsyncFn() -> Result<(), WriteError>,
     ) -> Result<(), WriteError> {
         self.writes.set(self.writes.get() + 1);
-        let result = loop {
-            if !error.is_full() {
-                break Err(error);
-            }
+        let mut result = Err(error);
+        while let Err(error) = &result
+            && error.is_full()
+        {
             self.error.replace(error.to_string());
             self.next_attempt().await;
             RarePath::RepeatedLogWrite.mark();
-            match write().await {
-                Ok(()) => break Ok(()),
-                Err(again) => error = again,
-            }
-        };
+            result = write().await;
+        }
         self.writes.set(self.writes.get() - 1);
         result
     }
