@@ -94,18 +94,11 @@ impl TcpStream {
             connected => connected?,
         }
         ioctl_fionbio(&socket, false)?;
-        let stream = match RING.with_borrow(Clone::clone) {
-            Some(ring) => {
-                let socket = Rc::new(socket);
-                once::ready(&ring, &socket, libc::POLLOUT).await?;
-                Self(Stream::Uring(RingStream::new(ring, socket)))
-            }
-            None => {
-                let socket = Polled::new(socket);
-                socket.registration()?.writable().await?.retain_ready();
-                Self(Stream::Epoll(socket))
-            }
-        };
+        let stream = Self::from(socket);
+        match &stream.0 {
+            Stream::Uring(stream) => stream.writable().await?,
+            Stream::Epoll(stream) => stream.registration()?.writable().await?.retain_ready(),
+        }
         sockopt::socket_error(&stream)??;
         Ok(stream)
     }

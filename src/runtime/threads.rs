@@ -58,19 +58,14 @@ impl Shared {
         queue.idle > queue.work.len()
     }
 
+    /// Waits for the next work. `None` once the pool is closed and no work is left.
     fn next(&self) -> Option<Work> {
         let mut queue = self.lock();
-        loop {
-            if let Some(work) = queue.work.pop_front() {
-                return Some(work);
-            }
-            if queue.is_closed {
-                return None;
-            }
-            queue.idle += 1;
-            queue = self.wake.wait(queue).unwrap_or_else(PoisonError::into_inner);
-            queue.idle -= 1;
-        }
+        queue.idle += 1;
+        let woken = self.wake.wait_while(queue, |queue| queue.work.is_empty() && !queue.is_closed);
+        let mut queue = woken.unwrap_or_else(PoisonError::into_inner);
+        queue.idle -= 1;
+        queue.work.pop_front()
     }
 }
 

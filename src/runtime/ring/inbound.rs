@@ -36,11 +36,12 @@ pub(super) enum ReadMode {
 }
 
 /// Where the bytes come from that follow the unread buffers.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 enum Source {
     /// The socket was empty, and no request waits for it yet.
     Idle,
     /// `recv` may find bytes.
+    #[default]
     Readable,
     Polling(RingRequestKey),
     Multishot(RingRequestKey),
@@ -55,6 +56,7 @@ pub(super) struct Inbound {
     state: RefCell<State>,
 }
 
+#[derive(Default)]
 struct State {
     source: Source,
     unread: VecDeque<FilledBuffer>,
@@ -69,16 +71,7 @@ struct State {
 
 impl Inbound {
     pub(super) fn new(socket: Rc<OwnedFd>) -> Rc<Self> {
-        let state = State {
-            source: Source::Readable,
-            unread: VecDeque::new(),
-            taken: 0,
-            burst: 0,
-            reader: None,
-            is_closed: false,
-            counted: Period::default(),
-        };
-        Rc::new(Self { socket, state: RefCell::new(state) })
+        Rc::new(Self { socket, state: RefCell::default() })
     }
 
     /// Copies received bytes to `buffer`. Returns their number, which is 0 at EOF.

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use rustix::net::RecvFlags;
 
 use super::inbound::{Inbound, ReadMode};
+use super::once;
 use super::outbound::Outbound;
 use super::queue::Ring;
 
@@ -29,6 +30,11 @@ impl RingStream {
 
     pub(crate) fn socket(&self) -> &OwnedFd {
         &self.socket
+    }
+
+    /// Waits until the socket has space for a send, or an error. So it waits for the end of a `connect`.
+    pub(crate) async fn writable(&self) -> io::Result<()> {
+        once::ready(&self.ring, &self.socket, libc::POLLOUT).await
     }
 
     /// Receives as `recv` does. Of `flags`, only `PEEK` counts.
