@@ -120,20 +120,20 @@ impl<'a> RunNode<'a> {
         (if self.flags & IS_WIDE == 0 { slot & 0xffff } else { slot }) as usize
     }
 
-    /// Decodes the node's entry `index`, and returns it with its encoded bytes. `None` if it is malformed.
+    /// Decodes the node's entry `index`, and returns it with its encoded bytes.
     #[inline(always)]
-    pub(super) fn try_cell(&self, index: usize) -> Option<(IndexEntry<'a>, &'a [u8])> {
-        let bytes = self.cells.get(self.offset(index)..)?;
+    pub(super) fn cell(&self, index: usize) -> Checked<(IndexEntry<'a>, &'a [u8])> {
+        let bytes = self.cells.get(self.offset(index)..).unwrap_or_default();
         let mut rest = ByteReader(bytes);
-        Some((IndexEntry::decode(&mut rest)?, &bytes[..bytes.len() - rest.0.len()]))
+        match IndexEntry::decode(&mut rest) {
+            Some(entry) => Ok((entry, &bytes[..bytes.len() - rest.0.len()])),
+            None => Err(self.damage()),
+        }
     }
 
     #[inline(always)]
     pub(crate) fn entry(&self, index: usize) -> Checked<IndexEntry<'a>> {
-        match self.try_cell(index) {
-            Some((entry, _)) => Ok(entry),
-            None => Err(self.damage()),
-        }
+        Ok(self.cell(index)?.0)
     }
 
     /// The node's entry `index`. `None` after its last entry.
@@ -191,6 +191,25 @@ impl<'a> RunNode<'a> {
         first..first + self.slots[first..].iter().take_while(|slot| head(slot) == wanted).count()
     }
 
+    /// Searches `positions` for the first entry that is not `is_before`. Returns their end if there is none.
+    #[inline(always)]
+    pub(crate) fn partition_point(
+        &self,
+        positions: Range<usize>,
+        is_before: impl Fn(IndexEntry<'a>) -> Checked<bool>,
+    ) -> Checked<usize> {
+        let Range { start: mut low, end: mut high } = positions;
+        while low < high {
+            let middle = (low + high) / 2;
+            if is_before(self.entry(middle)?)? {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        Ok(low)
+    }
+
     #[inline(always)]
     fn search(
         &self,
@@ -199,15 +218,8 @@ impl<'a> RunNode<'a> {
         is_before: impl Fn(Ordering) -> bool,
     ) -> Checked<usize> {
         let prefix = usize::from(self.prefix);
-        let Range { start: mut low, end: mut high } = self.with_head_of(key);
-        while low < high {
-            let middle = (low + high) / 2;
-            if is_before(self.entry(middle)?.order(key, id)) {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
-        }
+        let low = self
+            .partition_point(self.with_head_of(key), |entry| Ok(is_before(entry.order(key, id))))?;
         if prefix == 0 {
             return Ok(low);
         }
