@@ -1,29 +1,15 @@
 //! The results of the entries that one pass has applied.
 
 use bytes::Bytes;
+use urd_store::CommandOutcome;
 use urd_store::lease::LeaseChange;
-use urd_store::{CommandOutcome, auth};
 
-use crate::raft::pending::UnknownOutcome;
+use crate::raft::DriverOutput;
 use crate::waiters::{Proposal, ReadWaiter};
 
-/// The results of the raft entries that one pass of the member's loop has applied, kept for the responses at the pass's end.
-#[derive(Default)]
-pub struct PassResults {
-    /// Applied proposals of this member, with an outcome for each request.
-    pub(super) outcomes: Vec<(Proposal, Vec<CommandOutcome>)>,
-    /// Outcomes of other members' proposals.
-    pub(super) other_outcomes: Vec<Vec<CommandOutcome>>,
-    pub(super) leases: Vec<LeaseChange>,
-    pub(super) logins: Vec<auth::TokenChange>,
-    pub(super) has_member_changes: bool,
-    /// Proposals that were lost with their leader, and may be proposed again.
-    pub(super) not_applied: Vec<Proposal>,
-    /// Proposals that may or may not have been applied: this member will never learn their outcome.
-    pub(super) lost: Vec<UnknownOutcome<Proposal>>,
-    /// Linearizable reads and lease requests that can be served, because their read index is applied.
-    pub(super) readable: Vec<ReadWaiter>,
-}
+/// The driver's output during one pass of the member's loop. The results of applied entries stay in it for the responses at the
+/// pass's end.
+pub type PassResults = DriverOutput<Proposal, ReadWaiter>;
 
 impl PassResults {
     /// The outcomes of all requests that this pass has applied, grouped by raft entry.
@@ -35,7 +21,7 @@ impl PassResults {
     /// The grants and revocations of leases in the entries that this pass has applied.
     #[must_use]
     pub fn leases(&self) -> &[LeaseChange] {
-        &self.leases
+        &self.lease_changes
     }
 
     /// The encoded requests of the pass's first applied proposal of this member, if any. Membership changes do not count.

@@ -1,5 +1,6 @@
 //! One pass of a member, in the steps that the [crate's page](crate#a-pass) describes.
 
+use std::mem::take;
 use std::time::{Duration, Instant};
 
 use raft::eraftpb::{Message, MessageType};
@@ -139,13 +140,13 @@ impl<W: World> Member<W> {
             "invariant: applied entries are published before the responses"
         );
         let (published_at, apply_time) = self.measure_commit(&applied);
-        if applied.has_member_changes {
+        if applied.members_changed {
             self.update_peer_connections();
         }
         self.end_former_leadership();
-        self.leases.update_lessor(self.world.now(), &self.driver, &applied.leases)?;
+        self.leases.update_lessor(self.world.now(), &self.driver, &applied.lease_changes)?;
         next.is_now |= !applied.not_applied.is_empty();
-        let failed = self.proposals.requeue(std::mem::take(&mut applied.not_applied));
+        let failed = self.proposals.requeue(take(&mut applied.not_applied));
         self.fail(failed, Unavailable::LeaderFailed);
         self.respond_to_waiters(applied, published_at, apply_time);
         self.leases.respond(&self.world);
@@ -249,8 +250,8 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
-    /// Drives raft until it has nothing to do.
-    fn drive(&mut self, applied: &mut PassResults) -> Result<(), MemberFailure> {
+    /// Drives raft until it has nothing to do. Leaves only the results of applied entries in `output`.
+    fn drive(&mut self, output: &mut PassResults) -> Result<(), MemberFailure> {
         loop {
             if self.driver.node().committed() > self.driver.applied() {
                 self.timings.commit.begin(|| self.world.now());
@@ -261,32 +262,25 @@ impl<W: World> Member<W> {
             {
                 self.driver.apply_queue().grant_turn();
             }
-            let Some(ready) = self.driver.advance()? else {
+            if !self.driver.advance(output)? {
                 if self.timings.late_write.runs_ahead() && self.driver.queue_undurable() {
                     continue;
                 }
                 return Ok(());
-            };
-            // `ready.messages`, mostly a leader's appends, leave before the log write: they do not depend on this member's disk.
-            let messages = self.peers.notices.hold_back(ready.messages, self.world.now());
+            }
+            // These messages, mostly a leader's appends, leave before the log write: they do not depend on this member's disk.
+            let messages =
+                self.peers.notices.hold_back(take(&mut output.messages), self.world.now());
             self.world.require_version(self.driver.required_version());
             self.world.send(messages);
-            if let Some(write) = ready.write {
+            if let Some(write) = output.write.take() {
                 self.world.write(write);
             }
-            for (message, view) in ready.snapshots {
+            for (message, view) in output.snapshots.drain(..) {
                 self.world.send_snapshot(message, view);
             }
-            applied.outcomes.extend(ready.outcomes);
-            applied.other_outcomes.extend(ready.other_outcomes);
-            applied.leases.extend(ready.lease_changes);
-            applied.logins.extend(ready.auth_changes);
-            applied.has_member_changes |= ready.members_changed;
-            applied.not_applied.extend(ready.not_applied);
-            applied.lost.extend(ready.unknown_outcomes);
-            applied.readable.extend(ready.released_reads);
             // Queue again the reads whose leader is gone: they request a read index from the next leader.
-            self.reads.extend(ready.failed_reads);
+            self.reads.extend(take(&mut output.failed_reads));
         }
     }
 
@@ -327,8 +321,8 @@ impl<W: World> Member<W> {
         published_at: Instant,
         apply_time: Duration,
     ) {
-        if !applied.logins.is_empty() {
-            self.world.update_tokens(applied.logins);
+        if !applied.auth_changes.is_empty() {
+            self.world.update_tokens(applied.auth_changes);
         }
         for (Proposal { parts, origin }, outcomes) in applied.outcomes {
             let stages = origin.as_ref().map(|origin| {
@@ -360,10 +354,10 @@ impl<W: World> Member<W> {
                 }
             }
         }
-        for (unavailable, proposal) in applied.lost {
+        for (unavailable, proposal) in applied.unknown_outcomes {
             self.fail(proposal.parts, unavailable);
         }
-        for reader in applied.readable {
+        for reader in applied.released_reads {
             end_read(&self.world, &self.driver, &mut self.leases, reader, Ok(()));
         }
     }

@@ -277,20 +277,22 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         output.messages
     }
 
-    /// Handles one `Ready` of raft-rs and applies committed entries. Returns `None` if there was nothing to do.
-    pub fn advance(&mut self) -> Result<Option<DriverOutput<P, R>>, Fatal> {
+    /// Handles one `Ready` of raft-rs and applies committed entries. Returns false if there was nothing to do.
+    ///
+    /// Adds the effects to `output`. Before the next call, the caller must take out its messages, snapshots and write.
+    pub fn advance(&mut self, output: &mut DriverOutput<P, R>) -> Result<bool, Fatal> {
         let has_ready = !self.node.has_stopped() && self.node.raw.has_ready();
         let can_apply = || self.queue.has_turn() && self.has_entry_to_apply();
         if !has_ready && !can_apply() && !self.removal.may_leave(&self.node) {
-            return Ok(None);
+            return Ok(false);
         }
-        let mut output = DriverOutput::default();
+        assert!(output.write.is_none(), "invariant: the caller has started the last write");
         if has_ready {
-            self.handle_ready(&mut output)?;
+            self.handle_ready(output)?;
         }
-        self.apply(&mut output)?;
+        self.apply(output)?;
         if self.removal.may_leave(&self.node) {
-            self.retention.sort_messages(self.node.leave(), &self.state, &mut output);
+            self.retention.sort_messages(self.node.leave(), &self.state, output);
         }
         let former = std::mem::replace(&mut self.node.last_leader, self.node.raw.raft.leader_id);
         if former != self.node.last_leader && former != 0 {
@@ -305,7 +307,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             self.applied() <= self.node.committed(),
             "invariant: only committed entries are applied"
         );
-        Ok(Some(output))
+        Ok(true)
     }
 
     /// Handles one `Ready`: sends or holds its messages, begins its log write, and queues its committed entries.

@@ -18,7 +18,7 @@ pub struct PendingLogWrite {
     pub done: Pin<Box<dyn Future<Output = Result<CompletedWrite, WriteError>>>>,
 }
 
-/// Effects of one [`Driver::advance`](super::Driver::advance). The caller handles them in the order of the fields.
+/// Effects of [`Driver::advance`](super::Driver::advance). The caller handles them in the order of the fields.
 pub struct DriverOutput<P, R> {
     /// Raft messages that the caller must send to peers now.
     pub messages: Vec<Message>,

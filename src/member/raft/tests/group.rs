@@ -303,10 +303,11 @@ impl Group {
                 // On a full disk, the log refuses later writes.
                 running.driver.log().prepared(prepared).ok();
             }
-            match running.driver.advance().expect("a valid group") {
-                Some(output) => self.handle_output(id, output),
-                None if self.finish_write(id) => {}
-                None => break,
+            let mut output = DriverOutput::default();
+            if running.driver.advance(&mut output).expect("a valid group") {
+                self.handle_output(id, output);
+            } else if !self.finish_write(id) {
+                break;
             }
         }
         self.running(id).driver.publish();

@@ -76,10 +76,16 @@ fn put(key: u32) -> Bytes {
     batch.finish()
 }
 
+/// The effects of one step of the driver. `None` if it had nothing to do.
+fn advance(driver: &mut TestDriver) -> Option<DriverOutput<u32, u32>> {
+    let mut output = DriverOutput::default();
+    if driver.advance(&mut output).unwrap() { Some(output) } else { None }
+}
+
 /// Advances the driver and completes its writes until nothing is left to do.
 fn settle(driver: &mut TestDriver) -> Vec<DriverOutput<u32, u32>> {
     let mut outputs = Vec::new();
-    while let Some(mut output) = driver.advance().unwrap() {
+    while let Some(mut output) = advance(driver) {
         if let Some(write) = output.write.take() {
             complete(driver, write);
         }
@@ -117,10 +123,10 @@ fn keys(driver: &mut TestDriver) -> u32 {
 fn a_put_is_acknowledged_once_its_write_is_durable() {
     let mut driver = leader(&MemoryDisk::new(BLOCK), 1);
     driver.propose(put(0), 0).unwrap();
-    let output = driver.advance().unwrap().unwrap();
+    let output = advance(&mut driver).unwrap();
     assert!(output.outcomes.is_empty());
     let write = output.write.unwrap();
-    assert!(driver.advance().unwrap().is_none_or(|output| output.outcomes.is_empty()));
+    assert!(advance(&mut driver).is_none_or(|output| output.outcomes.is_empty()));
     assert_eq!(driver.publish().revision(), Revision(1));
     complete(&mut driver, write);
     assert_eq!(acknowledged(&settle(&mut driver)), [0]);
@@ -133,7 +139,7 @@ fn puts_are_acknowledged_in_order_when_writes_complete_out_of_order() {
     let mut writes = Vec::new();
     for proposal in 0..3 {
         driver.propose(put(proposal), proposal).unwrap();
-        while let Some(output) = driver.advance().unwrap() {
+        while let Some(output) = advance(&mut driver) {
             assert!(output.outcomes.is_empty());
             writes.extend(output.write);
         }
@@ -422,7 +428,7 @@ fn settle_unless_crashed(
     driver: &mut TestDriver,
     count: &mut u32,
 ) -> Option<()> {
-    while let Some(output) = driver.advance().unwrap() {
+    while let Some(output) = advance(driver) {
         *count += u32::try_from(output.outcomes.len()).unwrap();
         if let Some(write) = output.write {
             let completed = unless_crashed(disk, write.done)?;

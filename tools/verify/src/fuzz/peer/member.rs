@@ -200,10 +200,11 @@ impl FuzzedMember {
                 let prepared = block_on(prepare.run());
                 self.driver.log().prepared(prepared).expect("a disk that works");
             }
-            match self.driver.advance() {
-                Ok(Some(output)) => self.carry_out(output),
-                Ok(None) if !self.holds_writes && self.finish_write() => {}
-                Ok(None) => {
+            let mut output = DriverOutput::default();
+            match self.driver.advance(&mut output) {
+                Ok(true) => self.carry_out(output),
+                Ok(false) if !self.holds_writes && self.finish_write() => {}
+                Ok(false) => {
                     self.driver.publish();
                     return Ok(());
                 }
