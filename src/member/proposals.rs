@@ -26,14 +26,10 @@ struct Queued {
     batch: BatchBuilder,
 }
 
-/// The queue of batches that are not proposed yet.
+/// The queue of batches that are not proposed yet. It is short, since each shard has only a few batches in flight.
 #[derive(Default)]
 pub(super) struct Proposals {
     queue: VecDeque<Queued>,
-    /// Number of requests in all batches that wait to be proposed.
-    requests: usize,
-    /// Total size of the batches that wait to be proposed.
-    bytes: usize,
     /// Earliest time of the next proposal while checkpoints do not keep up with the writes.
     paused_until: Option<Instant>,
 }
@@ -41,25 +37,18 @@ pub(super) struct Proposals {
 impl Proposals {
     pub(super) fn push(&mut self, now: Instant, owner: BatchOwner, batch: BatchBuilder) {
         let parts = vec![ProposalPart { owner, requests: batch.len() }];
-        self.count(&batch);
+
         self.queue.push_back(Queued { since: now, parts, batch });
     }
 
-    fn count(&mut self, batch: &BatchBuilder) {
-        self.requests += batch.len();
-        self.bytes += batch.byte_len();
+    /// Number of requests in all batches that wait to be proposed.
+    fn requests(&self) -> usize {
+        self.queue.iter().map(|queued| queued.batch.len()).sum()
     }
 
-    fn uncount(&mut self, batch: &BatchBuilder) {
-        self.requests -= batch.len();
-        self.bytes -= batch.byte_len();
-    }
-
-    fn check_counts(&self) {
-        assert!(
-            !self.queue.is_empty() || (self.requests, self.bytes) == (0, 0),
-            "invariant: an empty queue of proposals has no requests and no bytes"
-        );
+    /// Total size of the batches that wait to be proposed.
+    fn bytes(&self) -> usize {
+        self.queue.iter().map(|queued| queued.batch.byte_len()).sum()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -79,8 +68,8 @@ impl Proposals {
             _ if is_disk_stuck => writes <= limits::LOG_WRITES_IN_FLIGHT,
             _ => {
                 writes < limits::LOG_WRITES_IN_FLIGHT
-                    && (self.requests >= limits::BATCH_REQUESTS_WORTH_A_WRITE
-                        || self.bytes >= limits::BATCH_BYTES_WORTH_A_WRITE)
+                    && (self.requests() >= limits::BATCH_REQUESTS_WORTH_A_WRITE
+                        || self.bytes() >= limits::BATCH_BYTES_WORTH_A_WRITE)
             }
         }
     }
@@ -88,25 +77,18 @@ impl Proposals {
     /// Dequeues as many batches as fit into one raft entry, and joins them. `None` if the queue is empty.
     fn join(&mut self, bounds: WorkBounds) -> Option<Queued> {
         let mut joined = self.queue.pop_front()?;
-        self.uncount(&joined.batch);
-        if joined.batch.byte_len() + self.bytes <= bounds.entry_bytes {
-            joined.batch.reserve(self.bytes);
+        let rest = self.bytes();
+        if joined.batch.byte_len() + rest <= bounds.entry_bytes {
+            joined.batch.reserve(rest);
         }
         while let Some(next) = self.queue.pop_front_if(|next| {
             joined.batch.byte_len() + next.batch.byte_len() <= bounds.entry_bytes
                 && joined.batch.len() + next.batch.len() <= bounds.entry_requests
         }) {
-            self.uncount(&next.batch);
             joined.batch.join(&next.batch);
             joined.parts.extend(next.parts);
         }
-        self.check_counts();
         Some(joined)
-    }
-
-    fn put_back(&mut self, queued: Queued) {
-        self.count(&queued.batch);
-        self.queue.push_front(queued);
     }
 
     /// Dequeues every batch with a lease expiry or a TTL update from the lessor, whose decisions may be outdated after a change
@@ -127,17 +109,15 @@ impl Proposals {
     }
 
     fn take(&mut self, is_taken: impl Fn(&Queued) -> bool) -> Vec<ProposalPart> {
-        if !self.queue.iter().any(&is_taken) {
-            return Vec::new();
-        }
-        let (taken, left) = std::mem::take(&mut self.queue).into_iter().partition(is_taken);
-        self.queue = left;
-        let taken: VecDeque<Queued> = taken;
-        for queued in &taken {
-            self.uncount(&queued.batch);
-        }
-        self.check_counts();
-        taken.into_iter().flat_map(|queued| queued.parts).collect()
+        let mut taken = Vec::new();
+        self.queue.retain_mut(|queued| {
+            if !is_taken(queued) {
+                return true;
+            }
+            taken.append(&mut queued.parts);
+            false
+        });
+        taken
     }
 
     /// End of the pause that throttles writes while checkpoints lag. `None` if there is no pause, or no batch waits.
@@ -188,7 +168,7 @@ impl Proposals {
                 return Err((Unavailable::DiskFull, queued.parts));
             }
             // The log has no space until its next segment is prepared: requeue the batch, to be proposed then.
-            self.put_back(queued);
+            self.queue.push_front(queued);
             return Ok(false);
         }
         let Queued { since, parts, batch } = queued;
@@ -216,7 +196,7 @@ impl Proposals {
                     let requests = parts.iter().map(|part| part.requests).sum();
                     RarePath::RepeatedProposal.mark();
                     let batch = BatchBuilder::of_entry(&entry, requests);
-                    self.put_back(Queued { since, parts, batch });
+                    self.queue.push_front(Queued { since, parts, batch });
                 }
                 _ => failed.extend(parts),
             }
@@ -273,11 +253,11 @@ mod tests {
         let bounds = WorkBounds { entry_requests: 6, ..WorkBounds::default() };
         let first = proposals.join(bounds).unwrap();
         assert_eq!((owners(&first.parts), first.batch.len()), (vec![1, 2, 3], 6));
-        assert_eq!(proposals.requests, 4);
-        proposals.put_back(first);
-        assert_eq!(proposals.requests, 10);
+        assert_eq!(proposals.requests(), 4);
+        proposals.queue.push_front(first);
+        assert_eq!(proposals.requests(), 10);
         assert_eq!(owners(&proposals.take_all()), [1, 2, 3, 4]);
-        assert_eq!((proposals.requests, proposals.bytes), (0, 0));
+        assert_eq!((proposals.requests(), proposals.bytes()), (0, 0));
     }
 
     #[test]
@@ -287,6 +267,6 @@ mod tests {
         proposals.push(now, BatchOwner::Shard { shard: 0, key: 1 }, batch(1));
         proposals.push(now, BatchOwner::Lessor(Term(3)), batch(1));
         assert_eq!(owners(&proposals.take_lessors()), [99]);
-        assert!(proposals.take_lessors().is_empty() && proposals.requests == 1);
+        assert!(proposals.take_lessors().is_empty() && proposals.requests() == 1);
     }
 }
