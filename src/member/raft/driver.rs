@@ -202,7 +202,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// read index request has timed out and must be repeated.
     pub fn tick(&mut self) -> (Vec<UnknownOutcome<P>>, Vec<R>) {
         if !self.node.has_stopped() && !self.node.must_not_campaign() {
-            self.disks.tick(&mut self.node, &self.writer, &self.clock);
+            self.disks.tick(
+                &mut self.node,
+                &self.writer,
+                &self.clock,
+                &self.leadership.surroundings.unreached,
+            );
             self.mark_term();
             let members = self.state.store().members();
             self.leadership.tick(&mut self.node, &mut self.disks, members, self.clock.now);
@@ -254,7 +259,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Sets the state of this member and of its peers, by which a leader chooses its successor. Call it before a tick.
     pub(crate) fn set_surroundings(&mut self, surroundings: PeerSurvey) {
-        self.disks.speeds.unconnected.clone_from(&surroundings.unreached);
         self.leadership.surroundings = surroundings;
     }
 

@@ -87,8 +87,7 @@ pub(super) struct Speeds {
     /// The disk speed of each follower in the current term. Empty unless this member leads.
     followers: BTreeMap<u64, Follower>,
     term: Term,
-    /// Peers that do not respond to pings. As leader, it does not blame their missing acknowledgements on slow disks.
-    pub(super) unconnected: Vec<MemberId>,
+
     /// The log's last index at the previous tick.
     last_index: u64,
     /// Members with slow disks. A follower judges only its own disk, and the leader those of all members.
@@ -101,8 +100,15 @@ impl Speeds {
     }
 
     /// Updates whether this member's disk and, on the leader, its followers' disks count as slow. Called at each raft tick.
-    pub(super) fn observe(&mut self, node: &RaftNode, durable: WriteNumber, write_ticks: u64) {
-        let own = node.raw.raft.id;
+    ///
+    /// `unreached` are the peers that do not respond to pings. A leader does not blame their missing acknowledgements on disks.
+    pub(super) fn observe(
+        &mut self,
+        node: &RaftNode,
+        durable: WriteNumber,
+        write_ticks: u64,
+        unreached: &[MemberId],
+    ) {
         let timeout = election_ticks(node);
         let has_written = std::mem::replace(&mut self.durable, durable) != durable;
         let tick = match write_ticks {
@@ -110,7 +116,7 @@ impl Speeds {
             0 if has_written => Tick::InTime,
             0 => Tick::Idle,
         };
-        let mut has_changed = self.own.record(tick, timeout);
+        let has_changed = self.own.record(tick, timeout);
         if has_changed && self.own.is_slow {
             tracing::warn!(
                 "the disk is slow: writes to the log take longer than a heartbeat interval"
@@ -118,30 +124,22 @@ impl Speeds {
         } else if has_changed {
             tracing::info!("the disk is fast again");
         }
-        has_changed |= self.observe_followers(node, timeout);
-        if has_changed {
-            let mut slow = Vec::new();
-            if self.own.is_slow {
-                slow.push(MemberId(own));
-            }
-            let followers = self.followers.iter().filter(|(_, it)| it.speed.is_slow);
-            slow.extend(followers.map(|(id, _)| MemberId(*id)));
-            self.slow = slow.into();
-        }
+        self.observe_followers(node, timeout, unreached);
+        let followers = self.followers.iter().map(|(id, follower)| (*id, follower.speed));
+        let all = std::iter::once((node.raw.raft.id, self.own)).chain(followers);
+        self.slow = all.filter(|(_, speed)| speed.is_slow).map(|(id, _)| MemberId(id)).collect();
     }
 
-    /// Updates which followers' disks count as slow, if this member leads. Returns whether that has changed.
-    fn observe_followers(&mut self, node: &RaftNode, timeout: u32) -> bool {
+    /// Updates which followers' disks count as slow, if this member leads.
+    fn observe_followers(&mut self, node: &RaftNode, timeout: u32, unreached: &[MemberId]) {
         let raft = &node.raw.raft;
         let last_index = std::mem::replace(&mut self.last_index, raft.raft_log.last_index());
-        let mut has_changed = false;
         if raft.state != StateRole::Leader || self.term != Term(raft.term) {
             self.term = Term(raft.term);
-            has_changed = self.followers.values().any(|it| it.speed.is_slow);
             self.followers.clear();
         }
         if raft.state != StateRole::Leader {
-            return has_changed;
+            return;
         }
         self.followers.retain(|id, _| raft.prs().get(*id).is_some());
         for (id, progress) in raft.prs().iter().filter(|(id, _)| **id != raft.id) {
@@ -149,14 +147,13 @@ impl Speeds {
             let before = std::mem::replace(&mut follower.matched, progress.matched);
             let has_entries =
                 progress.state != ProgressState::Snapshot && progress.matched < last_index;
-            let is_unconnected = self.unconnected.contains(&MemberId(*id));
+            let is_unconnected = unreached.contains(&MemberId(*id));
             let tick = match progress.matched > before {
                 true => Tick::InTime,
                 false if has_entries && !is_unconnected => Tick::Late,
                 false => Tick::Idle,
             };
             if follower.speed.record(tick, timeout) {
-                has_changed = true;
                 let member = MemberId(*id);
                 let is_slow = follower.speed.is_slow;
                 match is_slow {
@@ -167,7 +164,6 @@ impl Speeds {
                 }
             }
         }
-        has_changed
     }
 
     /// Whether the follower `member` has lately acknowledged entries without delay. Also true if it was never measured.

@@ -111,12 +111,14 @@ impl Disks {
         if is_better { measured } else { measured.max(self.state_as_leader(node)) }
     }
 
-    /// Ticks raft-rs, unless a WAL write stalls. During a stall a leader only sends heartbeats.
+    /// Ticks raft-rs, unless a WAL write stalls. During a stall a leader only sends heartbeats. `unreached` are the peers that do
+    /// not respond to pings.
     pub(super) fn tick(
         &mut self,
         node: &mut RaftNode,
         writer: &LogWriter<impl Disk>,
         clock: &Clock,
+        unreached: &[MemberId],
     ) {
         self.observe_oldest_write(node, writer);
         let stalls = (1..clock.request_timeout).contains(&self.oldest_write.ticks);
@@ -125,7 +127,7 @@ impl Disks {
         } else if node.raw.raft.state == StateRole::Leader {
             node.raw.ping();
         }
-        self.speeds.observe(node, writer.durable(), self.oldest_write.ticks);
+        self.speeds.observe(node, writer.durable(), self.oldest_write.ticks, unreached);
     }
 
     fn observe_oldest_write(&mut self, node: &mut RaftNode, writer: &LogWriter<impl Disk>) {
