@@ -301,7 +301,7 @@ impl<W: World> Member<W> {
     fn written(&mut self, written: CompletedLogWrite) -> Result<(), MemberFailure> {
         let CompletedLogWrite { result, bytes, begun, ended } = written;
         let took = ended.duration_since(begun);
-        self.timings.writes.record(took, ended);
+        self.timings.writes.record(begun..ended);
         self.world.measure(Measurement::LogWrite { took, bytes });
         let messages = self.driver.write_completed(result?);
         self.world.send(messages);

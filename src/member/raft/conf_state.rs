@@ -1,7 +1,8 @@
 //! Derives raft-rs' configuration from the store's table of members.
 
-use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState};
+use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, SnapshotMetadata};
 use urd_base::ids::MemberId;
+use urd_store::View;
 use urd_store::command::Command;
 use urd_store::members::Members;
 
@@ -9,6 +10,16 @@ pub(super) fn of_members(members: &Members) -> ConfState {
     let (voters, learners) = members.conf();
     let ids = |members: Vec<MemberId>| members.iter().map(|member| member.0).collect();
     ConfState { voters: ids(voters), learners: ids(learners), ..ConfState::default() }
+}
+
+/// The index, term and members with which raft announces `view` as a snapshot.
+pub(super) fn snapshot_metadata(view: &View) -> SnapshotMetadata {
+    SnapshotMetadata {
+        index: view.applied().0,
+        term: view.term().0,
+        conf_state: Some(of_members(view.members())).into(),
+        ..SnapshotMetadata::default()
+    }
 }
 
 /// The first change that `conf` needs to match the table of members, if any. raft-rs changes one member at a time.

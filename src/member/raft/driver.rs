@@ -192,7 +192,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub fn force_new_cluster(&mut self, own: &Member, random: u64) -> Result<(), Fatal> {
         let known = self.members().get(MemberId(own.id)).unwrap_or(own);
         let own = Member { peer_ur_ls: known.peer_ur_ls.clone(), ..own.clone() };
-        self.state.force_new_cluster(&own, random)?;
+        self.state.store_mut().force_new_cluster(&own, random)?;
         self.node.configure(self.state.store().members())?;
         self.node.stage = MembershipStage::Member;
         Ok(())
@@ -408,10 +408,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let has_changed = self.state.publish();
         self.changes.forget_marks(self.published().applied());
         if has_changed && !self.node.is_alone() {
-            let applied = self.published().applied();
-            let term = self.published().term();
-            let conf_state = conf_state::of_members(self.members());
-            self.node.raw.mut_store().set_snapshot(applied, term, conf_state);
+            let snapshot = conf_state::snapshot_metadata(self.published());
+            self.node.raw.mut_store().set_snapshot(snapshot);
         }
         self.published().clone()
     }

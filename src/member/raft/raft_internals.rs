@@ -279,7 +279,8 @@ fn a_snapshot_goes_only_to_a_follower_that_has_responded() {
     let last = leader.node.raft.raft_log.last_index();
     let term = leader.node.raft.term;
     leader.node.mut_store().shrink(Index(last), 0, 0);
-    leader.node.mut_store().set_snapshot(Index(last), Term(term), conf(&[1, 2, 3], &[]));
+    let metadata = snapshot(last, term, conf(&[1, 2, 3], &[])).take_snapshot().take_metadata();
+    leader.node.mut_store().set_snapshot(metadata);
     leader.progress(3).resume();
     leader.node.raft.send_append(3);
     assert_eq!(leader.queued(MessageType::MsgSnapshot), 0);

@@ -17,7 +17,7 @@ use urd_wal::disk::ReadDisk;
 
 use super::entry;
 use super::fatal::{Fatal, InvalidEntry};
-use super::pending::ProposalId;
+use super::pending::{ProposalId, change_batch};
 
 /// Bytes of the log that a replay reads at once.
 const REPLAY_BYTES: usize = 4 << 20;
@@ -150,7 +150,7 @@ pub(super) fn replay<D: ReadDisk>(
 
 /// Prefetches the store's pages that applying `entries` will read. Skips an invalid entry, which fails when it is applied.
 fn request_pages(view: &View, entries: &[Entry]) {
-    for batch in entries.iter().filter_map(|entry| Batch::decode(batch_bytes(entry.clone())).ok()) {
+    for batch in entries.iter().filter_map(|entry| Batch::decode(batch_bytes(entry)).ok()) {
         view.request_leaves(batch.commands());
     }
 }
@@ -205,8 +205,7 @@ pub(super) fn observe(store: &Store, entry: &Entry, observer: &mut Option<Box<dy
 /// Gives `observer` an applied entry. `revision` is the store's revision after it, if known.
 fn report(observer: &mut dyn ApplyObserver, entry: &Entry, revision: Option<Revision>) {
     let proposal = entry.context.get(..ProposalId::BYTES).unwrap_or_default();
-    // Cloning the entry is cheap: its data is reference-counted.
-    let batch = batch_bytes(entry.clone());
+    let batch = batch_bytes(entry);
     observer.applied(Index(entry.index), Term(entry.term), revision, proposal, batch);
 }
 
@@ -236,20 +235,16 @@ pub(super) fn observe_applied<D: ReadDisk>(
 /// # Errors
 /// The batch is invalid, or does not match the kind of the entry.
 pub fn decode_batch(entry: Entry) -> Result<Batch, Fatal> {
-    let index = entry.index;
-    let decode = || {
-        let is_conf_change = is_conf_change(&entry);
-        let batch = Batch::decode(batch_bytes(entry))?;
-        let changes = batch.commands().iter().filter(|command| command.is_conf_change()).count();
-        check_kind(is_conf_change, batch.len(), changes)?;
-        Ok(batch)
-    };
-    decode().map_err(|source| Fatal::InvalidEntry { index, source })
+    let invalid = |source| Fatal::InvalidEntry { index: entry.index, source };
+    let batch = Batch::decode(batch_bytes(&entry)).map_err(|error| invalid(error.into()))?;
+    let changes = batch.commands().iter().filter(|command| command.is_conf_change()).count();
+    check_kind(is_conf_change(&entry), batch.len(), changes).map_err(invalid)?;
+    Ok(batch)
 }
 
 /// Checks whether [`decode_batch`] will accept an entry that is to be proposed.
 pub(super) fn check_entry(entry: &Entry) -> Result<(), InvalidEntry> {
-    let (requests, changes) = Batch::check(batch_bytes(entry.clone()))?;
+    let (requests, changes) = Batch::check(batch_bytes(entry))?;
     check_kind(is_conf_change(entry), requests, changes)
 }
 
@@ -257,10 +252,13 @@ pub(super) fn is_conf_change(entry: &Entry) -> bool {
     entry.entry_type != EntryType::EntryNormal
 }
 
-fn batch_bytes(entry: Entry) -> Bytes {
-    let is_conf_change = is_conf_change(&entry);
-    let Entry { data, mut context, .. } = entry;
-    if is_conf_change { context.split_off(context.len().min(ProposalId::BYTES)) } else { data }
+/// The encoded requests of an entry. They share its memory.
+fn batch_bytes(entry: &Entry) -> Bytes {
+    if is_conf_change(entry) {
+        change_batch(&entry.context).unwrap_or_default()
+    } else {
+        entry.data.clone()
+    }
 }
 
 fn check_kind(is_conf_change: bool, requests: usize, changes: usize) -> Result<(), InvalidEntry> {

@@ -99,10 +99,8 @@ impl EntryWindow {
     }
 
     /// Sets the snapshot that raft-rs announces to a follower that needs entries from before the window.
-    pub(super) fn set_snapshot(&mut self, index: Index, term: Term, conf_state: ConfState) {
-        self.snapshot.index = index.0;
-        self.snapshot.term = term.0;
-        self.snapshot.set_conf_state(conf_state);
+    pub(super) fn set_snapshot(&mut self, snapshot: SnapshotMetadata) {
+        self.snapshot = snapshot;
     }
 
     fn last(&self) -> u64 {
@@ -241,7 +239,9 @@ mod tests {
         let none = window.snapshot(0, 2).unwrap_err();
         assert_eq!(none, raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         let conf_state = ConfState { voters: vec![1, 2], ..ConfState::default() };
-        window.set_snapshot(Index(7), Term(3), conf_state.clone());
+        let mut announced = SnapshotMetadata { index: 7, term: 3, ..SnapshotMetadata::default() };
+        announced.set_conf_state(conf_state.clone());
+        window.set_snapshot(announced);
         assert!(window.snapshot(8, 2).is_err(), "the follower needs a later one");
         let snapshot = window.snapshot(0, 2).unwrap();
         let metadata = snapshot.get_metadata();

@@ -81,7 +81,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// The job has failed, was canceled or found no space ([`Engine::finish`](urd_engine::Engine::finish)).
     pub(crate) fn finish_job(&mut self, done: JobResult) -> Result<JobStatistics, EngineError> {
         let is_checkpoint = done.kind() == JobKind::Checkpoint;
-        let finished = self.state.finish_job(done);
+        let finished = self.state.store_mut().finish_job(done);
         let since = &mut self.since_checkpoint;
         let (size, index) = since.covered;
         if is_checkpoint && finished.is_ok() {

@@ -125,10 +125,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let term = raft.term;
         let mut message = Message { from, to: to.0, term, reject: true, ..Message::default() };
         message.set_msg_type(MessageType::MsgSnapshot);
-        let metadata = message.mut_snapshot().mut_metadata();
-        metadata.index = view.applied().0;
-        metadata.term = view.term().0;
-        metadata.set_conf_state(conf_state::of_members(view.members()));
+        message.mut_snapshot().set_metadata(conf_state::snapshot_metadata(&view));
         if raft.state == StateRole::Leader
             && to.0 != from
             && let Some(progress) = raft.mut_prs().get_mut(to.0)
@@ -162,7 +159,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         assert!(self.node.raw.snap().is_some(), "invariant: raft-rs accepts snapshot {applied}");
         self.node.raw.mut_store().restart(applied, store.term());
         self.writer.log.restart(applied.0);
-        self.state.replace(store);
+        *self.state.store_mut() = store;
         self.queue.clear();
         self.pending.unbind_all();
         self.changes.clear();

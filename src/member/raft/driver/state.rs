@@ -5,9 +5,7 @@ use std::task::{Poll, ready};
 
 use raft::eraftpb::Entry;
 use urd_base::ids::{Index, Term};
-use urd_engine::{EngineError, JobResult, JobStatistics};
 use urd_store::command::Batch;
-use urd_store::members::Member;
 use urd_store::{Checked, CommandOutcome, LookUp, Store, View};
 
 use super::super::replay::{self, ApplyObserver};
@@ -38,10 +36,10 @@ impl AppliedState {
         &self.store
     }
 
-    /// Makes `own` the only member in the store's table of members.
-    pub(super) fn force_new_cluster(&mut self, own: &Member, random: u64) -> Checked<()> {
+    /// The store, for a change that the next publication must show to readers.
+    pub(super) fn store_mut(&mut self) -> &mut Store {
         self.has_changed = true;
-        self.store.force_new_cluster(own, random)
+        &mut self.store
     }
 
     /// Applies `entry`, decoded in `prepared`, to the store. `Pending` if the budget `work` runs out before the entry ends.
@@ -61,12 +59,6 @@ impl AppliedState {
         self.has_changed = true;
         replay::observe(&self.store, entry, &mut self.observer);
         Poll::Ready(Ok(outcomes))
-    }
-
-    /// Replaces the store by an installed snapshot.
-    pub(super) fn replace(&mut self, store: Store) {
-        self.store = store;
-        self.has_changed = true;
     }
 
     /// Publishes the store's changes, and returns whether there were any. A partly applied entry is never published.
@@ -94,11 +86,6 @@ impl AppliedState {
     /// Mutable access to the store, only to begin the engine's background jobs. The store is not marked as changed for readers.
     pub(super) fn for_jobs(&mut self) -> &mut Store {
         &mut self.store
-    }
-
-    pub(super) fn finish_job(&mut self, done: JobResult) -> Result<JobStatistics, EngineError> {
-        self.has_changed = true;
-        self.store.finish_job(done)
     }
 
     /// The first entry that the log must keep for the archive, which observes applied entries. `None` if none is needed.
