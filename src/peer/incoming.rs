@@ -2,12 +2,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use futures_lite::future::or;
 use raft::eraftpb::MessageType;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
 use urd_base::version::Feature;
@@ -94,14 +93,20 @@ impl TransportState {
         };
         writer.frame(PeerFrameKind::Welcome, limits::PEER_HANDSHAKE_TIMEOUT, welcome).await?;
         let peer = peers.get(hello.from);
-        let _counted = ConnectionGuard::new(self, peer.as_ref(), &hello);
+        let _counted =
+            if hello.from == MemberId(0) { Some(Rc::clone(&self.non_members)) } else { None };
         if let Some(peer) = &peer {
             peer.understood.set(Some(hello.understood));
         }
         match (hello.purpose, peer) {
             (ConnectionPurpose::Control | ConnectionPurpose::Bulk, Some(peer)) => {
                 let taken = take_messages(self, &peer, hello.purpose, &mut reader, &writer);
-                or(taken, peer.has_left(self)).await
+                let served = or(taken, peer.has_left(self));
+                if hello.purpose == ConnectionPurpose::Control {
+                    peer.liveness.record_incoming(served).await
+                } else {
+                    served.await
+                }
             }
             (ConnectionPurpose::Snapshot, Some(peer)) => {
                 accept_snapshot(self, &peer, reader, writer).await
@@ -200,7 +205,7 @@ impl TransportState {
                 let text = "only members may open this kind of connection".to_owned();
                 return Err((RefusalReason::NotAllowed, text));
             }
-            if self.non_members.get() >= UNKNOWN_PEERS_MAX {
+            if Rc::strong_count(&self.non_members) > UNKNOWN_PEERS_MAX {
                 let text = "too many connections of processes that are not members".to_owned();
                 return Err((RefusalReason::Busy, text));
             }
@@ -227,47 +232,6 @@ impl TransportState {
         // A failed write is ignored: the peer dials again, and gets another refusal.
         writer.frame(PeerFrameKind::Refusal, limits::PEER_HANDSHAKE_TIMEOUT, refusal).await.ok();
         writer.close().await;
-    }
-}
-
-/// Registers an incoming connection until dropped: in the count of non-members' connections, or as a peer's control connection.
-struct ConnectionGuard {
-    shared: Rc<TransportState>,
-    is_member: bool,
-    control_of: Option<Rc<Remote>>,
-    since: Instant,
-}
-
-impl ConnectionGuard {
-    fn new(shared: &Rc<TransportState>, peer: Option<&Rc<Remote>>, hello: &Hello) -> Self {
-        let is_member = hello.from != MemberId(0);
-        if !is_member {
-            shared.non_members.set(shared.non_members.get() + 1);
-        }
-        let since = Instant::now();
-        let mut control_of = None;
-        if hello.purpose == ConnectionPurpose::Control
-            && let Some(peer) = peer
-        {
-            peer.liveness.begin_incoming(since);
-            control_of = Some(Rc::clone(peer));
-        }
-        Self { shared: Rc::clone(shared), is_member, control_of, since }
-    }
-}
-
-impl Drop for ConnectionGuard {
-    fn drop(&mut self) {
-        if !self.is_member {
-            let others = self.shared.non_members.get().checked_sub(1);
-            self.shared.non_members.set(others.expect("invariant: the connection was counted"));
-        }
-        // Mark the peer as disconnected only if no newer control connection has replaced the closed one.
-        if let Some(peer) = &self.control_of
-            && peer.liveness.incoming_since.get() == Some(self.since)
-        {
-            peer.liveness.incoming_since.set(None);
-        }
     }
 }
 
@@ -335,6 +299,7 @@ async fn respond(
         None => limits::UNKNOWN_PEER_REQUEST_BYTES_MAX,
     };
     let responses = Rc::new(Responses::default());
+    let _open = responses.connection.subscribe();
     let received = async {
         loop {
             // Requests are read only as long as the client reads the responses.
@@ -358,10 +323,7 @@ async fn respond(
             }
         }
     };
-    let ended = or(received, responses.write_to(writer)).await;
-    responses.is_closed.set(true);
-    responses.closed.notify_waiters();
-    ended
+    or(received, responses.write_to(writer)).await
 }
 
 /// The responses to a peer's requests on one connection, until they are written.
@@ -374,8 +336,8 @@ struct Responses {
     taken: Notify,
     /// Number of requests on this peer connection whose handlers are still running.
     pending: Cell<usize>,
-    is_closed: Cell<bool>,
-    closed: Notify,
+    /// Has a receiver for as long as the connection is served. It carries no values.
+    connection: watch::Sender<()>,
 }
 
 impl Responses {
@@ -405,9 +367,7 @@ impl Responses {
     }
 
     async fn closed<T>(&self) -> Option<T> {
-        while !self.is_closed.get() {
-            self.closed.notified().await;
-        }
+        self.connection.closed().await;
         None
     }
 

@@ -11,7 +11,7 @@ pub(super) struct Liveness {
     /// When the current control connection to the peer was made. `None` while there is none.
     pub(super) outgoing_since: Cell<Option<Instant>>,
     /// When the current control connection from the peer was made. `None` while there is none.
-    pub(super) incoming_since: Cell<Option<Instant>>,
+    incoming_since: Cell<Option<Instant>>,
     /// The control connection to the peer has ended, none of its addresses has accepted another, and it has made none since.
     pub(super) is_gone: Cell<bool>,
     /// Notified when the peer connects, so that this member does not wait out its pause before it connects too.
@@ -37,11 +37,19 @@ impl Liveness {
         self.is_gone.set(false);
     }
 
-    pub(super) fn begin_incoming(&self, now: Instant) {
-        self.incoming_since.set(Some(now));
+    /// Runs `connection`, which serves a control connection from the peer, and records that connection for as long.
+    pub(super) async fn record_incoming<T>(&self, connection: impl Future<Output = T>) -> T {
+        let since = Instant::now();
+        self.incoming_since.set(Some(since));
         self.is_gone.set(false);
         self.condition.set(None);
         self.has_connected.notify_waiters();
+        let ended = connection.await;
+        // Mark the peer as disconnected only if no newer control connection has replaced the closed one.
+        if self.incoming_since.get() == Some(since) {
+            self.incoming_since.set(None);
+        }
+        ended
     }
 
     /// Records a pong. The average falls at once and rises slowly: a pong that a busy or paused peer delays says little of the

@@ -115,8 +115,8 @@ pub(super) struct TransportState {
     pub(super) is_stopping: Cell<bool>,
     /// The cluster version that a peer must understand, or else its connections are refused.
     pub(super) required: Cell<Version>,
-    /// Number of open connections from processes that are not members.
-    pub(super) non_members: Cell<usize>,
+    /// Each open connection from a process that is not a member holds a clone. So their number is the strong count minus one.
+    pub(super) non_members: Rc<()>,
     /// The condition that this member reports to its peers. `None` until it has one.
     pub(super) condition: Cell<Option<Condition>>,
     pub(super) logged: Logged,
@@ -136,7 +136,7 @@ impl TransportState {
             started: Instant::now(),
             is_stopping: Cell::new(false),
             required: Cell::new(version::FIRST),
-            non_members: Cell::new(0),
+            non_members: Rc::default(),
             condition: Cell::new(None),
             logged: Logged::default(),
             resumable: Resumable::default(),
