@@ -11,6 +11,7 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_lite::future::poll_once;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
@@ -170,12 +171,10 @@ impl PeerFrameWriter {
 
     /// Shuts down the write direction, if that is possible without waiting. The socket closes when reader and writer are dropped.
     pub(super) async fn close(&self) {
-        poll_fn(|context| {
-            // The result of the shutdown is ignored: the connection ends in any case.
-            drop(Pin::new(&mut *self.stream.borrow_mut()).poll_close(context));
-            Poll::Ready(())
-        })
-        .await;
+        let closed =
+            poll_fn(|context| Pin::new(&mut *self.stream.borrow_mut()).poll_close(context));
+        // The result of the shutdown is ignored: the connection ends in any case.
+        poll_once(closed).await;
     }
 }
 

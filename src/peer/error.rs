@@ -1,32 +1,34 @@
 //! Errors of connections, requests and snapshot transfers between members.
 
+use prost::Enumeration;
 use thiserror::Error;
 use urd_base::ids::MemberId;
 
-/// Why a member refused a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Why a member refused a connection, with its number on the wire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
 pub enum RefusalReason {
     /// The two members' binaries support no common version, or the connecting binary is too old for the cluster version.
-    Version,
+    Version = 0,
     /// The refused member is of another cluster.
-    Cluster,
+    Cluster = 1,
     /// The connection was meant for another member.
-    WrongMember,
+    WrongMember = 2,
     /// The connecting member is not in the cluster, or the refusing member has not applied its addition yet.
-    Unknown,
+    Unknown = 3,
     /// The connecting member was removed from the cluster.
-    Removed,
+    Removed = 4,
     /// A non-member has opened a kind of connection that only members may open, or the peer's certificate is not accepted.
-    NotAllowed,
-    Busy,
+    NotAllowed = 5,
+    Busy = 6,
     /// The member that refuses the connection is shutting down.
-    Stopping,
+    Stopping = 7,
     /// The first frame of the refused connection was damaged or invalid.
-    Malformed,
+    Malformed = 8,
     /// The two members have different histories, or know different disks of a member.
-    History,
+    History = 9,
     /// The peer refused the connection for a reason that only a later release knows. `PeerRefusal::text` explains it.
-    Other,
+    Other = 255,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -181,23 +181,9 @@ pub(super) fn condition(body: &[u8]) -> Result<Condition, MalformedFrame> {
     Condition::decode(body).ok_or(MalformedFrame::Body("a condition that is cut short"))
 }
 
-const REASONS: [RefusalReason; 10] = [
-    RefusalReason::Version,
-    RefusalReason::Cluster,
-    RefusalReason::WrongMember,
-    RefusalReason::Unknown,
-    RefusalReason::Removed,
-    RefusalReason::NotAllowed,
-    RefusalReason::Busy,
-    RefusalReason::Stopping,
-    RefusalReason::Malformed,
-    RefusalReason::History,
-];
-
 /// Appends the body of a REFUSAL frame, which rejects a peer's connection: the code of `reason`, and `text`.
 pub(super) fn put_refusal(out: &mut Vec<u8>, reason: RefusalReason, text: &str) {
-    let number = REASONS.iter().position(|known| *known == reason).unwrap_or(0);
-    out.put_u8(u8::try_from(number).unwrap_or(0));
+    out.put_u8(reason as u8);
     out.put_slice(text.as_bytes());
 }
 
@@ -205,7 +191,7 @@ pub(super) fn put_refusal(out: &mut Vec<u8>, reason: RefusalReason, text: &str) 
 pub(super) fn refusal(body: &[u8]) -> Result<(RefusalReason, String), MalformedFrame> {
     let malformed = MalformedFrame::Body("a refusal without a reason");
     let (number, text) = body.split_first().ok_or(malformed)?;
-    let reason = REASONS.get(usize::from(*number)).copied().unwrap_or(RefusalReason::Other);
+    let reason = RefusalReason::try_from(i32::from(*number)).unwrap_or(RefusalReason::Other);
     Ok((reason, String::from_utf8_lossy(text).into_owned()))
 }
 
@@ -439,7 +425,8 @@ mod tests {
         let highest = [UNDERSTOOD.highest.0, !UNDERSTOOD.highest.0];
         assert_eq!(Hello::decode(highest, &body), Ok(hello));
         assert!((0..HELLO_BYTES).all(|cut| Hello::decode(highest, &body[..cut]).is_err()));
-        for reason in REASONS {
+        for number in 0..10 {
+            let reason = RefusalReason::try_from(number).unwrap();
             let mut body = Vec::new();
             put_refusal(&mut body, reason, "because");
             assert_eq!(refusal(&body), Ok((reason, "because".to_owned())));
