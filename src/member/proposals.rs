@@ -37,7 +37,6 @@ pub(super) struct Proposals {
 impl Proposals {
     pub(super) fn push(&mut self, now: Instant, owner: BatchOwner, batch: BatchBuilder) {
         let parts = vec![ProposalPart { owner, requests: batch.len() }];
-
         self.queue.push_back(Queued { since: now, parts, batch });
     }
 

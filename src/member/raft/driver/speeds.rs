@@ -87,7 +87,6 @@ pub(super) struct Speeds {
     /// The disk speed of each follower in the current term. Empty unless this member leads.
     followers: BTreeMap<u64, Follower>,
     term: Term,
-
     /// The log's last index at the previous tick.
     last_index: u64,
     /// Members with slow disks. A follower judges only its own disk, and the leader those of all members.
