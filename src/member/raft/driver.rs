@@ -192,7 +192,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub fn force_new_cluster(&mut self, own: &Member, random: u64) -> Result<(), Fatal> {
         let known = self.members().get(MemberId(own.id)).unwrap_or(own);
         let own = Member { peer_ur_ls: known.peer_ur_ls.clone(), ..own.clone() };
-        self.state.force_new_cluster(&own, random)?;
+        self.state.store_mut().force_new_cluster(&own, random)?;
         self.node.configure(self.state.store().members())?;
         self.node.stage = MembershipStage::Member;
         Ok(())
@@ -202,7 +202,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// read index request has timed out and must be repeated.
     pub fn tick(&mut self) -> (Vec<UnknownOutcome<P>>, Vec<R>) {
         if !self.node.has_stopped() && !self.node.must_not_campaign() {
-            self.disks.tick(&mut self.node, &self.writer, &self.clock);
+            self.disks.tick(
+                &mut self.node,
+                &self.writer,
+                &self.clock,
+                &self.leadership.surroundings.unreached,
+            );
             self.mark_term();
             let members = self.state.store().members();
             self.leadership.tick(&mut self.node, &mut self.disks, members, self.clock.now);
@@ -254,7 +259,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Sets the state of this member and of its peers, by which a leader chooses its successor. Call it before a tick.
     pub(crate) fn set_surroundings(&mut self, surroundings: PeerSurvey) {
-        self.disks.speeds.unconnected.clone_from(&surroundings.unreached);
         self.leadership.surroundings = surroundings;
     }
 
@@ -277,20 +281,22 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         output.messages
     }
 
-    /// Handles one `Ready` of raft-rs and applies committed entries. Returns `None` if there was nothing to do.
-    pub fn advance(&mut self) -> Result<Option<DriverOutput<P, R>>, Fatal> {
+    /// Handles one `Ready` of raft-rs and applies committed entries. Returns false if there was nothing to do.
+    ///
+    /// Adds the effects to `output`. Before the next call, the caller must take out its messages, snapshots and write.
+    pub fn advance(&mut self, output: &mut DriverOutput<P, R>) -> Result<bool, Fatal> {
         let has_ready = !self.node.has_stopped() && self.node.raw.has_ready();
         let can_apply = || self.queue.has_turn() && self.has_entry_to_apply();
         if !has_ready && !can_apply() && !self.removal.may_leave(&self.node) {
-            return Ok(None);
+            return Ok(false);
         }
-        let mut output = DriverOutput::default();
+        assert!(output.write.is_none(), "invariant: the caller has started the last write");
         if has_ready {
-            self.handle_ready(&mut output)?;
+            self.handle_ready(output)?;
         }
-        self.apply(&mut output)?;
+        self.apply(output)?;
         if self.removal.may_leave(&self.node) {
-            self.retention.sort_messages(self.node.leave(), &self.state, &mut output);
+            self.retention.sort_messages(self.node.leave(), &self.state, output);
         }
         let former = std::mem::replace(&mut self.node.last_leader, self.node.raw.raft.leader_id);
         if former != self.node.last_leader && former != 0 {
@@ -305,7 +311,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             self.applied() <= self.node.committed(),
             "invariant: only committed entries are applied"
         );
-        Ok(Some(output))
+        Ok(true)
     }
 
     /// Handles one `Ready`: sends or holds its messages, begins its log write, and queues its committed entries.
@@ -402,10 +408,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let has_changed = self.state.publish();
         self.changes.forget_marks(self.published().applied());
         if has_changed && !self.node.is_alone() {
-            let applied = self.published().applied();
-            let term = self.published().term();
-            let conf_state = conf_state::of_members(self.members());
-            self.node.raw.mut_store().set_snapshot(applied, term, conf_state);
+            let snapshot = conf_state::snapshot_metadata(self.published());
+            self.node.raw.mut_store().set_snapshot(snapshot);
         }
         self.published().clone()
     }
