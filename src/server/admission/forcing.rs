@@ -36,9 +36,7 @@ pub fn check(
     let certificate = Arc::clone(&start.certificates.peer);
     let ask = move || {
         let executor = runtime::Executor::new().ok()?;
-        Some(executor.run(async move {
-            wire::ask_all(peers, &AdmissionRequest::Status, &certificate).await
-        }))
+        Some(executor.run(wire::ask_all(&peers, &AdmissionRequest::Status, &certificate)))
     };
     let replies = start.stop.unless_set(PATIENCE, ask)?.flatten().unwrap_or_default();
     let running = |reply| match reply {

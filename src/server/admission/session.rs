@@ -176,7 +176,7 @@ impl Session {
                     if request != AdmissionRequest::Status {
                         service.store()?;
                     }
-                    let replies = wire::ask_all(peers, &request, &self.certificate).await;
+                    let replies = wire::ask_all(&peers, &request, &self.certificate).await;
                     silence = replies.iter().filter_map(|reply| reply.clone().err()).collect();
                     let find_own = |running: &RunningMember| {
                         self.find_own(running).map_err(|error| misfit = Some(error)).ok()

@@ -1,20 +1,19 @@
 //! The requests of a newcomer and their responses, as bytes. [`peer_request`](urd_member::peer_request) has the layout.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use urd_base::url::Url;
 use urd_client::tls::TlsIdentity;
 use urd_member::admission::{AdmissionReply, AdmissionRequest, AdmissionResponse, RunningMember};
 use urd_member::peer_request::PeerRequestKind;
 use urd_peer::{RequestError, request_once};
-use urd_runtime as runtime;
 
 use crate::start::member_list::{self, MemberList};
 
 /// How long a newcomer waits for a response.
-const PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 
 #[must_use]
 pub fn encode_response(response: &AdmissionResponse) -> Bytes {
@@ -55,21 +54,11 @@ pub fn decode_request(bytes: &[u8]) -> Result<AdmissionRequest, String> {
 
 /// Sends `request` to all `peers` at once. Returns their replies in the same order.
 pub(super) async fn ask_all(
-    peers: Vec<Vec<String>>,
+    peers: &[Vec<String>],
     request: &AdmissionRequest,
-    certificate: &Arc<TlsIdentity>,
+    certificate: &TlsIdentity,
 ) -> Vec<AdmissionReply> {
-    let start = |urls: Vec<String>| {
-        let request = request.clone();
-        let certificate = Arc::clone(certificate);
-        runtime::spawn_local(async move { ask(&urls, &request, &certificate).await })
-    };
-    let asking: Vec<_> = peers.into_iter().map(start).collect();
-    let mut replies = Vec::new();
-    for reply in asking {
-        replies.push(reply.await);
-    }
-    replies
+    join_all(peers.iter().map(|urls| ask(urls, request, certificate))).await
 }
 
 /// Sends `request` to the process at `urls`. A member of an earlier release is asked for its list of members instead.
@@ -82,10 +71,7 @@ async fn ask(
     match send(urls, PeerRequestKind::Admission, body.into(), certificate).await {
         Ok(response) => decode_response(&response),
         Err(RequestError::Failed(_)) => {
-            let body = Bytes::from_static(member_list::REQUEST);
-            let list = send(urls, PeerRequestKind::Members, body, certificate).await;
-            let list = MemberList::decode(&list.map_err(|error| error.to_string())?);
-            let MemberList { cluster, members } = list.map_err(|error| error.to_string())?;
+            let MemberList { cluster, members } = ask_members(urls, certificate).await?;
             Ok(AdmissionResponse::Running(RunningMember {
                 cluster,
                 members,
@@ -94,6 +80,17 @@ async fn ask(
         }
         Err(error) => Err(error.to_string()),
     }
+}
+
+/// Asks the process at `urls` for its list of members.
+pub(crate) async fn ask_members(
+    urls: &[String],
+    certificate: &TlsIdentity,
+) -> Result<MemberList, String> {
+    let body = Bytes::from_static(member_list::REQUEST);
+    let response = send(urls, PeerRequestKind::Members, body, certificate).await;
+    let list = response.map_err(|error| error.to_string())?;
+    MemberList::decode(&list).map_err(|error| error.to_string())
 }
 
 /// Sends a request to one of a peer's `urls` after another, until the peer responds.

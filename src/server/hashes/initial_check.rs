@@ -9,11 +9,12 @@ use std::cmp::Ordering;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use urd_api::node::{StateAccess, linearizable};
 use urd_base::ids::{Index, MemberId, Revision};
 use urd_member::repair::RepairCause;
 use urd_peer::Transport;
-use urd_runtime::{self as runtime, sleep};
+use urd_runtime::sleep;
 use urd_store::View;
 
 use super::comparer::{Comparer, OwnHash};
@@ -159,16 +160,13 @@ async fn compare(comparer: &Comparer, view: &View) -> Tally {
     let position = StorePosition { applied: view.applied(), revision };
     let mut tally = Tally { revision, same: 1, different: Vec::new() };
     let Some(own) = comparer.own_hash(view, revision).await else { return tally };
-    let mut comparisons = Vec::new();
-    for member in view.members().iter().map(|member| MemberId(member.id)) {
-        if comparer.transport.connected_since(member).is_some() {
-            let comparison = compare_with(comparer.clone(), member, position, own);
-            comparisons.push((member, runtime::spawn_local(comparison)));
-        }
-    }
+    let members = view.members().iter().map(|member| MemberId(member.id));
+    let connected = members.filter(|member| comparer.transport.connected_since(*member).is_some());
+    let comparisons =
+        connected.map(async |member| (member, compare_with(comparer, member, position, own).await));
     let mut lagging = Vec::new();
-    for (member, comparison) in comparisons {
-        match comparison.await {
+    for (member, data) in join_all(comparisons).await {
+        match data {
             PeerData::Same => tally.same += 1,
             PeerData::Different => tally.different.push(member),
             PeerData::Lagging(reached) => lagging.push((member, reached)),
@@ -193,7 +191,7 @@ async fn compare(comparer: &Comparer, view: &View) -> Tally {
 
 /// Compares the data of `member` with this member's, which are at `position` and have the hash `own`.
 async fn compare_with(
-    comparer: Comparer,
+    comparer: &Comparer,
     member: MemberId,
     position: StorePosition,
     own: OwnHash,

@@ -9,20 +9,17 @@ mod token;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use urd_base::url::Url;
 use urd_client::tls::TlsIdentity;
 use urd_config::{Config, Discovery};
-use urd_member::peer_request::PeerRequestKind;
-use urd_peer::{PeerAddress, request_once};
 use urd_runtime as runtime;
 use urd_system::stop::Stop;
 
-use super::member_list::{self, MemberList, address};
+use super::member_list::{MemberList, address};
 use super::resolver::Resolver;
+use crate::admission::wire;
 use crate::error::RunError;
 
-const PATIENCE: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -98,11 +95,12 @@ fn others(config: &Config) -> impl Iterator<Item = &Url> {
 /// Sends the request for the list of members to one address after another, until one responds.
 fn ask(config: &Config, identity: &Arc<TlsIdentity>, stop: &Stop) -> Result<MemberList, RunError> {
     let mut reasons = Vec::new();
-    for address in others(config).map(address) {
-        let text = address.to_string();
+    for url in others(config) {
+        let text = address(url).to_string();
+        let url = url.to_string();
         // The request runs on a thread that can be abandoned, because a signal cannot interrupt a DNS lookup.
         let identity = Arc::clone(identity);
-        let responded = stop.unless_set(2 * PATIENCE, move || request(&address, &identity))?;
+        let responded = stop.unless_set(2 * wire::PATIENCE, move || request(url, &identity))?;
         match responded.unwrap_or_else(|| Err("no answer in time".to_owned())) {
             Ok(members) => return Ok(members),
             Err(reason) if reason.starts_with(&text) => reasons.push(reason),
@@ -121,11 +119,8 @@ pub fn silence(config: &Config, reasons: String, identity: &TlsIdentity, stop: &
     }
 }
 
-fn request(address: &PeerAddress, identity: &TlsIdentity) -> Result<MemberList, String> {
-    let body = Bytes::from_static(member_list::REQUEST);
+/// Asks the process at `url` for its list of members, and blocks until it has responded.
+fn request(url: String, identity: &TlsIdentity) -> Result<MemberList, String> {
     let executor = runtime::Executor::new().map_err(|error| error.to_string())?;
-    let responded =
-        request_once(address, Some(identity), PeerRequestKind::Members as u8, body, PATIENCE);
-    let response = executor.run(responded).map_err(|error| error.to_string())?;
-    MemberList::decode(&response).map_err(|error| error.to_string())
+    executor.run(wire::ask_members(&[url], identity))
 }

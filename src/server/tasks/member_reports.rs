@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use prost::Message as _;
 use urd_api::member_report::{MemberReport, Reported, UpkeepReport};
 use urd_base::ids::MemberId;
@@ -31,23 +32,14 @@ pub async fn run(shared: Arc<MemberShared>, transport: Rc<Transport>) {
 }
 
 /// Requests the status reports of all members, and caches them for the web console.
-pub async fn refresh(shared: &MemberShared, transport: &Rc<Transport>) -> Arc<Vec<Reported>> {
+pub async fn refresh(shared: &MemberShared, transport: &Transport) -> Arc<Vec<Reported>> {
     let own = Reported { member: shared.identity.member, report: Ok(own(shared)) };
     let published = shared.publication.load_full();
     let members = published.view.members().iter().map(|member| MemberId(member.id));
     let others = members.filter(|member| *member != shared.identity.member);
-    let requests: Vec<_> = others
-        .map(|member| {
-            let transport = Rc::clone(transport);
-            runtime::spawn_local(async move {
-                Reported { member, report: request(&transport, member).await }
-            })
-        })
-        .collect();
+    let ask = async |member| Reported { member, report: request(transport, member).await };
     let mut reports = vec![own];
-    for request in requests {
-        reports.push(request.await);
-    }
+    reports.extend(join_all(others.map(ask)).await);
     let reports = Arc::new(reports);
     shared.console.member_reports.known.store(Arc::clone(&reports));
     reports
