@@ -15,20 +15,20 @@ use urd_base::traffic::PeerTraffic;
 use urd_member::ShardRequest;
 use urd_member::defragmentation::DefragmentationStatus;
 use urd_rpc::call::Call;
-use urd_runtime as runtime;
+use urd_runtime::{self as runtime, Pool};
 use urd_store::HashKv;
 use urd_system::logging;
 
 use super::answers::Answers;
 use super::shared::MemberShared;
 use super::slices;
-use super::threads::Threads;
 use crate::clock::unix_nanoseconds;
 use crate::mesh::ToLog;
 use crate::mesh::uplink::Uplink;
 
 /// Interval at which requests are checked for timeouts, and a shard records that it runs.
 const TIMEOUT_INTERVAL: Duration = Duration::from_millis(500);
+const READ_THREADS: usize = 8;
 
 /// The surroundings of one shard of the server.
 pub struct ServerHost {
@@ -39,7 +39,10 @@ pub struct ServerHost {
     answers: Answers,
     /// Served `Range` requests that have not been added to the metrics yet.
     ranges: Cell<u64>,
-    threads: Threads,
+    /// The thread for work that takes much CPU time.
+    computing: Pool,
+    /// The threads for reads of the store that may wait for the disk.
+    reading: Rc<Pool>,
 }
 
 impl ServerHost {
@@ -49,8 +52,15 @@ impl ServerHost {
             matches!(uplink, Uplink::Local(_)),
             "invariant: shard 0, and no other, runs on the log shard's executor"
         );
-        let threads = Threads::new(&shared.shards.cpus);
-        Self { id, shared, uplink, answers: Answers::default(), ranges: Cell::new(0), threads }
+        Self {
+            id,
+            uplink,
+            answers: Answers::default(),
+            ranges: Cell::new(0),
+            computing: Pool::in_background("urd-compute", 1, shared.shards.cpus.clone()),
+            reading: Rc::new(Pool::new("urd-read", READ_THREADS, shared.shards.cpus.clone())),
+            shared,
+        }
     }
 
     /// Updates the metrics with the `Range` requests that this shard has served, and with its current watchers.
@@ -102,7 +112,7 @@ impl ShardHost for ServerHost {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
         let reads_aside = self.shared.publication.reads_aside();
-        let pool = if reads_aside { Some(Rc::clone(&self.threads.reading)) } else { None };
+        let pool = if reads_aside { Some(Rc::clone(&self.reading)) } else { None };
         async move {
             match pool {
                 Some(pool) => pool.run(read).await,
@@ -115,7 +125,7 @@ impl ShardHost for ServerHost {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
-        self.threads.computing.run(work)
+        self.computing.run(work)
     }
 
     fn post(&self, request: ShardRequest) {
@@ -137,14 +147,11 @@ impl ShardHost for ServerHost {
 
 impl HostUpkeep for ServerHost {
     fn observe(&self, call: Call) -> Call {
-        match &self.shared.monitors.observers {
-            Some(observers) => observers.observe(call),
-            None => call,
-        }
+        self.shared.monitors.observe(call)
     }
 
     fn is_traced(&self) -> bool {
-        self.shared.monitors.has_tracer()
+        self.shared.monitors.tracer.is_some()
     }
 
     fn record_responses(&self, published: Instant, responses: usize) {

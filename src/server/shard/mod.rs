@@ -6,7 +6,6 @@ mod host;
 mod shared;
 mod slices;
 pub(super) mod table;
-mod threads;
 pub(super) mod tokens;
 
 use std::cell::{Cell, RefCell};
@@ -88,7 +87,7 @@ impl Service for ShardService {
         client: &Rc<urd_rpc::ClientInfo>,
         mut request: ::http::Request<Bytes>,
     ) -> ::http::Response<Body> {
-        let audit = self.0.host().shared.monitors.audit_log();
+        let audit = self.0.host().shared.monitors.audit.as_ref();
         let entry = audit.and_then(|audit| audit::requests::begin(audit, client, &mut request));
         let response = http::serve(&self.0, scope, client, request).await;
         if let Some(entry) = entry {

@@ -53,7 +53,7 @@ use super::repair::session;
 use super::shard::{MemberShared, new_shard};
 use super::takeover::ahead::Ahead;
 use super::takeover::{self, TakeOver};
-use super::tasks::observers::Observers;
+use super::tasks::observers::CallMonitors;
 use super::tasks::{archiving, migration};
 
 /// Runs a member until SIGTERM or SIGINT, or until it is removed from its cluster.
@@ -308,7 +308,7 @@ pub(super) fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
 }
 
 /// Flushes the audit log and the tracer when it is dropped.
-struct Flushing<'a>(&'a Observers);
+struct Flushing<'a>(&'a CallMonitors);
 
 impl Drop for Flushing<'_> {
     fn drop(&mut self) {
@@ -321,7 +321,7 @@ fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<MemberEnd
     let shared = Arc::clone(&log.shared);
     let cpus = &shared.shards.cpus;
     let stop = log.stop.clone();
-    let _flushing = shared.monitors.observers.as_ref().map(Flushing);
+    let _flushing = Flushing(&shared.monitors);
     let mut log_ends = Vec::new();
     let mut threads = Vec::new();
     shared.memory.set_limit(memory_limit::of(log.config.memory_limit));

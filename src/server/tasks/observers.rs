@@ -1,4 +1,4 @@
-//! What watches calls beside the metrics: the audit log, traces, warnings about slow requests, and the statistics of v2.
+//! The monitors of calls beside the metrics: the audit log, traces, warnings about slow requests, and the statistics of v2.
 
 use std::sync::Arc;
 
@@ -16,8 +16,10 @@ use crate::error::RunError;
 
 /// Everything that records calls, apart from the metrics.
 pub struct CallMonitors {
-    /// `None` without `--audit-log` and `--enable-distributed-tracing`.
-    pub observers: Option<Observers>,
+    /// `None` without `--audit-log`.
+    pub audit: Option<Arc<AuditLog>>,
+    /// `None` without `--enable-distributed-tracing`.
+    pub tracer: Option<Arc<Tracer>>,
     /// Warnings about slow requests.
     pub slow: Arc<SlowLog>,
     /// Counters for the statistics pages of the v2 API.
@@ -27,32 +29,6 @@ pub struct CallMonitors {
 impl CallMonitors {
     /// Starts the threads of the audit log and the tracer on `cpus`, if they are enabled.
     pub fn start(config: &Config, metrics: &Metrics, cpus: &[usize]) -> Result<Self, RunError> {
-        let slow = SlowLog::new(config.monitoring.slow_apply, config.monitoring.slow_request);
-        Ok(Self {
-            observers: Observers::start(config, metrics, cpus)?,
-            slow: Arc::new(slow),
-            v2_tally: Arc::default(),
-        })
-    }
-
-    pub fn audit_log(&self) -> Option<&Arc<AuditLog>> {
-        self.observers.as_ref()?.audit.as_ref()
-    }
-
-    pub fn has_tracer(&self) -> bool {
-        self.observers.as_ref().is_some_and(|observers| observers.tracer.is_some())
-    }
-}
-
-/// The audit log and the tracer, which observe calls. At least one of them is enabled.
-pub struct Observers {
-    audit: Option<Arc<AuditLog>>,
-    tracer: Option<Arc<Tracer>>,
-}
-
-impl Observers {
-    /// Starts the audit log and the tracer. `None` if neither is enabled.
-    fn start(config: &Config, metrics: &Metrics, cpus: &[usize]) -> Result<Option<Self>, RunError> {
         let begin = || {
             let cpus = cpus.to_vec();
             // Ignore a failure to lower the priority of the audit and trace threads: they then run at normal priority.
@@ -69,14 +45,12 @@ impl Observers {
         let tracer = monitoring.traces.as_ref().map(start).transpose().map_err(|error| {
             SystemError::Executor { what: format!("start the export of traces: {error}") }
         })?;
-        if audit.is_none() && tracer.is_none() {
-            return Ok(None);
-        }
-        Ok(Some(Self { audit, tracer }))
+        let slow = SlowLog::new(monitoring.slow_apply, monitoring.slow_request);
+        Ok(Self { audit, tracer, slow: Arc::new(slow), v2_tally: Arc::default() })
     }
 
     /// Wraps a call, so that the tracer and the audit log record it and its response.
-    #[cold]
+    #[inline]
     pub fn observe(&self, call: Call) -> Call {
         let call = match &self.tracer {
             Some(tracer) => tracer.observe(call),
