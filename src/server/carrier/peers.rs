@@ -1,6 +1,6 @@
 //! Finds out at their peer URLs which program the members run. That needs no login and no leader.
 
-use urd_base::takeover::MemberProgram;
+use urd_base::takeover::MemberProgram::{self, Etcd, Urd};
 use urd_base::url::Url;
 use urd_config::Config;
 use urd_proto::etcdserverpb::Member;
@@ -15,8 +15,8 @@ pub(super) fn program(config: &Config, urls: Vec<Url>) -> Result<MemberProgram, 
     let mut reasons = Vec::new();
     for (url, versions) in ask_versions(urls, tls)? {
         match versions {
-            Ok(versions) if versions.is_urd() => return Ok(MemberProgram::Urd),
-            Ok(_) => return Ok(MemberProgram::Etcd),
+            Ok(versions) if versions.is_urd() => return Ok(Urd),
+            Ok(_) => return Ok(Etcd),
             Err(reason) => reasons.push(format!("{url}: {reason}")),
         }
     }
@@ -27,18 +27,18 @@ pub(super) fn program(config: &Config, urls: Vec<Url>) -> Result<MemberProgram, 
 /// start needs Urd.
 pub(super) fn program_of_newcomer(config: &Config) -> MemberProgram {
     let others = config.initial_cluster.members.iter().filter(|(name, _)| **name != config.name);
-    let count = Count::of(config, others.map(|(_, urls)| urls.clone()));
+    let others = Programs::of(config, others.map(|(_, urls)| urls.clone()));
     let needs_urd = config.auth.root_password_file.is_some()
         || config.restore.is_some()
         || config.migrate_from.is_some();
-    let prefers_urd = count.urd > 0 || needs_urd;
-    if prefers_urd && count.urd >= count.etcd { MemberProgram::Urd } else { MemberProgram::Etcd }
+    let prefers_urd = others.count(Urd) > 0 || needs_urd;
+    if prefers_urd && others.count(Urd) >= others.count(Etcd) { Urd } else { Etcd }
 }
 
 /// Whether a member that runs etcd should change to Urd without an order: a voter runs Urd, and too few run etcd for a majority.
 pub(super) fn is_urd_needed(config: &Config, members: &[Member]) -> bool {
-    let count = Count::of_voters(config, members);
-    count.urd > 0 && count.etcd <= count.asked / 2
+    let voters = Programs::of_voters(config, members);
+    voters.count(Urd) > 0 && !voters.has_majority(Etcd)
 }
 
 pub(super) fn is_run_by_majority(
@@ -46,36 +46,26 @@ pub(super) fn is_run_by_majority(
     members: &[Member],
     program: MemberProgram,
 ) -> bool {
-    let count = Count::of_voters(config, members);
-    match program {
-        MemberProgram::Etcd => count.etcd > count.asked / 2,
-        MemberProgram::Urd => count.urd > count.asked / 2,
-    }
+    Programs::of_voters(config, members).has_majority(program)
 }
 
-/// The numbers of the members that respond as each program.
-#[derive(Default)]
-struct Count {
-    asked: usize,
-    etcd: usize,
-    urd: usize,
-}
+/// The program of each member that was asked. `None` for a member that does not respond.
+struct Programs(Vec<Option<MemberProgram>>);
 
-impl Count {
+impl Programs {
     fn of_voters(config: &Config, members: &[Member]) -> Self {
         Self::of(config, members.iter().filter(|member| !member.is_learner).map(peer_urls))
     }
 
     fn of(config: &Config, members: impl Iterator<Item = Vec<Url>>) -> Self {
-        let mut count = Self::default();
-        for urls in members {
-            count.asked += 1;
-            match program(config, urls) {
-                Ok(MemberProgram::Etcd) => count.etcd += 1,
-                Ok(MemberProgram::Urd) => count.urd += 1,
-                Err(_) => {}
-            }
-        }
-        count
+        Self(members.map(|urls| program(config, urls).ok()).collect())
+    }
+
+    fn count(&self, program: MemberProgram) -> usize {
+        self.0.iter().filter(|runs| **runs == Some(program)).count()
+    }
+
+    fn has_majority(&self, program: MemberProgram) -> bool {
+        self.count(program) > self.0.len() / 2
     }
 }

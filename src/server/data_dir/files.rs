@@ -35,11 +35,8 @@ pub fn has_log(directory: &Path) -> bool {
 pub fn set_member_aside(data_dir: &Path) -> Result<PathBuf, DataDirError> {
     let member = data_dir.join(urd_config::MEMBER);
     let aside = data_dir.join(".removed");
-    if aside.exists() {
-        fs::remove_dir_all(&aside).map_err(|source| io_error("remove", &aside, source))?;
-    }
-    fs::rename(&member, &aside).map_err(|source| io_error("move", &member, source))?;
-    sync(data_dir)?;
+    remove(&aside)?;
+    rename(&member, &aside)?;
     Ok(aside)
 }
 

@@ -57,7 +57,18 @@ impl Resolver {
         Ok(true)
     }
 
+    /// Whether two URLs have the same address. A failed lookup is retried until the resolver gives up.
     fn is_same(&self, url: &Url, other: &Url) -> Result<bool, String> {
+        loop {
+            match self.is_same_now(url, other) {
+                Ok(is_same) => return Ok(is_same),
+                Err(reason) => self.pause(&reason)?,
+            }
+        }
+    }
+
+    /// Whether two URLs have the same address. A failed lookup is not retried.
+    fn is_same_now(&self, url: &Url, other: &Url) -> Result<bool, String> {
         if url.normalized() == other.normalized() {
             return Ok(true);
         }
@@ -70,18 +81,8 @@ impl Resolver {
         Ok(addresses.iter().any(|address| others.contains(address)))
     }
 
-    /// The IP addresses of the URL's host. A failed lookup is retried until the resolver gives up.
-    fn addresses(&self, url: &Url) -> Result<Vec<IpAddr>, String> {
-        loop {
-            match self.addresses_now(url) {
-                Ok(addresses) => return Ok(addresses),
-                Err(reason) => self.pause(&reason)?,
-            }
-        }
-    }
-
     /// The IP addresses of the URL's host. A failed lookup is not retried.
-    fn addresses_now(&self, url: &Url) -> Result<Vec<IpAddr>, String> {
+    fn addresses(&self, url: &Url) -> Result<Vec<IpAddr>, String> {
         let (_, host, _) = url.normalized();
         if let Ok(address) = host.parse() {
             return Ok(vec![address]);
@@ -138,15 +139,14 @@ impl Resolver {
             let mut unresolved = None;
             let mut found = Vec::new();
             for url in urls {
-                let port = scheme_and_port(url);
-                for other in others.iter().filter(|other| scheme_and_port(other) == port) {
-                    match (self.addresses_now(url), self.addresses_now(other)) {
-                        (Ok(one), Ok(other)) if one.iter().any(|it| other.contains(it)) => {
+                for other in others {
+                    match self.is_same_now(url, other) {
+                        Ok(true) => {
                             found.push(url.clone());
                             break;
                         }
-                        (Ok(_), Ok(_)) => {}
-                        (Err(reason), _) | (_, Err(reason)) => unresolved = Some(reason),
+                        Ok(false) => {}
+                        Err(reason) => unresolved = Some(reason),
                     }
                 }
             }

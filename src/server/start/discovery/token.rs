@@ -78,8 +78,8 @@ struct Registration {
 impl Registration {
     async fn run(self) -> Result<InitialCluster, TokenError> {
         let size = self.size().await?;
-        let (members, _) = self.members().await?;
-        self.check_not_full(&members, size)?;
+        // A member must not register if the cluster is full already.
+        self.members(size).await?;
         let request = pb::PutRequest {
             key: self.key.clone().into(),
             value: self.record.clone().into(),
@@ -88,8 +88,7 @@ impl Registration {
         let _: pb::PutResponse = self.call(PUT, request).await?;
         tracing::info!(key = self.key, record = self.record, "registered at the discovery cluster");
         loop {
-            let (members, revision) = self.members().await?;
-            self.check_not_full(&members, size)?;
+            let (members, revision) = self.members(size).await?;
             let own = members.iter().find(|member| member.key == self.key.as_bytes());
             let own = own.map(|own| text(&own.value)).unwrap_or_default();
             if own != self.record {
@@ -122,25 +121,25 @@ impl Registration {
     }
 
     /// Reads the registered members in the order of registration. Also returns the discovery cluster's revision at that read.
-    async fn members(&self) -> Result<(Vec<KeyValue>, Revision), TokenError> {
+    ///
+    /// # Errors
+    /// `size` other members have registered before this one, so that the new cluster is full.
+    async fn members(&self, size: usize) -> Result<(Vec<KeyValue>, Revision), TokenError> {
         let (key, range_end) = self.range();
         let request = pb::RangeRequest { key, range_end, ..pb::RangeRequest::default() };
         let mut found: pb::RangeResponse = self.call(RANGE, request).await?;
         found.kvs.sort_by_key(|member| member.create_revision);
-        Ok((found.kvs, Revision(found.header.unwrap_or_default().revision)))
-    }
-
-    /// Fails if `size` other members have registered for discovery before this one, so that the new cluster is full.
-    fn check_not_full(&self, members: &[KeyValue], size: usize) -> Result<(), TokenError> {
-        match members.get(..size) {
-            Some(first) if first.iter().all(|member| member.key != self.key.as_bytes()) => {
-                let members = first.iter().map(|member| text(&member.value)).collect::<Vec<_>>();
-                let token = self.token.clone();
-                let members = members.join(",");
-                Err(TokenError::Full { token, size, members })
-            }
-            _ => Ok(()),
+        if let Some(first) = found.kvs.get(..size)
+            && first.iter().all(|member| member.key != self.key.as_bytes())
+        {
+            let members: Vec<String> = first.iter().map(|member| text(&member.value)).collect();
+            return Err(TokenError::Full {
+                token: self.token.clone(),
+                size,
+                members: members.join(","),
+            });
         }
+        Ok((found.kvs, Revision(found.header.unwrap_or_default().revision)))
     }
 
     /// Waits until a member registers at `start_revision` or later, or until the watch on the discovery cluster ends.
