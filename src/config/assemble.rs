@@ -170,9 +170,7 @@ fn warn_of_bound(
     bound: impl Display,
     warnings: &mut Vec<String>,
 ) {
-    let value = settings.text(name);
-    let from = settings.origin(name).suffix();
-    warnings.push(format!("--{name}={value}{from} is {side} of {bound}, which is used instead"));
+    settings.warn_of_value(name, &format!("is {side} of {bound}, which is used instead"), warnings);
 }
 
 /// Reads `--watch-progress-notify-interval`. As in etcd, zero means the default, and there is a lower bound.
@@ -194,11 +192,12 @@ fn auth(settings: &FlagValues, warnings: &mut Vec<String>) -> Result<auth::Optio
     let tokens =
         settings.read("auth-token", |text| TokenOptions::parse(text, Duration::from_secs(ttl)))?;
     if let TokenOptions::Jwt(jwt) = &tokens {
-        let from = settings.origin("auth-token").suffix();
         for name in &jwt.unknown {
-            warnings.push(format!(
-                "--auth-token{from} has an unknown option, which is ignored: {name}"
-            ));
+            settings.warn(
+                "auth-token",
+                &format!("has an unknown option, which is ignored: {name}"),
+                warnings,
+            );
         }
     }
     let cost = settings.read("bcrypt-cost", values::unsigned)?;
@@ -237,9 +236,11 @@ fn auto_compaction(
         Err(ConfigFailure::Invalid(text))
     };
     let mut off = |reason: &str| {
-        let from = settings.origin("auto-compaction-retention").suffix();
-        warnings
-            .push(format!("--auto-compaction-retention={text}{from} compacts nothing: {reason}"));
+        settings.warn_of_value(
+            "auto-compaction-retention",
+            &format!("compacts nothing: {reason}"),
+            warnings,
+        );
         Ok(AutoCompaction::Off)
     };
     match (settings.text("auto-compaction-mode"), number) {

@@ -21,12 +21,11 @@ pub(super) fn build(
     match settings.text("logger") {
         "zap" => {}
         // `capnslog` was the default of etcd 3.4, so it gives a warning and no error.
-        "capnslog" => {
-            let from = settings.origin("logger").suffix();
-            warnings.push(format!(
-                "--logger=capnslog{from} has no effect: etcd has removed it; --log-format=console writes text"
-            ));
-        }
+        "capnslog" => settings.warn_of_value(
+            "logger",
+            "has no effect: etcd has removed it; --log-format=console writes text",
+            warnings,
+        ),
         other => return invalid(format!("unknown logger option {other:?}")),
     }
     let mut words = values::list(settings.text("log-outputs"));
@@ -59,18 +58,18 @@ fn rotation(
     if !settings.read(ENABLE_ROTATION, values::boolean)? {
         // Warn of unused rotation settings only if they differ from etcd's default, which many unit files contain.
         if parse_rotation(settings.text(ROTATION)).ok() != Some(Rotation::default()) {
-            let from = settings.origin(ROTATION).suffix();
-            warnings.push(format!("--{ROTATION}{from} has no effect without --{ENABLE_ROTATION}"));
+            settings.warn(
+                ROTATION,
+                &format!("has no effect without --{ENABLE_ROTATION}"),
+                warnings,
+            );
         }
         return Ok(None);
     }
     // etcd rejects rotation without a log file. Urd only warns, because its earlier versions accepted that.
     let has_file = outputs.iter().any(|output| matches!(output, Output::File(_)));
     if !has_file && settings.path("audit-log").is_none() {
-        let from = settings.origin(ENABLE_ROTATION).suffix();
-        warnings.push(format!(
-            "--{ENABLE_ROTATION}{from} has no effect without a file in --log-outputs"
-        ));
+        settings.warn(ENABLE_ROTATION, "has no effect without a file in --log-outputs", warnings);
         return Ok(None);
     }
     settings.read(ROTATION, parse_rotation).map(Some)

@@ -107,11 +107,20 @@ impl FlagValues {
         self.read(name, |text| if text.is_empty() { Ok(None) } else { read(text).map(Some) })
     }
 
+    /// Adds a warning that names the flag `name` and where it was set, followed by `text`.
+    pub(super) fn warn(&self, name: &'static str, text: &str, warnings: &mut Vec<String>) {
+        warnings.push(format!("--{name}{} {text}", self.origin(name).suffix()));
+    }
+
+    /// Adds a warning that names the flag `name`, its value and where it was set, followed by `text`.
+    pub(super) fn warn_of_value(&self, name: &'static str, text: &str, warnings: &mut Vec<String>) {
+        warnings.push(format!("--{name}={}{} {text}", self.text(name), self.origin(name).suffix()));
+    }
+
     /// Warns that flag `name`, if it is set, has no effect without flag `other`. Call it only if `other` is not set.
     pub(super) fn warn_without(&self, name: &'static str, other: &str, warnings: &mut Vec<String>) {
         if !self.text(name).is_empty() && self.is_set(name) {
-            let from = self.origin(name).suffix();
-            warnings.push(format!("--{name}{from} has no effect without --{other}"));
+            self.warn(name, &format!("has no effect without --{other}"), warnings);
         }
     }
 
@@ -239,28 +248,24 @@ impl FlagValues {
             if flag.harmless.contains(&setting.value.as_str()) {
                 continue;
             }
-            let from = setting.origin.suffix();
-            match flag.support {
+            let removed = |why: &str| format!("was removed from etcd and has no effect: {why}");
+            let text = match (flag.support, self.why_needless(name)) {
                 // Supported flags need no warning, and `apply_renames` has already replaced the old names.
-                Support::Used { .. } | Support::Renamed { .. } | Support::Gate { .. } => {}
-                Support::Idle { why } => {
-                    warnings.push(format!("--{name}{from} has no effect: {why}"));
+                (Support::Used { .. } | Support::Renamed { .. } | Support::Gate { .. }, _) => {
+                    continue;
                 }
-                Support::Removed { why } => warnings
-                    .push(format!("--{name}{from} was removed from etcd and has no effect: {why}")),
-                Support::Refused { why } => {
-                    if let Some(why) = self.why_needless(name) {
-                        warnings.push(format!(
-                            "--{name}{from} was removed from etcd and has no effect: {why}"
-                        ));
-                        continue;
-                    }
+                (Support::Idle { why }, _) => format!("has no effect: {why}"),
+                (Support::Removed { why }, _) => removed(why),
+                (Support::Refused { .. }, Some(why)) => removed(&why),
+                (Support::Refused { why }, None) => {
                     let (flags, first) = refused.get_or_insert_with(|| (Vec::new(), why));
                     if *first == why {
                         flags.push((name, setting.origin.clone()));
                     }
+                    continue;
                 }
-            }
+            };
+            self.warn(name, &text, warnings);
         }
         refused.map_or(Ok(()), |(flags, why)| Err(ConfigFailure::Refused { flags, why }))
     }
