@@ -85,16 +85,6 @@ impl Config {
     }
 
     fn validate_urls(&self) -> Result<(), ConfigFailure> {
-        for (name, empty) in [
-            ("listen-client-urls", self.listen_client_urls.is_empty()),
-            ("listen-peer-urls", self.listen_peer_urls.is_empty()),
-            ("advertise-client-urls", self.advertise_client_urls.is_empty()),
-            ("initial-advertise-peer-urls", self.initial_advertise_peer_urls.is_empty()),
-        ] {
-            if empty {
-                return invalid(format!("--{name} must have at least one URL"));
-            }
-        }
         self.validate_addresses()?;
         if let Some(url) = hostless(&self.initial_advertise_peer_urls) {
             return invalid(format!(
@@ -186,9 +176,6 @@ impl Config {
             return invalid(
                 "--archive-dir must not be --data-dir: use a directory on another disk",
             );
-        }
-        if self.watch_progress_notify_interval.is_zero() {
-            return invalid("--watch-progress-notify-interval must be >0 (set to 0s)");
         }
         if let (Some(shards), Some(cpus)) = (self.shards, &self.cpus)
             && shards.get() > cpus.len()
