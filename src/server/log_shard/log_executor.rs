@@ -121,18 +121,7 @@ impl LogExecutor {
         drop(self.early_probes);
         // As in etcd, serve metrics and health probes at once. Clients are accepted only when a leader is known.
         let accepting = Accepting::start(self.listeners, &ports, &shared);
-        let on_ready = || {
-            shared.startup.complete();
-            accepting.admit_clients();
-            report(LogShardReport::Ready);
-        };
-        let on_stop = || {
-            tracing::info!("stopping: no new connections, answering calls in flight");
-            report(LogShardReport::Stopping);
-            accepting.end();
-            post_to_all(&ports, || ToShard::Drain);
-        };
-        let passes = log_shard::run(member, tick, stop, recorder, &is_checked, on_ready, on_stop);
+        let passes = log_shard::run(member, tick, stop, recorder, &is_checked, &accepting, report);
         let ended = or(async { Ok(passes.await?) }, check).await;
         drop(accepting);
         post_to_all(&ports, || ToShard::End);

@@ -21,11 +21,25 @@ use urd_member::{Member, MemberEnd, MemberFailure};
 use urd_runtime as runtime;
 use urd_system::stop::Stop;
 
+use self::accepting::Accepting;
 use self::end_recorder::EndRecorder;
 use self::inbox::Inbox;
 use self::world::ServerWorld;
+use super::mesh::ToShard;
+use super::mesh::port::post_to_all;
+use super::start::supervisor::LogShardReport;
 use super::tasks::publish::is_published;
 use super::tasks::root_password;
+
+/// How the member treats its clients. A member that stops before it is ready skips `Served`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Clients {
+    /// Their connections wait until the member is ready.
+    Waiting,
+    Served,
+    /// The member accepts no connections, and answers the calls in flight.
+    Draining,
+}
 
 /// Waits for an event, but not beyond `deadline`.
 async fn wait(inbox: &Inbox, deadline: Option<Instant>) {
@@ -89,9 +103,9 @@ impl Heartbeat {
 
 /// Runs the log shard's loop until `stop` is set, every shard has drained and nothing is in flight; then closes the log.
 ///
-/// `tick` is the heartbeat interval. `on_ready` is called once the member can serve clients and the initial corruption
-/// check has passed or is skipped (`is_checked`).
-/// `on_stop` is called once, when `stop` is set or asks to drain, or this member was removed from the cluster.
+/// `tick` is the heartbeat interval. Clients are admitted once the member can serve them and the initial corruption check has
+/// passed or is skipped (`is_checked`). The shards drain when `stop` is set or asks to drain, or this member was removed from the
+/// cluster. `report` gets each of the two changes at most once.
 ///
 /// # Errors
 /// The member cannot go on, for example after a failed write to its log.
@@ -101,16 +115,15 @@ pub async fn run(
     stop: &Stop,
     mut recorder: EndRecorder,
     is_checked: &Cell<bool>,
-    on_ready: impl FnOnce(),
-    on_stop: impl FnOnce(),
+    accepting: &Accepting,
+    report: impl Fn(LogShardReport),
 ) -> Result<MemberEnd, MemberFailure> {
     let inbox = Rc::clone(&member.world().inbox);
     let ticks = start_clock(&inbox, tick);
     let mut deadline = None;
     let mut heartbeat = Heartbeat::new(tick);
     let mut events = VecDeque::new();
-    let mut on_ready = Some(on_ready);
-    let mut on_stop = Some(on_stop);
+    let mut clients = Clients::Waiting;
     inbox.wake();
     loop {
         wait(&inbox, deadline).await;
@@ -133,21 +146,20 @@ pub async fn run(
             inbox.wake_after_arrivals();
         }
         deadline = next.at;
-        // Begin to accept clients once the member is ready, unless it has begun to stop.
-        if on_stop.is_some()
-            && on_ready.is_some()
-            && is_checked.get()
-            && is_ready(&member)
-            && let Some(on_ready) = on_ready.take()
-        {
-            on_ready();
+        if clients == Clients::Waiting && is_checked.get() && is_ready(&member) {
+            clients = Clients::Served;
+            member.world().shared.startup.complete();
+            accepting.admit_clients();
+            report(LogShardReport::Ready);
         }
         let is_signalled = stop.is_set();
         let is_ending = is_signalled || member.is_removed();
-        if (is_ending || stop.is_draining())
-            && let Some(on_stop) = on_stop.take()
-        {
-            on_stop();
+        if clients != Clients::Draining && (is_ending || stop.is_draining()) {
+            clients = Clients::Draining;
+            tracing::info!("stopping: no new connections, answering calls in flight");
+            report(LogShardReport::Stopping);
+            accepting.end();
+            post_to_all(&member.world().ports, || ToShard::Drain);
         }
         if is_ending {
             if let Some(end) = member.stop(is_signalled) {

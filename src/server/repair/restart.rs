@@ -87,6 +87,10 @@ impl Restarter {
         self.facts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub fn stage(&self) -> StartStage {
+        self.facts().stage
+    }
+
     pub fn set_stage(&self, stage: StartStage) {
         self.facts().stage = stage;
     }
@@ -157,7 +161,7 @@ impl Restarter {
         }
         tracing::warn!("restarting for the repair");
         wait_for_last_lines();
-        let has_opened = self.was_opened_before || self.facts().stage >= StartStage::Opened;
+        let has_opened = self.was_opened_before || self.stage() >= StartStage::Opened;
         let error = again().env(VARIABLE, format!("{failures} {has_opened}")).exec();
         tracing::error!(target: urd_system::logging::FATAL, %error, "cannot restart: start this member again, and it repairs its files");
         wait_for_last_lines();

@@ -43,23 +43,19 @@ pub fn run(
     restarter: &Restarter,
 ) -> Result<MemberEnd, RunError> {
     let member = MemberId(advertised.id);
-    let mut is_open = false;
-    let mut is_ready = false;
+    let is_open = || restarter.stage() >= StartStage::Opened;
+    let is_ready = || restarter.stage() == StartStage::Serving;
     loop {
-        let watchdog = if is_ready { manager.watchdog() } else { None };
+        let watchdog = if is_ready() { manager.watchdog() } else { None };
         let pause = match watchdog {
             Some(period) => period / 4,
-            None if is_ready => REST,
+            None if is_ready() => REST,
             None => POLL_INTERVAL,
         };
         match reports.recv_timeout(pause) {
-            Ok(LogShardReport::Opened) => {
-                is_open = true;
-                restarter.set_stage(StartStage::Opened);
-            }
+            Ok(LogShardReport::Opened) => restarter.set_stage(StartStage::Opened),
             Ok(LogShardReport::Ready) => {
-                assert!(is_open, "invariant: the data are open before the member is ready");
-                is_ready = true;
+                assert!(is_open(), "invariant: the data are open before the member is ready");
                 restarter.set_stage(StartStage::Serving);
                 let clients = &advertised.client_ur_ls;
                 tracing::info!(%member, ?clients, "ready to serve client requests");
@@ -82,10 +78,10 @@ pub fn run(
                 return Err(SystemError::Executor { what }.into());
             }
         }
-        if !is_ready && restarter.was_opened_before() {
+        if !is_ready() && restarter.was_opened_before() {
             manager.ping_watchdog();
         }
-        if is_open {
+        if is_open() {
             manager.starting("waiting for a leader: most members have to run");
         } else {
             stop.check()?;
