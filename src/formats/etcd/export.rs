@@ -8,9 +8,11 @@
 //! database has no place. Another bucket has the [`history`] of the data.
 
 use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 
-use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use aws_lc_rs::digest::{Context, SHA256};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use serde_json::json;
@@ -19,7 +21,7 @@ use urd_proto::etcdserverpb::AlarmType;
 use urd_store::lease::Lease;
 use urd_store::{ChangeBlock, ChangePlace, Checked, Damage, ExportedTable, HistoryMeasure, View};
 
-use super::bolt::write::{Bucket, ENTRIES_MAX, Layout, Leaf, LeafPage};
+use super::bolt::write::{Bucket, ENTRIES_MAX, Layout, Leaf, LeafPage, PAGE_BYTES};
 use super::buckets::{self, ChangeKey};
 use super::history;
 
@@ -34,12 +36,12 @@ const PIECE_BYTES_MAX: usize = 1024 * 1024;
 const CHANGE_KEY_BYTES: u64 = 18;
 
 /// The source of a bucket's entries.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Source {
     Changes,
     Table(ExportedTable),
     /// The bbolt bucket's keys and values are given as a list, sorted by key.
-    Listed(Vec<(Vec<u8>, Vec<u8>)>),
+    Listed(Arc<[(Vec<u8>, Vec<u8>)]>),
 }
 
 /// A bucket of the snapshot, with the sizes of its leaf pages as far as they are computed.
@@ -48,6 +50,12 @@ struct Measured {
     name: &'static str,
     source: Source,
     leaves: Vec<Leaf>,
+}
+
+/// A leaf page that is not encoded yet.
+struct PlannedLeaf {
+    leaf: Leaf,
+    source: Source,
 }
 
 /// The whole snapshot of `view`, in memory.
@@ -79,7 +87,7 @@ impl ExportPlan {
         let bucket = |name, source| Measured { name, source, leaves: Vec::new() };
         let listed = |mut entries: Vec<_>| {
             entries.sort();
-            Source::Listed(entries)
+            Source::Listed(entries.into())
         };
         let mut buckets = vec![
             bucket(buckets::ALARM, listed(alarms(&view))),
@@ -118,7 +126,7 @@ impl ExportPlan {
                 true
             }),
             Source::Listed(entries) => {
-                for (key, value) in entries {
+                for (key, value) in entries.iter() {
                     add(leaves, key, value.len());
                 }
                 true
@@ -147,22 +155,21 @@ impl ExportPlan {
     /// Turns the computed page sizes into the snapshot's encoder. Panics unless [`ExportPlan::step`] has returned true.
     pub fn finish(self) -> EtcdExport {
         assert!(self.next_bucket == self.buckets.len(), "the snapshot is measured");
-        let mut sources = Vec::new();
-        let mut buckets = Vec::new();
-        for Measured { name, source, leaves } in self.buckets {
-            sources.push(source);
-            buckets.push(Bucket { name, leaves });
+        let buckets = self.buckets.iter().map(|it| Bucket { name: it.name, leaves: &it.leaves });
+        let layout = Layout::new(&Vec::from_iter(buckets));
+        let mut planned = VecDeque::new();
+        for Measured { source, leaves, .. } in self.buckets {
+            planned.extend(
+                leaves.into_iter().map(|leaf| PlannedLeaf { leaf, source: source.clone() }),
+            );
         }
-        let layout = Layout::new(buckets);
         EtcdExport {
             view: self.view,
-            sources,
-            next_leaf: 0,
-            next_page: layout.first_leaf(),
-            ready: layout.head().freeze(),
-            remaining: layout.bytes(),
-            layout,
-            hash: Some(Context::new(&SHA256)),
+            planned,
+            next_page: (layout.head.len() / PAGE_BYTES) as u64,
+            ready: layout.head.freeze(),
+            remaining: layout.bytes,
+            hash: Context::new(&SHA256),
         }
     }
 
@@ -229,19 +236,16 @@ fn value<'a>(table: ExportedTable, key: &[u8], record: &'a [u8]) -> Cow<'a, [u8]
 /// Encodes a view of the store as an etcd snapshot file, one chunk at a time.
 pub struct EtcdExport {
     view: View,
-    layout: Layout,
-    /// For each bbolt bucket in `layout`, where its keys and values are read from.
-    sources: Vec<Source>,
-    /// Index of the next bbolt leaf page to encode, counted across all buckets.
-    next_leaf: usize,
+    /// The leaves of all buckets that remain, in the order of the file.
+    planned: VecDeque<PlannedLeaf>,
     /// The page number of the next leaf.
     next_page: u64,
-    /// Encoded bytes that wait to be sent: the pages before the first leaf, or a leaf that is too long for one message.
+    /// Encoded bytes that wait to be sent: the pages before the first leaf, a leaf that is too long for one message, or the hash.
     ready: Bytes,
     /// Bytes of the exported database that are not written yet, without the final SHA-256.
     remaining: u64,
-    /// The running SHA-256 of the exported bytes. `None` once it was appended to the snapshot.
-    hash: Option<Context>,
+    /// The running SHA-256 of the exported bytes.
+    hash: Context,
 }
 
 impl EtcdExport {
@@ -250,20 +254,15 @@ impl EtcdExport {
         if !self.ready.is_empty() {
             return Some(self.ready.len().min(PIECE_BYTES_MAX));
         }
-        if self.remaining == 0 {
-            return if self.hash.is_some() { Some(SHA256_OUTPUT_LEN) } else { None };
-        }
         let mut bytes = 0;
-        let mut number = self.next_leaf;
-        while let Some((_, leaf)) = self.layout.leaf(number) {
+        for PlannedLeaf { leaf, .. } in &self.planned {
             let next = leaf.page_bytes() as usize;
             if bytes + next > PIECE_BYTES_MAX {
                 return Some(if bytes == 0 { PIECE_BYTES_MAX } else { bytes });
             }
             bytes += next;
-            number += 1;
         }
-        Some(bytes)
+        if bytes == 0 { None } else { Some(bytes) }
     }
 
     /// Bytes of the snapshot that remain to be sent after the next chunk. As in etcd, the final SHA-256 does not count.
@@ -274,15 +273,9 @@ impl EtcdExport {
     /// Appends the next chunk of the snapshot file to `out`. The last chunk is the SHA-256.
     pub fn write_next(&mut self, out: &mut BytesMut) -> Checked<()> {
         let Some(bytes) = self.next_bytes() else { return Ok(()) };
-        if self.remaining == 0 {
-            if let Some(hash) = self.hash.take() {
-                out.put_slice(hash.finish().as_ref());
-            }
-            return Ok(());
-        }
         let begin = out.len();
-        let next_leaf = self.layout.leaf(self.next_leaf);
-        let is_long = next_leaf.is_some_and(|(_, leaf)| leaf.page_bytes() > PIECE_BYTES_MAX as u64);
+        let is_long =
+            self.planned.front().is_some_and(|it| it.leaf.page_bytes() > PIECE_BYTES_MAX as u64);
         if self.ready.is_empty() && is_long {
             let mut leaf = BytesMut::new();
             self.write_leaf(&mut leaf)?;
@@ -297,21 +290,25 @@ impl EtcdExport {
         }
         let written = out.get(begin..).unwrap_or_default();
         assert_eq!(written.len(), bytes, "a piece has the length that was announced");
-        if let Some(hash) = &mut self.hash {
-            hash.update(written);
+        // Without remaining bytes of the database, this piece was the hash.
+        if self.remaining > 0 {
+            self.hash.update(written);
+            self.remaining -= bytes as u64;
+            if self.remaining == 0 {
+                self.ready = Bytes::copy_from_slice(self.hash.clone().finish().as_ref());
+            }
         }
-        self.remaining -= bytes as u64;
         Ok(())
     }
 
     fn write_leaf(&mut self, out: &mut BytesMut) -> Checked<()> {
-        let next = self.layout.leaf(self.next_leaf);
-        let (bucket, leaf) = next.expect("invariant: the length counts no other leaves");
-        let source = self.sources.get(bucket).expect("invariant: each bucket has one");
-        let mut page = LeafPage::begin(out, self.next_page, leaf);
+        let next = self.planned.pop_front();
+        let PlannedLeaf { leaf, source } =
+            next.expect("invariant: the length counts no other leaves");
+        let mut page = LeafPage::begin(out, self.next_page, &leaf);
         match source {
-            Source::Changes => write_changes(&self.view, leaf, &mut page)?,
-            Source::Table(table) => write_entries(&self.view, *table, leaf, &mut page)?,
+            Source::Changes => write_changes(&self.view, &leaf, &mut page)?,
+            Source::Table(table) => write_entries(&self.view, table, &leaf, &mut page)?,
             Source::Listed(entries) => {
                 let first = entries.partition_point(|(key, _)| **key < *leaf.first_key);
                 for (key, value) in entries.iter().skip(first).take(leaf.entries) {
@@ -321,7 +318,6 @@ impl EtcdExport {
         }
         page.finish();
         self.next_page += leaf.pages();
-        self.next_leaf += 1;
         Ok(())
     }
 }

@@ -15,8 +15,6 @@
 //! A leaf takes as many consecutive pages as it needs: bbolt reads leaves of any length, and splits one when it changes it.
 //! Large leaves need fewer branches and leave less space unused.
 
-use std::ops::Range;
-
 use bytes::{BufMut, BytesMut};
 
 use super::{
@@ -36,6 +34,7 @@ const CHILDREN_MAX: usize = 120;
 const KIND_FREE_LIST: u16 = 0x10;
 const FREE_LIST_PAGE: u64 = 2;
 const ROOT_PAGE: u64 = 3;
+const FIRST_BRANCH_PAGE: u64 = 4;
 
 /// The size of a leaf, measured before its entries are written.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,173 +58,127 @@ impl Leaf {
     }
 }
 
-#[derive(Clone, Debug)]
-pub struct Bucket {
+#[derive(Clone, Copy, Debug)]
+pub struct Bucket<'a> {
     pub name: &'static str,
     /// The bucket's leaves, sorted by key.
-    pub leaves: Vec<Leaf>,
+    pub leaves: &'a [Leaf],
 }
 
-/// The position of each page in the database file.
+/// The beginning of a database file. The leaves of all buckets follow it in their order, without gaps.
 #[derive(Debug)]
 pub struct Layout {
-    buckets: Vec<Bucket>,
-    first_leaf: u64,
-    pages: u64,
+    /// The pages before the first leaf: meta pages, free list, root bucket and branch pages.
+    pub head: BytesMut,
+    /// Length of the whole file.
+    pub bytes: u64,
 }
 
-/// A planned branch page. Its children have no page numbers yet.
-struct Branch<'a> {
-    first_key: &'a [u8],
-    /// The indexes of the children among the pages of the level below.
-    children: Range<usize>,
-    pages: u64,
+impl Layout {
+    /// Assigns page numbers to all pages of `buckets`, which must be sorted by name.
+    pub fn new(buckets: &[Bucket<'_>]) -> Self {
+        debug_assert!(buckets.is_sorted_by(|a, b| a.name < b.name));
+        // The branches name the leaves, which come after them. Their size does not depend on page numbers, so measure them first.
+        let branch_pages = Trees::new(buckets, 0).branches.len() / PAGE_BYTES;
+        let first_leaf = FIRST_BRANCH_PAGE + branch_pages as u64;
+        let Trees { branches, roots, end } = Trees::new(buckets, first_leaf);
+        let mut head = BytesMut::with_capacity(first_leaf as usize * PAGE_BYTES);
+        for number in [0, 1] {
+            write_meta(&mut head, number, end);
+        }
+        write_page_head(&mut head, FREE_LIST_PAGE, KIND_FREE_LIST, 0, 1);
+        pad(&mut head);
+        write_root(&mut head, buckets, &roots);
+        head.unsplit(branches);
+        debug_assert_eq!(head.len() as u64, first_leaf * PAGE_BYTES as u64);
+        Self { head, bytes: end * PAGE_BYTES as u64 }
+    }
+}
+
+/// The B+trees of all buckets, without the content of their leaves.
+struct Trees {
+    /// The encoded branch pages, from `FIRST_BRANCH_PAGE` on. Each bucket has its lowest level first.
+    branches: BytesMut,
+    /// The root page of each bucket. `None` for a bucket without leaves.
+    roots: Vec<Option<u64>>,
+    /// The page number after the last leaf.
+    end: u64,
 }
 
 /// A page that a branch or the root bucket refers to.
-#[derive(Clone, Copy)]
 struct Child<'a> {
     first_key: &'a [u8],
     page: u64,
 }
 
-impl Layout {
-    /// Assigns page numbers to all pages of `buckets`, which must be sorted by name.
-    pub fn new(buckets: Vec<Bucket>) -> Self {
-        debug_assert!(buckets.is_sorted_by(|a, b| a.name < b.name));
-        let branches = buckets.iter().flat_map(|bucket| branches(&bucket.leaves)).flatten();
-        let first_leaf = ROOT_PAGE + 1 + branches.map(|branch| branch.pages).sum::<u64>();
-        let leaves = buckets.iter().flat_map(|bucket| &bucket.leaves);
-        let pages = first_leaf + leaves.map(Leaf::pages).sum::<u64>();
-        Self { buckets, first_leaf, pages }
-    }
-
-    /// Finds leaf `number`, counted across all buckets: (the position of its bucket, the leaf). `None` after the last leaf.
-    pub(crate) fn leaf(&self, mut number: usize) -> Option<(usize, &Leaf)> {
-        for (bucket, Bucket { leaves, .. }) in self.buckets.iter().enumerate() {
-            if let Some(leaf) = leaves.get(number) {
-                return Some((bucket, leaf));
+impl Trees {
+    /// Numbers the leaves from the page `first_leaf` on, and writes the branches above them.
+    fn new(buckets: &[Bucket<'_>], first_leaf: u64) -> Self {
+        let mut trees = Self { branches: BytesMut::new(), roots: Vec::new(), end: first_leaf };
+        for bucket in buckets {
+            let mut level = Vec::with_capacity(bucket.leaves.len());
+            for leaf in bucket.leaves {
+                level.push(Child { first_key: &leaf.first_key, page: trees.end });
+                trees.end += leaf.pages();
             }
-            number -= leaves.len();
+            while level.len() > 1 {
+                level = write_level(&mut trees.branches, &level);
+            }
+            trees.roots.push(level.first().map(|root| root.page));
         }
-        None
-    }
-
-    /// The page number of the file's first leaf. The other leaves follow it without gaps.
-    pub(crate) fn first_leaf(&self) -> u64 {
-        self.first_leaf
-    }
-
-    pub fn bytes(&self) -> u64 {
-        self.pages * PAGE_BYTES as u64
-    }
-
-    /// Encodes the database file up to its first leaf: meta pages, free list, root bucket and branch pages.
-    pub fn head(&self) -> BytesMut {
-        let mut out = BytesMut::with_capacity(self.first_leaf as usize * PAGE_BYTES);
-        for number in [0, 1] {
-            self.write_meta(&mut out, number);
-        }
-        write_page_head(&mut out, FREE_LIST_PAGE, KIND_FREE_LIST, 0, 1);
-        pad(&mut out);
-        // Write the branches to a separate buffer first: the root bucket precedes them in the file, but needs their page numbers.
-        let mut branches = BytesMut::new();
-        let mut next_branch = ROOT_PAGE + 1;
-        let mut next_leaf = self.first_leaf;
-        let mut roots = Vec::new();
-        for bucket in &self.buckets {
-            roots.push(write_branches(
-                &mut branches,
-                &bucket.leaves,
-                &mut next_leaf,
-                &mut next_branch,
-            ));
-        }
-        self.write_root(&mut out, &roots);
-        out.unsplit(branches);
-        debug_assert_eq!(out.len() as u64, self.first_leaf * PAGE_BYTES as u64);
-        out
-    }
-
-    /// Writes meta page `number`, with `number` as its transaction id. bbolt uses the meta page with the higher id.
-    fn write_meta(&self, out: &mut BytesMut, number: u64) {
-        write_page_head(out, number, KIND_META, 0, 1);
-        let begin = out.len();
-        out.put_u32_le(MAGIC);
-        out.put_u32_le(VERSION);
-        out.put_u32_le(PAGE_BYTES as u32);
-        out.put_u32_le(0);
-        let sequence = 0;
-        for field in [ROOT_PAGE, sequence, FREE_LIST_PAGE, self.pages, number] {
-            out.put_u64_le(field);
-        }
-        let checksum = checksum(&out[begin..]);
-        out.put_u64_le(checksum);
-        pad(out);
-    }
-
-    /// Writes the root bucket, a leaf that lists all buckets. `roots` has their root pages: `None` for an empty, inline bucket.
-    fn write_root(&self, out: &mut BytesMut, roots: &[Option<u64>]) {
-        let mut page = LeafPage::begin_with(out, ROOT_PAGE, self.buckets.len(), 1);
-        for (bucket, root) in self.buckets.iter().zip(roots) {
-            page.push_entry(FLAG_BUCKET, bucket.name.as_bytes(), |value| {
-                value.put_u64_le(root.unwrap_or(0));
-                value.put_u64_le(0);
-                if root.is_none() {
-                    write_page_head(value, 0, KIND_LEAF, 0, 1);
-                }
-            });
-        }
-        page.finish();
+        trees
     }
 }
 
-/// Plans the branch pages above `leaves`: a list for each level, the lowest level first. Empty for one leaf or none.
-fn branches(leaves: &[Leaf]) -> Vec<Vec<Branch<'_>>> {
-    let mut levels: Vec<Vec<Branch<'_>>> = Vec::new();
-    let mut below: Vec<&[u8]> = leaves.iter().map(|leaf| &*leaf.first_key).collect();
-    while below.len() > 1 {
-        // The branches of a level get about equally many children, so that none has only one.
-        let count = below.len().div_ceil(CHILDREN_MAX);
-        let level = (0..count).map(|number| {
-            let children = number * below.len() / count..(number + 1) * below.len() / count;
-            let keys = below.get(children.clone()).unwrap_or_default();
-            let bytes = keys.iter().map(|key| ELEMENT_BYTES + key.len()).sum::<usize>();
-            let pages = (PAGE_HEADER_BYTES + bytes).div_ceil(PAGE_BYTES) as u64;
-            Branch { first_key: keys.first().copied().unwrap_or_default(), children, pages }
+/// Writes meta page `number` of a file of `pages` pages. `number` is its transaction id too: bbolt uses the higher one.
+fn write_meta(out: &mut BytesMut, number: u64, pages: u64) {
+    write_page_head(out, number, KIND_META, 0, 1);
+    let begin = out.len();
+    out.put_u32_le(MAGIC);
+    out.put_u32_le(VERSION);
+    out.put_u32_le(PAGE_BYTES as u32);
+    out.put_u32_le(0);
+    let sequence = 0;
+    for field in [ROOT_PAGE, sequence, FREE_LIST_PAGE, pages, number] {
+        out.put_u64_le(field);
+    }
+    let checksum = checksum(&out[begin..]);
+    out.put_u64_le(checksum);
+    pad(out);
+}
+
+/// Writes the root bucket, a leaf that lists all buckets. `roots` has their root pages: `None` for an empty, inline bucket.
+fn write_root(out: &mut BytesMut, buckets: &[Bucket<'_>], roots: &[Option<u64>]) {
+    let mut page = LeafPage::begin_with(out, ROOT_PAGE, buckets.len(), 1);
+    for (bucket, root) in buckets.iter().zip(roots) {
+        page.push_entry(FLAG_BUCKET, bucket.name.as_bytes(), |value| {
+            value.put_u64_le(root.unwrap_or(0));
+            value.put_u64_le(0);
+            if root.is_none() {
+                write_page_head(value, 0, KIND_LEAF, 0, 1);
+            }
         });
-        let level: Vec<Branch<'_>> = level.collect();
-        below = level.iter().map(|branch| branch.first_key).collect();
-        levels.push(level);
     }
-    levels
+    page.finish();
 }
 
-/// Writes a bucket's branch pages, and advances both page counters. Returns the bucket's root page, or `None` without leaves.
-fn write_branches(
-    out: &mut BytesMut,
-    leaves: &[Leaf],
-    next_leaf: &mut u64,
-    next_page: &mut u64,
-) -> Option<u64> {
-    let mut below = Vec::with_capacity(leaves.len());
-    for leaf in leaves {
-        below.push(Child { first_key: &leaf.first_key, page: *next_leaf });
-        *next_leaf += leaf.pages();
+/// Appends the branches above the pages `below` to the file's earlier branches in `out`, and returns the new ones.
+fn write_level<'a>(out: &mut BytesMut, below: &[Child<'a>]) -> Vec<Child<'a>> {
+    // The branches of a level get about equally many children, so that none has only one.
+    let count = below.len().div_ceil(CHILDREN_MAX);
+    let mut level = Vec::with_capacity(count);
+    for number in 0..count {
+        let children = &below[number * below.len() / count..(number + 1) * below.len() / count];
+        let page = FIRST_BRANCH_PAGE + (out.len() / PAGE_BYTES) as u64;
+        write_branch(out, page, children);
+        level.push(Child { first_key: children[0].first_key, page });
     }
-    for level in branches(leaves) {
-        let mut written = Vec::with_capacity(level.len());
-        for Branch { first_key, children, pages } in level {
-            write_branch(out, *next_page, below.get(children).unwrap_or_default(), pages);
-            written.push(Child { first_key, page: *next_page });
-            *next_page += pages;
-        }
-        below = written;
-    }
-    below.first().map(|root| root.page)
+    level
 }
 
-fn write_branch(out: &mut BytesMut, page: u64, children: &[Child<'_>], pages: u64) {
+fn write_branch(out: &mut BytesMut, page: u64, children: &[Child<'_>]) {
+    let bytes: usize = children.iter().map(|child| ELEMENT_BYTES + child.first_key.len()).sum();
+    let pages = (PAGE_HEADER_BYTES + bytes).div_ceil(PAGE_BYTES) as u64;
     write_page_head(out, page, KIND_BRANCH, children.len(), pages);
     let mut key_at = children.len() * ELEMENT_BYTES;
     for (number, child) in children.iter().enumerate() {

@@ -13,24 +13,20 @@ fn write(buckets: &[(&'static str, Vec<Entry>)], per_leaf: usize) -> Vec<u8> {
         // An upper bound.
         bytes: entries.iter().map(|(key, value)| key.len() + value.len() + 3).sum::<usize>() as u64,
     };
-    let buckets_and_leaves = buckets.iter().map(|(name, entries)| Bucket {
-        name,
-        leaves: entries.chunks(per_leaf).map(leaf).collect(),
-    });
-    let layout = Layout::new(buckets_and_leaves.collect());
-    let mut file = layout.head();
-    let mut page = layout.first_leaf();
+    let leaves: Vec<Vec<Leaf>> =
+        buckets.iter().map(|(_, entries)| entries.chunks(per_leaf).map(leaf).collect()).collect();
+    let planned = buckets.iter().zip(&leaves).map(|((name, _), leaves)| Bucket { name, leaves });
+    let Layout { head: mut file, bytes } = Layout::new(&planned.collect::<Vec<_>>());
+    let mut page = (file.len() / PAGE_BYTES) as u64;
     assert_eq!(file.len() as u64, page * PAGE_BYTES as u64);
     let chunks = buckets.iter().flat_map(|(_, entries)| entries.chunks(per_leaf));
-    for (number, entries) in chunks.enumerate() {
-        let (_, leaf) = layout.leaf(number).expect("a leaf for these entries");
+    for (entries, leaf) in chunks.zip(leaves.iter().flatten()) {
         let mut writing = LeafPage::begin(&mut file, page, leaf);
         entries.iter().for_each(|(key, value)| writing.push(key, |out| out.put_slice(value)));
         writing.finish();
         page += leaf.pages();
     }
-    assert_eq!(layout.leaf(buckets.iter().map(|it| it.1.len().div_ceil(per_leaf)).sum()), None);
-    assert_eq!(file.len() as u64, layout.bytes());
+    assert_eq!(file.len() as u64, bytes);
     file.to_vec()
 }
 
