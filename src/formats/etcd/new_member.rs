@@ -19,6 +19,7 @@ use super::v2::{self, request::member_path};
 use super::wal::message::{ConfState, Entry, HardState, Owner, Position};
 use super::wal::write::{EtcdLogWriter, file_name};
 use crate::files::{sync_directory, write_and_sync};
+
 /// Length of the hash at the end of a snapshot. A member's database has none.
 const HASH_BYTES: u64 = 32;
 
@@ -117,12 +118,10 @@ fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::R
 
 fn database(view: &View, path: &Path) -> io::Result<()> {
     let mut file = create_private(path)?;
-    let mut bytes = 0;
-    ExportPlan::new(view.clone()).without_own_buckets().write_pieces(|piece| {
-        bytes += piece.len() as u64;
-        file.write_all(piece)
-    })?;
-    file.set_len(bytes.saturating_sub(HASH_BYTES))?;
+    ExportPlan::new(view.clone())
+        .without_own_buckets()
+        .write_pieces(|piece| file.write_all(piece))?;
+    file.set_len(file.metadata()?.len().saturating_sub(HASH_BYTES))?;
     file.sync_all()
 }
 

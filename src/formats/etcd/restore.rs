@@ -65,20 +65,17 @@ impl From<LoadError<Error>> for Error {
 /// Reads the database's leases, alarms, users, roles and v2 keys.
 pub fn contents(database: &Database) -> Result<ImportedTables, Error> {
     let mut contents = ImportedTables::default();
-    each(database, buckets::LEASE, |_, value| {
-        let Lease { id, ttl, remaining_ttl } = decode(value)?;
+    for Lease { id, ttl, remaining_ttl } in messages(database, buckets::LEASE)? {
         contents.lease(LeaseId(id), ttl, remaining_ttl);
-        Ok(())
-    })?;
-    each(database, buckets::ALARM, |key, _| {
-        contents.alarm(&decode::<AlarmMember>(key)?);
-        Ok(())
-    })?;
+    }
+    for alarm in records(database, buckets::ALARM, |key, _| decode::<AlarmMember>(key))? {
+        contents.alarm(&alarm);
+    }
     let (is_enabled, revision) = auth(database)?;
     contents.auth(is_enabled, revision);
-    each(database, buckets::AUTH_USERS, |_, value| contents.user(decode::<User>(value)?))?;
-    each(database, buckets::AUTH_ROLES, |_, value| contents.role(decode::<Role>(value)?))?;
-    each(database, buckets::URD, |key, value| contents.v2(key, value))?;
+    records(database, buckets::AUTH_USERS, |_, value| contents.user(decode::<User>(value)?))?;
+    records(database, buckets::AUTH_ROLES, |_, value| contents.role(decode::<Role>(value)?))?;
+    records(database, buckets::URD, |key, value| contents.v2(key, value))?;
     Ok(contents)
 }
 
@@ -93,26 +90,21 @@ pub fn messages<M: Message + Default>(
     database: &Database,
     name: &'static str,
 ) -> Result<Vec<M>, Error> {
-    let mut messages = Vec::new();
-    each(database, name, |_, value| {
-        messages.push(decode(value)?);
-        Ok(())
-    })?;
-    Ok(messages)
+    records(database, name, |_, value| decode(value))
 }
 
-/// Calls `add` with each key and value of a bucket. A missing bucket counts as empty.
-fn each(
+/// The result of `read` for each key and value of a bucket. A missing bucket counts as empty.
+pub(super) fn records<T, E: ToString>(
     database: &Database,
     name: &'static str,
-    mut add: impl FnMut(&[u8], &[u8]) -> Result<(), &'static str>,
-) -> Result<(), Error> {
-    let Some(bucket) = database.bucket(name.as_bytes())? else { return Ok(()) };
-    for entry in bucket.entries() {
+    mut read: impl FnMut(&[u8], &[u8]) -> Result<T, E>,
+) -> Result<Vec<T>, Error> {
+    let Some(bucket) = database.bucket(name.as_bytes())? else { return Ok(Vec::new()) };
+    let records = bucket.entries().map(|entry| {
         let (key, value) = entry?;
-        add(key, value).map_err(|reason| refused(name, key, reason))?;
-    }
-    Ok(())
+        read(key, value).map_err(|reason| refused(name, key, reason))
+    });
+    records.collect()
 }
 
 fn decode<M: Message + Default>(message: &[u8]) -> Result<M, &'static str> {
@@ -181,12 +173,7 @@ fn main_revision(change_key: &[u8]) -> Result<Revision, &'static str> {
 
 /// The members in a database.
 pub fn members(database: &Database) -> Result<Vec<buckets::Member>, Error> {
-    let Some(bucket) = database.bucket(buckets::MEMBERS.as_bytes())? else { return Ok(Vec::new()) };
-    let members = bucket.entries().map(|entry| {
-        let (key, value) = entry?;
-        serde_json::from_slice(value).map_err(|error| refused(buckets::MEMBERS, key, error))
-    });
-    members.collect()
+    records(database, buckets::MEMBERS, |_, value| serde_json::from_slice(value))
 }
 
 /// The highest revision in the database's bucket `key`, or 0 if that is empty or missing.

@@ -33,6 +33,16 @@ impl EntryEffect {
         Self { command: Some(command), ..Self::default() }
     }
 
+    /// The effect of an entry that has set the name and the client URLs of `member`. `None`: the entry names an unknown member.
+    fn of_publication(member: Option<&buckets::Member>) -> Self {
+        match member {
+            Some(member) => {
+                Self { v2_changes: 1, ..Self::of(Command::MemberPublish(record(member))) }
+            }
+            None => Self::default(),
+        }
+    }
+
     /// Encodes this effect of an entry of etcd's log as the batch of an Urd entry. `previous` is the raft index before the entry.
     pub(super) fn into_batch(mut self, previous: u64) -> Bytes {
         if let Some(Command::LeaseCheckpoints(request)) = &mut self.command {
@@ -99,9 +109,7 @@ impl EntryDecoder {
                 return Ok(EntryEffect { caller, ..EntryEffect::of(command) });
             }
             EntryContent::Attributes(request) => {
-                let member = request.member;
-                let changes = self.members.publish(request);
-                return Ok(self.published(member, changes));
+                return Ok(EntryEffect::of_publication(self.members.publish(request)));
             }
             EntryContent::V2(request) => request.change(self.now, HISTORY),
             EntryContent::ClusterVersion => V2Effect::ClusterVersion,
@@ -115,17 +123,11 @@ impl EntryDecoder {
                 history: HISTORY,
             })),
             V2Effect::Attributes { member, json } => {
-                let changes = self.members.publish_json(member, &json);
-                self.published(member, changes)
+                EntryEffect::of_publication(self.members.publish_json(member, &json))
             }
             V2Effect::ClusterVersion => EntryEffect { v2_changes: 1, ..EntryEffect::default() },
             V2Effect::None => EntryEffect::default(),
         })
-    }
-
-    fn published(&self, member: u64, v2_changes: u64) -> EntryEffect {
-        let command = self.members.members.get(&member).map(record).map(Command::MemberPublish);
-        EntryEffect { command, caller: None, v2_changes }
     }
 
     fn change_members(&mut self, entry: &Entry) -> Result<EntryEffect, String> {

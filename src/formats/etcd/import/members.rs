@@ -52,17 +52,17 @@ impl EtcdMembers {
         Ok(())
     }
 
-    /// Sets a member's name and client URLs. Returns by how much etcd raises v2's index for that.
-    pub fn publish(&mut self, request: MemberAttributesSet) -> u64 {
-        let Some(member) = self.members.get_mut(&request.member) else { return 0 };
+    /// Sets a member's name and client URLs, and returns the member. `None` if it is unknown.
+    pub fn publish(&mut self, request: MemberAttributesSet) -> Option<&Member> {
+        let member = self.members.get_mut(&request.member)?;
         let attributes = request.attributes.unwrap_or_default();
         member.name = attributes.name;
         member.client_urls = attributes.client_urls;
-        1
+        Some(member)
     }
 
-    /// Sets a member's name and client URLs from the JSON of a v2 request. Returns by how much etcd raises v2's index for that.
-    pub(crate) fn publish_json(&mut self, id: u64, json: &[u8]) -> u64 {
+    /// Sets a member's name and client URLs from the JSON of a v2 request, and returns the member. `None` if it is unknown.
+    pub(crate) fn publish_json(&mut self, id: u64, json: &[u8]) -> Option<&Member> {
         let Member { name, client_urls, .. } = serde_json::from_slice(json).unwrap_or_default();
         self.publish(MemberAttributesSet {
             member: id,
@@ -133,9 +133,9 @@ mod tests {
             (members.members.len(), &second.peer_urls[0], second.is_learner),
             (1, &"c".into(), false)
         );
-        assert_eq!(members.publish_json(2, br#"{"name":"n","clientURLs":["d"]}"#), 1);
+        assert!(members.publish_json(2, br#"{"name":"n","clientURLs":["d"]}"#).is_some());
         assert_eq!(members.members[&2].name, "n");
-        assert_eq!(members.publish_json(1, b"{}"), 0);
+        assert_eq!(members.publish_json(1, b"{}"), None);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The files of a stopped etcd member.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -203,14 +204,12 @@ impl EtcdFiles {
     }
 
     /// The member ids in the bucket `name`, which is `members` or `members_removed`.
-    fn ids(&self, name: &str) -> Result<BTreeSet<u64>, Error> {
-        let mut ids = BTreeSet::new();
-        let Some(bucket) = self.bucket(name)? else { return Ok(ids) };
-        for entry in bucket.entries() {
-            let (key, _) = entry.map_err(|source| Error::database(&self.path, source))?;
-            ids.extend(buckets::member_id(key));
-        }
-        Ok(ids)
+    fn ids(&self, name: &'static str) -> Result<BTreeSet<u64>, Error> {
+        let ids = restore::records(&self.database, name, |key, _| {
+            Ok::<_, Infallible>(buckets::member_id(key))
+        });
+        let ids = ids.map_err(|source| Error::database(&self.path, source))?;
+        Ok(ids.into_iter().flatten().collect())
     }
 
     fn is_without_v2(&self) -> Result<bool, Error> {
