@@ -33,7 +33,7 @@ use urd_client::http1::{HttpAnswer, HttpCause};
 
 use self::keys::AccessKeys;
 use self::retry::{FailedAttempt, Retries};
-use self::server::{BucketRefusal, BucketServer};
+use self::server::BucketServer;
 use self::xml::Element;
 use super::address::BucketAddress;
 use super::variables::Variables;
@@ -128,10 +128,18 @@ impl BucketClient {
         format!("{}{name}", self.address.prefix)
     }
 
-    /// Lists the names and sizes of the archive's objects, sorted by name. With `after`, lists only the names that sort after it.
-    pub(super) fn list(&self, after: Option<&str>) -> Result<Vec<(String, u64)>, Error> {
-        let objects = self.list_beginning("", after)?;
-        Ok(objects.into_iter().map(|object| (object.name, object.bytes)).collect())
+    /// Lists the names and sizes of the objects whose names begin with `beginning`, sorted by name. With `after`, lists only the
+    /// names that sort after it.
+    pub(super) fn list(
+        &self,
+        beginning: &str,
+        after: Option<&str>,
+    ) -> Result<Vec<(String, u64)>, Error> {
+        let objects = self.list_beginning(beginning, after)?.into_iter();
+        Ok(objects
+            .filter(|it| it.name.starts_with(beginning))
+            .map(|it| (it.name, it.bytes))
+            .collect())
     }
 
     /// Lists the objects whose names begin with `beginning`, and have no slash after it.
@@ -321,7 +329,7 @@ impl BucketClient {
 
     /// Decides by S3's error code whether a refused request is retried, and adds advice to the error text. Discards temporary
     /// keys that the server has refused.
-    fn classify_refusal(&self, mut refusal: BucketRefusal, answer: &HttpAnswer) -> FailedAttempt {
+    fn classify_refusal(&self, mut refusal: FailedAttempt, answer: &HttpAnswer) -> FailedAttempt {
         if let Some(region) = answer.header("x-amz-bucket-region")
             && region != self.bucket.region()
         {
@@ -329,10 +337,8 @@ impl BucketClient {
         }
         match refusal.code.as_str() {
             "NoSuchKey" => {
-                return FailedAttempt::ForGood(io::Error::new(
-                    io::ErrorKind::NotFound,
-                    refusal.reason,
-                ));
+                refusal.kind = io::ErrorKind::NotFound;
+                refusal.is_transient = false;
             }
             "RequestTimeout" | "BadDigest" | "SlowDown" => refusal.is_transient = true,
             "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired" | "InvalidAccessKeyId" => {
@@ -343,7 +349,7 @@ impl BucketClient {
             }
             _ => {}
         }
-        refusal.into()
+        refusal
     }
 }
 

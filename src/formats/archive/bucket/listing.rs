@@ -35,7 +35,7 @@ pub(in crate::archive) struct BucketListing {
 impl BucketListing {
     pub(in crate::archive) fn of(address: &BucketAddress) -> Result<Self, Error> {
         let client = BucketClient::new(address)?;
-        let sizes: BTreeMap<String, u64> = client.list(None)?.into_iter().collect();
+        let sizes: BTreeMap<String, u64> = client.list("", None)?.into_iter().collect();
         let catalogue = sizes.keys().filter_map(|name| piece_of(name)).collect();
         Ok(Self { client, catalogue, sizes })
     }

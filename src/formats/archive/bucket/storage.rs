@@ -33,12 +33,12 @@ pub(in crate::archive) fn storage(
 }
 
 impl Bucket {
-    fn client(&mut self) -> Result<BucketClient, Error> {
+    fn client(&mut self) -> Result<&BucketClient, Error> {
         let client = match self.client.take() {
             Some(client) => client,
             None => BucketClient::new(&self.address)?,
         };
-        Ok(self.client.insert(client).clone())
+        Ok(self.client.insert(client))
     }
 }
 
@@ -54,15 +54,13 @@ impl ArchiveStorage for Bucket {
 
     fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, Error> {
         let (prefix, bound) = scope.names();
-        let mut client = self.client()?;
-        client.address.prefix.push_str(&prefix);
-        let after = bound.strip_prefix(&prefix).filter(|rest| !rest.is_empty());
-        let parse = |(rest, bytes)| Some((piece_of(&format!("{prefix}{rest}"))?, bytes));
-        Ok(client.list(after)?.into_iter().filter_map(parse).collect())
+        let after = if bound.is_empty() { None } else { Some(bound.as_str()) };
+        let listed = self.client()?.list(&prefix, after)?;
+        Ok(listed.into_iter().filter_map(|(name, bytes)| Some((piece_of(&name)?, bytes))).collect())
     }
 
     fn put(&mut self, piece: &ArchiveFile, bytes: &[u8]) -> Result<u64, Error> {
-        let mut upload = Upload::begin(&self.client()?, &self.recipients, piece, 0);
+        let mut upload = Upload::begin(self.client()?.clone(), &self.recipients, piece, 0);
         upload.write(bytes);
         upload.finish()
     }
@@ -74,7 +72,7 @@ impl ArchiveStorage for Bucket {
         let (parts, next_parts) = mpsc::channel::<Part>();
         let (results, outcomes) = mpsc::channel();
         let work = move || {
-            let mut upload = Upload::begin(&client, &recipients, &piece, bytes);
+            let mut upload = Upload::begin(client, &recipients, &piece, bytes);
             for part in next_parts {
                 // Sending fails only if the transfer was dropped, and then the loop ends.
                 results.send(send(&mut upload, &part)).ok();
@@ -105,7 +103,7 @@ fn send(upload: &mut Upload, part: &Part) -> Result<TransferProgress, Error> {
     if part.is_last {
         return upload.finish().map(TransferProgress::Whole);
     }
-    while upload.send()? {}
+    upload.send_full_parts()?;
     Ok(TransferProgress::Part)
 }
 

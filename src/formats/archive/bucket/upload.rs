@@ -90,7 +90,7 @@ const IN_MEMORY: &str = "invariant: a write to memory does not fail";
 impl Upload {
     /// Begins the upload of the archive file `piece`. Its expected length, `bytes`, decides the multipart upload's part size.
     pub(super) fn begin(
-        client: &BucketClient,
+        client: BucketClient,
         recipients: &Recipients,
         piece: &ArchiveFile,
         bytes: u64,
@@ -100,15 +100,7 @@ impl Upload {
         let encrypting = encryptor.map(|it| it.wrap_output(pending.clone()).expect(IN_MEMORY));
         let name = piece.name() + if encrypting.is_some() { ENCRYPTED } else { "" };
         let part_bytes = PART_BYTES_MIN.max(bytes / PARTS) as usize;
-        Self {
-            client: client.clone(),
-            name,
-            pending,
-            encrypting,
-            part_bytes,
-            parts: None,
-            bytes: 0,
-        }
+        Self { client, name, pending, encrypting, part_bytes, parts: None, bytes: 0 }
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) {
@@ -119,14 +111,13 @@ impl Upload {
         .expect(IN_MEMORY);
     }
 
-    /// Sends one part if more than a part is pending, and returns whether it did. Some object stores need all parts but the last
-    /// to be equally long. May be called again after an error.
-    pub(super) fn send(&mut self) -> Result<bool, Error> {
-        let has_part = self.pending.0.borrow().len() > self.part_bytes;
-        if has_part {
+    /// Sends parts while more than a part is pending. Some object stores need all parts but the last to be equally long. May be
+    /// called again after an error.
+    pub(super) fn send_full_parts(&mut self) -> Result<(), Error> {
+        while self.pending.0.borrow().len() > self.part_bytes {
             self.send_part(self.part_bytes)?;
         }
-        Ok(has_part)
+        Ok(())
     }
 
     fn send_part(&mut self, bytes: usize) -> Result<(), Error> {
@@ -147,7 +138,7 @@ impl Upload {
         if let Some(encrypting) = self.encrypting.take() {
             encrypting.finish().expect(IN_MEMORY);
         }
-        while self.send()? {}
+        self.send_full_parts()?;
         let rest = self.pending.0.borrow().len();
         if self.parts.is_none() {
             self.client.put(&self.name, &self.pending.0.borrow())?;

@@ -13,22 +13,32 @@ pub(super) const RETRY_TIME: Duration = Duration::from_secs(30);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// Why one attempt of a request has failed, which decides whether the request is retried.
-pub(super) enum FailedAttempt {
-    /// A retry may succeed, but not before the pause `retry_after`.
-    ForNow {
-        reason: String,
-        retry_after: Option<Duration>,
-    },
-    ForGood(io::Error),
+pub(super) struct FailedAttempt {
+    /// The error text.
+    pub(super) reason: String,
+    /// The error code in the body of the server's response, such as `NoSuchKey`. Empty if there is none.
+    pub(super) code: String,
+    /// The kind of the error that the caller gets.
+    pub(super) kind: io::ErrorKind,
+    /// Whether a retry may succeed.
+    pub(super) is_transient: bool,
+    /// The pause that the server asks for before a retry.
+    pub(super) retry_after: Option<Duration>,
 }
 
 impl FailedAttempt {
     pub(super) fn for_now(reason: String) -> Self {
-        Self::ForNow { reason, retry_after: None }
+        Self { is_transient: true, ..Self::for_good(reason) }
     }
 
     pub(super) fn for_good(reason: String) -> Self {
-        Self::ForGood(io::Error::other(reason))
+        Self {
+            reason,
+            code: String::new(),
+            kind: io::ErrorKind::Other,
+            is_transient: false,
+            retry_after: None,
+        }
     }
 }
 
@@ -52,17 +62,17 @@ impl Retries {
         loop {
             self.wait_for_pause(end)?;
             attempts += 1;
-            match attempt() {
+            let failed = match attempt() {
                 Ok(result) => return Ok(result),
-                Err(FailedAttempt::ForGood(error)) => return Err(error),
-                Err(FailedAttempt::ForNow { reason, retry_after }) => {
-                    if let Some(time) = retry_after {
-                        self.begin_pause(time, &reason);
-                    }
-                    if attempts == ATTEMPTS || Instant::now() >= end {
-                        return Err(io::Error::other(reason));
-                    }
-                }
+                Err(failed) => failed,
+            };
+            if failed.is_transient
+                && let Some(time) = failed.retry_after
+            {
+                self.begin_pause(time, &failed.reason);
+            }
+            if !failed.is_transient || attempts == ATTEMPTS || Instant::now() >= end {
+                return Err(io::Error::new(failed.kind, failed.reason));
             }
             thread::sleep((BACKOFF * (1 << attempts)).mul_f64((1.0 + fastrand::f64()) / 4.0));
         }

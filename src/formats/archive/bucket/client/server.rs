@@ -33,22 +33,6 @@ pub(super) struct BucketServer {
     agent: HttpAgent,
 }
 
-/// A response that reports an error.
-pub(super) struct BucketRefusal {
-    /// The error code in the body, such as `NoSuchKey`. Empty if there is none.
-    pub(super) code: String,
-    /// The error text, with the server and the status.
-    pub(super) reason: String,
-    pub(super) is_transient: bool,
-    retry_after: Option<Duration>,
-}
-
-impl From<BucketRefusal> for FailedAttempt {
-    fn from(BucketRefusal { reason, is_transient, retry_after, .. }: BucketRefusal) -> Self {
-        if is_transient { Self::ForNow { reason, retry_after } } else { Self::for_good(reason) }
-    }
-}
-
 impl BucketServer {
     /// The server of `url`, with the proxy and the CAs that `variables` name. The first request connects.
     pub(super) fn at(url: &str, variables: &Variables) -> Result<Self, HttpCause> {
@@ -88,7 +72,7 @@ impl BucketServer {
 
     /// The error that `answer` reports, if any. S3 may report one in the body of a response with the status 200. With
     /// `is_object`, such a body is data, and is not examined.
-    pub(super) fn refusal(&self, answer: &HttpAnswer, is_object: bool) -> Option<BucketRefusal> {
+    pub(super) fn refusal(&self, answer: &HttpAnswer, is_object: bool) -> Option<FailedAttempt> {
         let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
         if status.is_success() && is_object {
             return None;
@@ -109,7 +93,7 @@ impl BucketServer {
             || status.is_server_error()
             || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status)
             || retry_after.is_some();
-        Some(BucketRefusal { code, reason, is_transient, retry_after })
+        Some(FailedAttempt { code, is_transient, retry_after, ..FailedAttempt::for_good(reason) })
     }
 
     /// The error text for a successful response that lacks what it must have.

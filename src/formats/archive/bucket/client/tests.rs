@@ -101,7 +101,7 @@ fn a_listing_may_have_any_namespace() {
          <Contents><Key>p+q%2Fc%2B</Key><Size>3</Size></Contents></ListBucketResult>",
     ];
     let s3 = Mock::start(pages.map(ok).to_vec());
-    let listed = s3.client(&KEYS).list(None).unwrap();
+    let listed = s3.client(&KEYS).list("", None).unwrap();
     assert_eq!(listed, [("a<".to_owned(), 1), ("b".to_owned(), 2), ("c+".to_owned(), 3)]);
     assert!(s3.requests()[1].contains("continuation-token=x%26y"));
 }
@@ -114,7 +114,7 @@ fn an_incomplete_listing_is_not_an_empty_bucket() {
         ok("<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>"),
         ok(""),
     ]);
-    let error = s3.client(&KEYS).list(None).unwrap_err().to_string();
+    let error = s3.client(&KEYS).list("", None).unwrap_err().to_string();
     assert!(error.ends_with("it has no complete XML document"), "{error}");
 }
 
@@ -167,7 +167,7 @@ fn a_retry_waits_as_long_as_the_server_asks() {
 #[test]
 fn a_refusal_of_the_path_style_names_the_other_one() {
     let s3 = Mock::start(vec![refusal(403, "", "SecondLevelDomainForbidden")]);
-    assert!(s3.client(&KEYS).list(None).unwrap_err().to_string().contains("style=virtual"));
+    assert!(s3.client(&KEYS).list("", None).unwrap_err().to_string().contains("style=virtual"));
 }
 
 fn client_of_pod(s3: &Mock, sts: &Mock, token: &tempfile::NamedTempFile) -> BucketClient {
@@ -220,7 +220,7 @@ fn a_refused_web_identity_is_explained_without_its_token() {
     let sts = Mock::start(vec![response(403, "", body)]);
     let token = tempfile::NamedTempFile::new().unwrap();
     let client = client_of_pod(&Mock::start(Vec::new()), &sts, &token);
-    let error = || client.list(None).unwrap_err().to_string();
+    let error = || client.list("", None).unwrap_err().to_string();
     assert!(error().contains("read AWS_WEB_IDENTITY_TOKEN_FILE"));
     fs::write(&token, "never-in-a-log").unwrap();
     let error = error();

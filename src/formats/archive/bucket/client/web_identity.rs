@@ -79,12 +79,8 @@ impl WebIdentity {
         };
         let rest = session.expires_at - now;
         session.renew_at = now + rest / 8;
-        let error = match failed {
-            FailedAttempt::ForNow { reason, .. } => reason,
-            FailedAttempt::ForGood(error) => error.to_string(),
-        };
         tracing::warn!(
-            error,
+            error = failed.reason,
             seconds_left = rest.as_secs(),
             "cannot renew the keys for the bucket"
         );
@@ -117,7 +113,7 @@ impl WebIdentity {
             let reason = before_token(&refusal.reason, &token);
             refusal.reason = format!("assume the role {}: {reason}", self.role);
             refusal.is_transient |= TRANSIENT.contains(&refusal.code.as_str());
-            return Err(refusal.into());
+            return Err(refusal);
         }
         read_session(&answer, asked_at)
             .map_err(|what| FailedAttempt::for_now(self.server.unexpected(&what)))
