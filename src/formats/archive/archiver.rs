@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -15,7 +15,7 @@ use super::bucket::{self, BucketAddress, Recipients};
 use super::directory::{ArchiveDirectory, OpenArchiveError};
 use super::file::ArchiveOwner;
 use super::piece::ArchiveFile;
-use super::queue::{ArchiveQueue, Needed};
+use super::queue::ArchiveQueue;
 use super::status::ArchiveStatus;
 use super::time::UtcTime;
 use super::uploader::{
@@ -87,11 +87,11 @@ impl Archiver {
             sizes: UploaderSizes::default(),
         };
         // Set `needed` before the raft log is opened, so that the start queues the entries from there on.
-        let needed = Needed::default();
-        needed.set(Some(Uploader::needed_at_start(settings.progress.as_ref())));
+        let needed =
+            Arc::new(AtomicU64::new(Uploader::needed_at_start(settings.progress.as_ref()).0));
         status.start(UtcTime::now());
         let (ends, ended) = mpsc::channel();
-        let shared = needed.clone();
+        let shared = Arc::clone(&needed);
         let records =
             queue::WriterQueue::start("urd-archive", ARCHIVE_QUEUE_BYTES_MAX, move |records| {
                 // The thread drops this sender when it ends, which wakes `Archiver::end`.
@@ -143,7 +143,7 @@ impl Work {
             let has_base = uploader.step(&seen, entries);
             if seen.view.applied().0 > 0 {
                 let progress = uploader.progress().copied();
-                self.queue.needed.set(progress.map(|progress| progress.end.index));
+                self.queue.needed.store(progress.map_or(0, |it| it.end.index.0), Relaxed);
                 self.record(progress, &mut recorded);
             }
             if is_ending {

@@ -50,7 +50,7 @@ pub async fn for_each_change<D: Disk, B>(
     let mut restored = Restored::of_base(archive, &base, scratch).await?;
     let mut before = restored.store.revision();
     let mut broken = None;
-    let mut applied = |store: &Store, time: UtcTime| {
+    let applied = |store: &Store, time: UtcTime| {
         let first = Revision(before.0 + 1).max(*window.revisions.start());
         before = store.revision();
         if window.times.contains(&time) {
@@ -60,10 +60,6 @@ pub async fn for_each_change<D: Disk, B>(
         Ok(broken.is_none() && time <= *window.times.end())
     };
     let target = RestoreTarget::Revision(*window.revisions.end());
-    for log in &logs {
-        if !restored.apply_log(archive, log, target, &mut applied).await? {
-            break;
-        }
-    }
+    restored.apply_logs(archive, &logs, target, applied).await?;
     Ok(broken)
 }

@@ -18,7 +18,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 use thiserror::Error;
 use urd_base::ids::{ClusterId, Index, MemberId, Revision, Term};
 use urd_base::limits::NUMBER_MAX;
@@ -103,12 +103,6 @@ pub struct ArchivedEntry {
     pub batch: Bytes,
 }
 
-fn put(to: &mut [u8], numbers: &[u64]) {
-    for (to, number) in to.as_chunks_mut::<8>().0.iter_mut().zip(numbers) {
-        *to = number.to_le_bytes();
-    }
-}
-
 fn number(bytes: &[u8], at: usize) -> u64 {
     let bytes = bytes.get(at..).and_then(|rest| rest.first_chunk());
     u64::from_le_bytes(*bytes.expect("invariant: offsets lie in the part"))
@@ -131,15 +125,18 @@ fn tag(piece: &ArchiveFile) -> u64 {
     if piece.is_numbered() { piece.number } else { piece.link.0 }
 }
 
-pub(super) fn encode_head(owner: ArchiveOwner, piece: &ArchiveFile) -> [u8; HEAD_BYTES] {
-    let mut head = [0; HEAD_BYTES];
-    head[..8].copy_from_slice(&MAGIC);
-    head[8..12].copy_from_slice(&FORMAT.to_le_bytes());
-    head[12..16].copy_from_slice(&kind_number(piece.kind).to_le_bytes());
-    put(&mut head[16..48], &[owner.cluster.0, owner.member.0, tag(piece), piece.first.0]);
-    let crc = crc32fast::hash(&head[..48]);
-    head[48..].copy_from_slice(&crc.to_le_bytes());
-    head
+/// Joins the fields of a file's head or end, and appends their checksum.
+fn with_checksum(fields: &[&[u8]]) -> Vec<u8> {
+    let mut part = fields.concat();
+    part.extend(crc32fast::hash(&part).to_le_bytes());
+    part
+}
+
+pub(super) fn encode_head(owner: ArchiveOwner, piece: &ArchiveFile) -> Vec<u8> {
+    let kind = kind_number(piece.kind).to_le_bytes();
+    let numbers =
+        [owner.cluster.0, owner.member.0, tag(piece), piece.first.0].map(u64::to_le_bytes);
+    with_checksum(&[&MAGIC, &FORMAT.to_le_bytes(), &kind, numbers.as_flattened()])
 }
 
 /// Checks that an archive file's header matches the file's name. Returns the cluster id and the member id in it.
@@ -165,26 +162,26 @@ pub(super) fn decode_head(
     Ok(ArchiveOwner { cluster: ClusterId(number(head, 16)), member: MemberId(number(head, 24)) })
 }
 
-pub(super) fn encode_record(record: &ArchivedEntry) -> [u8; RECORD_HEAD_BYTES] {
-    let mut head = [0; RECORD_HEAD_BYTES];
+/// Appends a record with its batch to a log file.
+pub(super) fn append_record(file: &mut Vec<u8>, record: &ArchivedEntry) {
     let length = u32::try_from(record.batch.len()).expect("invariant: an entry is a few MiB long");
-    head[..4].copy_from_slice(&length.to_le_bytes());
-    put(&mut head[8..], &moment_numbers(record.moment, record.term));
-    let crc = record_crc(&head, &record.batch);
-    head[4..8].copy_from_slice(&crc.to_le_bytes());
-    head
+    let moment = encode_moment(record.moment, record.term);
+    file.put_u32_le(length);
+    file.put_u32_le(record_crc(length, moment.as_flattened(), &record.batch));
+    file.put_slice(moment.as_flattened());
+    file.put_slice(&record.batch);
 }
 
-fn record_crc(head: &[u8; RECORD_HEAD_BYTES], batch: &[u8]) -> u32 {
+fn record_crc(length: u32, moment: &[u8], batch: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
-    crc.update(&head[..4]);
-    crc.update(&head[8..]);
+    crc.update(&length.to_le_bytes());
+    crc.update(moment);
     crc.update(batch);
     crc.finalize()
 }
 
-fn moment_numbers(moment: Moment, term: Term) -> [u64; 4] {
-    [moment.index.0, term.0, moment.revision.0.cast_unsigned(), moment.time.0]
+fn encode_moment(moment: Moment, term: Term) -> [[u8; 8]; 4] {
+    [moment.index.0, term.0, moment.revision.0.cast_unsigned(), moment.time.0].map(u64::to_le_bytes)
 }
 
 /// Decodes the index, term, revision and time at offset `at`. `None` if a number is out of range.
@@ -211,21 +208,15 @@ pub(super) fn decode_record(
     batch: Vec<u8>,
 ) -> Option<ArchivedEntry> {
     let (moment, term) = read_moment(head, 8)?;
-    if short_number(head, 4) != record_crc(head, &batch) {
+    if short_number(head, 4) != record_crc(record_bytes(head), &head[8..], &batch) {
         return None;
     }
     Some(ArchivedEntry { moment, term, batch: batch.into() })
 }
 
 /// Encodes a log file's trailer: the record count, and the last record's index, term, revision and time.
-pub(super) fn encode_end(records: u64, last: Moment, term: Term) -> [u8; END_BYTES] {
-    let mut end = [0; END_BYTES];
-    end[..8].copy_from_slice(&END_MAGIC);
-    put(&mut end[8..16], &[records]);
-    put(&mut end[16..48], &moment_numbers(last, term));
-    let crc = crc32fast::hash(&end[..48]);
-    end[48..].copy_from_slice(&crc.to_le_bytes());
-    end
+pub(super) fn encode_end(records: u64, last: Moment, term: Term) -> Vec<u8> {
+    with_checksum(&[&END_MAGIC, &records.to_le_bytes(), encode_moment(last, term).as_flattened()])
 }
 
 /// Decodes a log file's trailer: the record count, and the last record's index, term, revision and time. `None` if damaged.

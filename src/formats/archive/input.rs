@@ -3,14 +3,14 @@
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::PathBuf;
 
-use urd_base::ids::{Index, Term};
+use urd_base::ids::Index;
 use urd_base::limits::MIB;
 
 use super::file::{
     ArchiveOwner, ArchivedEntry, END_BYTES, Error, HEAD_BYTES, decode_end, decode_head,
     decode_record, record_bytes,
 };
-use super::piece::{ArchiveFile, Moment};
+use super::piece::ArchiveFile;
 
 /// The content of an archive file, on disk or in an S3 bucket.
 pub(super) trait Input: Read + Seek {}
@@ -100,34 +100,29 @@ pub(super) struct LogReader {
     pub(super) source: ArchiveReader,
     next: Index,
     records: u64,
-    /// Raft index, revision, time and term of the last entry in the archived log file, from the file's trailer.
-    pub(super) end: (Moment, Term),
+    /// Raft index of the last entry in the archived log file, from the file's trailer.
+    end: Index,
 }
 
 impl LogReader {
-    /// Checks a log file's header and trailer. Returns a reader of its entries, and the cluster and member ids in the header.
-    pub(super) fn open(
-        path: PathBuf,
-        file: Box<dyn Input>,
-        piece: &ArchiveFile,
-    ) -> Result<(Self, ArchiveOwner), Error> {
-        let (mut source, owner) = ArchiveReader::open(path, file, piece)?;
+    /// Checks the trailer of the log file `piece`, of which `source` has read the header.
+    pub(super) fn new(mut source: ArchiveReader, piece: &ArchiveFile) -> Result<Self, Error> {
         source.consume(END_BYTES as u64)?;
         let end = read_trailer(&mut source.file).map_err(Error::io("read", &source.path))?;
-        let Some((records, end)) = decode_end(&end) else {
+        let Some((records, (end, _))) = decode_end(&end) else {
             return Err(source.damaged("it does not end as a log of an archive"));
         };
-        if end.0 != piece.end {
+        if end != piece.end {
             return Err(source.damaged("its end does not fit its name"));
         }
-        Ok((Self { source, next: piece.first, records, end }, owner))
+        Ok(Self { source, next: piece.first, records, end: end.index })
     }
 
     /// The next raft entry of the archived log file; `None` after the last one.
     pub(super) fn next_record(&mut self) -> Result<Option<ArchivedEntry>, Error> {
         if self.records == 0 {
             return match (self.source.left, self.next.0) {
-                (0, next) if next == self.end.0.index.0 + 1 => Ok(None),
+                (0, next) if next == self.end.0 + 1 => Ok(None),
                 _ => Err(self.source.damaged("it has other entries than its end says")),
             };
         }

@@ -12,12 +12,11 @@ use urd_base::limits::MIB;
 use super::file::Error;
 use super::piece::{ArchiveFile, ArchiveFileKind};
 use super::uploader::{FileTransfer, TransferProgress};
-use crate::files::sync_directory;
+use crate::files::{remove_if_present, sync_directory};
 
-/// The suffix of incomplete files.
-const DRAFT: &str = ".new";
-const LOG_DRAFT: &str = "log";
-const BASE_DRAFT: &str = "base";
+/// The names of incomplete files.
+const LOG_DRAFT: &str = "log.new";
+const BASE_DRAFT: &str = "base.new";
 /// Bytes between two syncs of an archive file, so that a WAL write on the same disk never waits for a whole file.
 const FLUSH_BYTES: u64 = 4 * MIB as u64;
 
@@ -36,7 +35,7 @@ impl DraftFile {
     /// Begins a file in `directory`, and preallocates `bytes` where the file system can do that.
     pub(super) fn begin(directory: &Path, piece: ArchiveFile, bytes: u64) -> Result<Self, Error> {
         let name = if piece.kind == ArchiveFileKind::Base { BASE_DRAFT } else { LOG_DRAFT };
-        let path = directory.join(format!("{name}{DRAFT}"));
+        let path = directory.join(name);
         // Only the file's owner may read it, because the archive contains password hashes.
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
         let file = file.map_err(Error::io("create", &path))?;
@@ -118,18 +117,11 @@ impl Drop for DraftFile {
 
 /// Whether the member is writing a base snapshot, or was when it crashed.
 pub(super) fn has_base_draft(directory: &Path) -> bool {
-    directory.join(format!("{BASE_DRAFT}{DRAFT}")).exists()
+    directory.join(BASE_DRAFT).exists()
 }
 
 /// Removes the files that a crash has left incomplete.
 pub(super) fn remove_drafts(directory: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        let draft = name.to_str().and_then(|name| name.strip_suffix(DRAFT));
-        if draft.is_some_and(|name| name == LOG_DRAFT || name == BASE_DRAFT) {
-            fs::remove_file(entry.path())?;
-        }
-    }
-    Ok(())
+    remove_if_present(&directory.join(LOG_DRAFT))?;
+    remove_if_present(&directory.join(BASE_DRAFT))
 }

@@ -24,28 +24,14 @@ const ENTRY_BYTES: usize = 128;
 #[derive(Clone)]
 pub struct ArchiveQueue {
     pub(super) records: Arc<queue::WriterQueue<AppliedRecord>>,
-    pub(super) needed: Needed,
-}
-
-/// Index of the first raft entry that the archiver would need after a restart.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Needed(Arc<AtomicU64>);
-
-impl Needed {
-    pub(super) fn set(&self, index: Option<Index>) {
-        self.0.store(index.map_or(0, |index| index.0), Relaxed);
-    }
-
-    fn get(&self) -> Option<Index> {
-        // The value 0 means `None`, since no entry has index 0.
-        Some(Index(self.0.load(Relaxed))).filter(|index| index.0 > 0)
-    }
+    /// Index of the first raft entry that the archiver would need after a restart. 0 means none, since no entry has index 0.
+    pub(super) needed: Arc<AtomicU64>,
 }
 
 impl ArchiveQueue {
     /// The first entry that the raft log must keep, so that a crash leaves no gap in the archive. `None` if it need keep none.
     pub fn needed(&self) -> Option<Index> {
-        self.needed.get()
+        Some(Index(self.needed.load(Relaxed))).filter(|index| index.0 > 0)
     }
 
     /// Queues an applied entry. `revision` is the store's revision after the entry, if known. `proposal` is the encoded id of its

@@ -84,11 +84,9 @@ fn check_newest(archive: &ArchiveSource) -> Result<(), RestoreError> {
 
 fn check_lengths(archive: &ArchiveSource) -> Result<(), RestoreError> {
     for piece in archive.catalogue().pieces() {
-        let checked = archive.read(piece).and_then(|(path, file)| match piece.kind {
-            ArchiveFileKind::Log => LogReader::open(path, file, piece).map(drop),
-            ArchiveFileKind::Base => {
-                ArchiveReader::open(path, file, piece).and_then(|(mut base, _)| base.skip_chunks())
-            }
+        let checked = archive.read(piece).and_then(|(mut reader, _)| match piece.kind {
+            ArchiveFileKind::Log => LogReader::new(reader, piece).map(drop),
+            ArchiveFileKind::Base => reader.skip_chunks(),
         });
         match checked {
             // Skip a file that is gone: the running member has removed it as expired since the listing.
@@ -127,11 +125,7 @@ pub async fn replay<D: Disk>(
 ) -> Result<Restored<D>, RestoreError> {
     let (base, logs) = plan(archive, target)?;
     let mut restored = Restored::of_base(archive, &base, disk).await?;
-    for log in &logs {
-        if !restored.apply_log(archive, log, target, &mut |_, _| Ok(true)).await? {
-            break;
-        }
-    }
+    restored.apply_logs(archive, &logs, target, |_, _| Ok(true)).await?;
     restored.store.publish();
     Ok(restored)
 }
@@ -143,8 +137,7 @@ impl<D: Disk> Restored<D> {
         base: &ArchiveFile,
         disk: D,
     ) -> Result<Self, RestoreError> {
-        let (path, file) = archive.read(base)?;
-        let (mut reader, owner) = ArchiveReader::open(path, file, base)?;
+        let (mut reader, owner) = archive.read(base)?;
         let mut import = SnapshotImport::new(disk.clone());
         let named = |reader: &ArchiveReader, failure| match failure {
             EngineError::Refused(what) => RestoreError::File(reader.damaged(what)),
@@ -161,41 +154,53 @@ impl<D: Disk> Restored<D> {
         Ok(Self { store, disk, moment: base.end, owner })
     }
 
-    /// Replays an archived log file up to the restore's `target`, and calls `goes_on` with the time of each entry. Returns false
-    /// once the target is reached or `goes_on` returns false.
-    pub(super) async fn apply_log(
+    /// Replays archived log files up to the restore's `target`, and calls `goes_on` with the time of each entry. Stops early if
+    /// `goes_on` returns false.
+    pub(super) async fn apply_logs(
         &mut self,
         archive: &ArchiveSource,
-        log: &ArchiveFile,
+        logs: &[ArchiveFile],
         target: RestoreTarget,
-        goes_on: &mut impl FnMut(&Store, UtcTime) -> Checked<bool>,
-    ) -> Result<bool, RestoreError> {
-        let (path, file) = archive.read(log)?;
-        let (mut reader, owner) = LogReader::open(path, file, log)?;
+        mut goes_on: impl FnMut(&Store, UtcTime) -> Checked<bool>,
+    ) -> Result<(), RestoreError> {
+        let until = match target {
+            RestoreTarget::Revision(revision) => revision,
+            RestoreTarget::Newest | RestoreTarget::Time(_) => Revision(i64::MAX),
+        };
+        for log in logs {
+            let mut reader = self.open_log(archive, log)?;
+            while let Some(record) = reader.next_record()? {
+                if record.moment.index <= self.store.applied() {
+                    continue;
+                }
+                if matches!(target, RestoreTarget::Time(time) if record.moment.time > time) {
+                    return Ok(());
+                }
+                let is_done =
+                    self.apply(&record, until)?.map_err(|what| reader.source.damaged(what))?;
+                if !goes_on(&self.store, record.moment.time)? || is_done {
+                    return Ok(());
+                }
+                if self.store.engine().is_full() {
+                    self.store.settle(&self.disk).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens a log file, which must have the same owner as the base.
+    fn open_log(
+        &self,
+        archive: &ArchiveSource,
+        log: &ArchiveFile,
+    ) -> Result<LogReader, file::Error> {
+        let (source, owner) = archive.read(log)?;
+        let reader = LogReader::new(source, log)?;
         if owner != self.owner {
-            return Err(reader.source.damaged("it belongs to another member than the base").into());
+            return Err(reader.source.damaged("it belongs to another member than the base"));
         }
-        while let Some(record) = reader.next_record()? {
-            if record.moment.index <= self.store.applied() {
-                continue;
-            }
-            if matches!(target, RestoreTarget::Time(time) if record.moment.time > time) {
-                return Ok(false);
-            }
-            let until = match target {
-                RestoreTarget::Revision(revision) => revision,
-                RestoreTarget::Newest | RestoreTarget::Time(_) => Revision(i64::MAX),
-            };
-            let is_done =
-                self.apply(&record, until)?.map_err(|what| reader.source.damaged(what))?;
-            if !goes_on(&self.store, record.moment.time)? || is_done {
-                return Ok(false);
-            }
-            if self.store.engine().is_full() {
-                self.store.settle(&self.disk).await?;
-            }
-        }
-        Ok(true)
+        Ok(reader)
     }
 
     /// Replays an archived entry's requests, but stops at revision `until`. Returns true if that revision is reached.

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use super::bucket::{BucketAddress, BucketListing, PrivateKey, read_identities};
 use super::catalogue::{ArchiveFile, Catalogue, NotArchived, RestorableSpan, Standing};
 use super::choice::{SeriesChoice, choose, needs_name};
-use super::file::Error;
-use super::input::Input;
+use super::file::{ArchiveOwner, Error};
+use super::input::{ArchiveReader, Input};
 use super::last;
 
 /// An archive that is open for reading, with the files that it had when it was opened.
@@ -106,7 +106,13 @@ impl ArchiveSource {
         }
     }
 
-    pub(super) fn read(&self, piece: &ArchiveFile) -> Result<(PathBuf, Box<dyn Input>), Error> {
+    /// Opens a file, and checks its header. Returns a reader of the rest, and the cluster and member ids in the header.
+    pub(super) fn read(&self, piece: &ArchiveFile) -> Result<(ArchiveReader, ArchiveOwner), Error> {
+        let (path, file) = self.open_file(piece)?;
+        ArchiveReader::open(path, file, piece)
+    }
+
+    fn open_file(&self, piece: &ArchiveFile) -> Result<(PathBuf, Box<dyn Input>), Error> {
         match &self.backend {
             Backend::Directory(directory, _) => read_file(directory, piece),
             Backend::Bucket(listing, identities) => listing.open(piece, identities),

@@ -41,7 +41,7 @@ impl Base {
             piece,
             export: Some(export),
             transfer,
-            part: file::encode_head(owner, &piece).to_vec(),
+            part: file::encode_head(owner, &piece),
             is_offered: false,
             is_broken: false,
             progressed: now,

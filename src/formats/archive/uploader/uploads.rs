@@ -207,8 +207,7 @@ impl Uploader {
         let mut bytes = Vec::with_capacity(file::HEAD_BYTES + length + file::END_BYTES);
         bytes.extend(file::encode_head(self.owner(), &piece));
         for record in &records {
-            bytes.extend(file::encode_record(record));
-            bytes.extend_from_slice(&record.batch);
+            file::append_record(&mut bytes, record);
         }
         bytes.extend(file::encode_end(records.len() as u64, end, piece.term));
         Ok(Some((piece, bytes)))
