@@ -345,11 +345,8 @@ fn ended() -> Status {
 
 /// Creates the request channel of a streaming call: a sender for the caller, and the stream that tonic reads.
 fn requests<Q: Send + 'static>() -> (RequestSender<Q>, impl Stream<Item = Q> + Send + 'static) {
-    let (sender, receiver) = mpsc::unbounded_channel();
-    let later = stream::unfold(receiver, async |mut receiver| {
-        let request = receiver.recv().await?;
-        Some((request, receiver))
-    });
+    let (sender, mut receiver) = mpsc::unbounded_channel();
+    let later = stream::poll_fn(move |context| receiver.poll_recv(context));
     (RequestSender(sender), later)
 }
 

@@ -4,35 +4,16 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::tls::{CertificateNames, Resolver, check_remote};
 
 /// Limit of concurrent DNS lookups in this process. Further ones fail at once: they would wait for the same name servers.
 const LOOKUPS_MAX: usize = 64;
 
-static LOOKUPS: AtomicUsize = AtomicUsize::new(0);
-
-/// Counts a DNS lookup against `LOOKUPS_MAX` until the lookup's thread ends.
-struct LookupPermit;
-
-impl LookupPermit {
-    fn begin() -> io::Result<Self> {
-        let permit = Self;
-        if LOOKUPS.fetch_add(1, Relaxed) < LOOKUPS_MAX {
-            return Ok(permit);
-        }
-        Err(io::Error::other("too many name lookups are waiting for an answer"))
-    }
-}
-
-impl Drop for LookupPermit {
-    fn drop(&mut self) {
-        LOOKUPS.fetch_sub(1, Relaxed);
-    }
-}
+/// Each lookup holds a permit until the resolver returns.
+static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 
 /// Resolves `host`, which is a name or an address.
 pub async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
@@ -63,7 +44,9 @@ pub async fn check_host(names: &CertificateNames, remote: IpAddr) -> Result<(), 
 pub async fn on_thread<T: Send + 'static>(
     lookup: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let permit = LookupPermit::begin()?;
+    let Ok(permit) = LOOKUPS.try_acquire() else {
+        return Err(io::Error::other("too many name lookups are waiting for an answer"));
+    };
     let (sender, receiver) = oneshot::channel();
     urd_base::thread::spawn("urd-lookup", move || {
         let found = lookup();

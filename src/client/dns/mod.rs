@@ -8,6 +8,7 @@ mod exchange;
 
 use std::fmt;
 
+use futures_lite::future::zip;
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet};
 use tokio::runtime;
@@ -87,12 +88,9 @@ pub fn find(kind: &str, suffix: &str, domain: &str) -> SrvLookup {
             return SrvLookup { servers: Vec::new(), missing };
         }
     };
-    let answers = runtime.block_on(async {
-        let conf = conf::of_system();
-        let (encrypted, plain) =
-            tokio::join!(look_up(&conf, encrypted, true), look_up(&conf, plain, false));
-        [encrypted, plain]
-    });
+    let conf = conf::of_system();
+    let both = zip(look_up(&conf, encrypted, true), look_up(&conf, plain, false));
+    let answers: [_; 2] = runtime.block_on(both).into();
     let mut found = SrvLookup::default();
     for answer in answers {
         match answer {

@@ -179,9 +179,7 @@ fn random_serial() -> Result<Vec<u8>, AuthorityError> {
     rustix::rand::getrandom(&mut serial, rustix::rand::GetRandomFlags::empty())
         .map_err(|errno| AuthorityError(errno.to_string()))?;
     // Keep the first byte within 1..=127, so that DER neither strips nor adds a leading zero.
-    if let Some(first) = serial.first_mut() {
-        *first = *first & 0x7f | 1;
-    }
+    serial[0] = serial[0] & 0x7f | 1;
     Ok(serial.to_vec())
 }
 

@@ -3,6 +3,9 @@
 use std::net::IpAddr;
 use std::path::Path;
 
+use rustls::CertificateError;
+use rustls::pki_types::ServerName;
+
 use super::certificate::Certificate;
 use super::constraints::{Name, address};
 use super::error::Error;
@@ -43,6 +46,17 @@ impl CertificateNames {
     pub(super) fn hosts(&self) -> Vec<String> {
         let names = self.dns.iter().map(|name| name.escape_debug().to_string());
         names.chain(self.addresses.iter().map(ToString::to_string)).collect()
+    }
+
+    /// Fails unless the certificate is for the server `name`.
+    pub(super) fn check_server(&self, name: &ServerName<'_>) -> Result<(), CertificateError> {
+        if self.include(&name.to_str()) {
+            return Ok(());
+        }
+        Err(CertificateError::NotValidForNameContext {
+            expected: name.to_owned(),
+            presented: self.hosts(),
+        })
     }
 
     /// Whether the certificate is for `host`, a name or an address. The common name does not count.

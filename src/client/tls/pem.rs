@@ -30,97 +30,96 @@ pub(super) struct Chain {
     pub(super) flaw: Option<Flaw>,
 }
 
+/// Reads the PEM file at `path`, and calls `decode` with it. An error names the file and its `role`.
+fn read<T>(
+    role: TlsFileRole,
+    path: &Path,
+    decode: fn(&PemFile<'_>) -> Result<T, TlsFileCause>,
+) -> Result<T, Error> {
+    let decoded = match fs::read(path) {
+        Ok(bytes) => decode(&PemFile::parse(&bytes)),
+        Err(error) => Err(TlsFileCause::Unreadable { path: path.to_owned(), error }),
+    };
+    decoded.map_err(|cause| Error::file(role, path, cause))
+}
+
 /// Reads a certificate chain. Only the first certificate must parse: the peer judges the rest.
 pub(super) fn chain(path: &Path) -> Result<Chain, Error> {
-    let failed = |cause| Error::file(TlsFileRole::Certificate, path, cause);
-    let bytes = read(TlsFileRole::Certificate, path)?;
-    let file = PemFile::parse(&bytes);
-    let all = file.contents(CERTIFICATE);
-    let Some((first, others)) = all.split_first() else {
-        return Err(failed(lacks(&file, CERTIFICATE)));
-    };
-    let leaf =
-        Certificate::parse(first).map_err(|it| failed(TlsFileCause::Invalid(it.to_string())))?;
-    let invalid = others.iter().find_map(|der| Certificate::parse(der).err());
-    let damage = invalid.map(|it| it.to_string()).or(file.damage.map(str::to_owned));
-    Ok(Chain { leaf, all, flaw: damage.map(Flaw::Damaged) })
+    read(TlsFileRole::Certificate, path, |file| {
+        let all = file.contents(CERTIFICATE);
+        let (first, others) = all.split_first().ok_or_else(|| lacks(file, CERTIFICATE))?;
+        let leaf = Certificate::parse(first).map_err(|it| TlsFileCause::Invalid(it.to_string()))?;
+        let invalid = others.iter().find_map(|der| Certificate::parse(der).err());
+        let damage = invalid.map(|it| it.to_string()).or(file.damage.map(str::to_owned));
+        Ok(Chain { leaf, all, flaw: damage.map(Flaw::Damaged) })
+    })
 }
 
 /// Reads the certificates of a CA file, whatever their PEM labels are. A file without PEM blocks gives an empty list.
 pub(super) fn authorities(path: &Path) -> Result<(Vec<Certificate>, Option<Flaw>), Error> {
-    let failed = |cause| Error::file(TlsFileRole::Authorities, path, cause);
-    let bytes = read(TlsFileRole::Authorities, path)?;
-    let file = PemFile::parse(&bytes);
-    let mut found = Vec::new();
-    for block in &file.blocks {
-        match Certificate::parse(&block.contents) {
-            Ok(certificate) => found.push(certificate),
-            Err(violation) if block.label == CERTIFICATE => {
-                return Err(failed(TlsFileCause::Invalid(violation.to_string())));
+    read(TlsFileRole::Authorities, path, |file| {
+        let mut found = Vec::new();
+        for block in &file.blocks {
+            match Certificate::parse(&block.contents) {
+                Ok(certificate) => found.push(certificate),
+                Err(violation) if block.label == CERTIFICATE => {
+                    return Err(TlsFileCause::Invalid(violation.to_string()));
+                }
+                Err(_) => {}
             }
-            Err(_) => {}
         }
-    }
-    if file.blocks.is_empty() {
-        return Ok((found, Some(Flaw::Empty(lacks(&file, CERTIFICATE).to_string()))));
-    }
-    if found.is_empty() {
-        return Err(failed(lacks(&file, CERTIFICATE)));
-    }
-    Ok((found, file.damage.map(|damage| Flaw::Damaged(damage.to_owned()))))
+        if file.blocks.is_empty() {
+            return Ok((found, Some(Flaw::Empty(lacks(file, CERTIFICATE).to_string()))));
+        }
+        if found.is_empty() {
+            return Err(lacks(file, CERTIFICATE));
+        }
+        Ok((found, file.damage.map(|damage| Flaw::Damaged(damage.to_owned()))))
+    })
 }
 
 /// The private key of a file, the first if it has several.
 pub(super) fn key(path: &Path) -> Result<Arc<dyn SigningKey>, Error> {
-    let failed = |cause| Error::file(TlsFileRole::Key, path, cause);
-    let bytes = read(TlsFileRole::Key, path)?;
-    let file = PemFile::parse(&bytes);
-    let is_key =
-        |block: &&PemBlock| block.label == PRIVATE_KEY || block.label.ends_with(" PRIVATE KEY");
-    let block = file.blocks.iter().find(is_key).ok_or_else(|| failed(lacks(&file, PRIVATE_KEY)))?;
-    let der = block.contents.as_slice();
-    let formats = [
-        PrivateKeyDer::Pkcs8(der.into()),
-        PrivateKeyDer::Pkcs1(der.into()),
-        PrivateKeyDer::Sec1(der.into()),
-    ];
-    formats.iter().find_map(|key| any_supported_type(key).ok()).ok_or_else(|| {
-        // Look for "ENCRYPTED": PKCS #8 has it in the PEM label, older formats in a header.
-        let mut marks = block.headers.iter().chain([&block.label]);
-        let is_encrypted = marks.any(|mark| mark.contains("ENCRYPTED"));
-        failed(if is_encrypted { TlsFileCause::Encrypted } else { TlsFileCause::UnreadableKey })
+    read(TlsFileRole::Key, path, |file| {
+        let is_key =
+            |block: &&PemBlock| block.label == PRIVATE_KEY || block.label.ends_with(" PRIVATE KEY");
+        let block = file.blocks.iter().find(is_key).ok_or_else(|| lacks(file, PRIVATE_KEY))?;
+        let der = block.contents.as_slice();
+        let formats = [
+            PrivateKeyDer::Pkcs8(der.into()),
+            PrivateKeyDer::Pkcs1(der.into()),
+            PrivateKeyDer::Sec1(der.into()),
+        ];
+        formats.iter().find_map(|key| any_supported_type(key).ok()).ok_or_else(|| {
+            // Look for "ENCRYPTED": PKCS #8 has it in the PEM label, older formats in a header.
+            let mut marks = block.headers.iter().chain([&block.label]);
+            let is_encrypted = marks.any(|mark| mark.contains("ENCRYPTED"));
+            if is_encrypted { TlsFileCause::Encrypted } else { TlsFileCause::UnreadableKey }
+        })
     })
 }
 
 /// The serial numbers of revoked certificates, without leading zeros.
 pub(super) fn revocations(path: &Path) -> Result<HashSet<Vec<u8>>, Error> {
-    let failed = |cause| Error::file(TlsFileRole::Revocations, path, cause);
-    let bytes = read(TlsFileRole::Revocations, path)?;
-    let file = PemFile::parse(&bytes);
-    // Refuse a damaged file: skipping a damaged revocation list would accept the certificates on it.
-    if let Some(damage) = file.damage {
-        return Err(failed(TlsFileCause::Damaged(damage)));
-    }
-    let mut lists = file.contents(CRL);
-    if lists.is_empty() {
-        if !file.blocks.is_empty() || bytes.first() != Some(&DER_SEQUENCE) {
-            return Err(failed(lacks(&file, CRL)));
+    read(TlsFileRole::Revocations, path, |file| {
+        // Refuse a damaged file: skipping a damaged revocation list would accept the certificates on it.
+        if let Some(damage) = file.damage {
+            return Err(TlsFileCause::Damaged(damage));
         }
-        lists.push(bytes.clone());
-    }
-    let mut serials = HashSet::new();
-    for list in &lists {
-        let (_, list) = CertificateRevocationList::from_der(list)
-            .map_err(|_| failed(TlsFileCause::Damaged("a revocation list cannot be read")))?;
-        serials
-            .extend(list.iter_revoked_certificates().map(|revoked| serial(revoked.raw_serial())));
-    }
-    Ok(serials)
-}
-
-fn read(role: TlsFileRole, path: &Path) -> Result<Vec<u8>, Error> {
-    fs::read(path).map_err(|error| {
-        Error::file(role, path, TlsFileCause::Unreadable { path: path.to_owned(), error })
+        let mut lists = file.contents(CRL);
+        if lists.is_empty() {
+            if !file.blocks.is_empty() || file.bytes.first() != Some(&DER_SEQUENCE) {
+                return Err(lacks(file, CRL));
+            }
+            lists.push(file.bytes.to_vec());
+        }
+        let mut serials = HashSet::new();
+        for list in &lists {
+            let (_, list) = CertificateRevocationList::from_der(list)
+                .map_err(|_| TlsFileCause::Damaged("a revocation list cannot be read"))?;
+            serials.extend(list.iter_revoked_certificates().map(|it| serial(it.raw_serial())));
+        }
+        Ok(serials)
     })
 }
 

@@ -172,54 +172,26 @@ impl PublicKey {
         message: &[u8],
         signature: &[u8],
     ) -> bool {
+        use PublicKeyKind as Key;
         use SignatureHash::{Sha256, Sha384, Sha512};
+        use SigningScheme::{Ecdsa, Ed25519, Pkcs1, Pss};
         let algorithm: &'static dyn VerificationAlgorithm = match (&self.kind, scheme) {
-            (PublicKeyKind::Rsa(_), SigningScheme::Pkcs1(Sha256)) => {
-                &algorithms::RSA_PKCS1_2048_8192_SHA256
-            }
-            (PublicKeyKind::Rsa(_), SigningScheme::Pkcs1(Sha384)) => {
-                &algorithms::RSA_PKCS1_2048_8192_SHA384
-            }
-            (PublicKeyKind::Rsa(_), SigningScheme::Pkcs1(Sha512)) => {
-                &algorithms::RSA_PKCS1_2048_8192_SHA512
-            }
-            (PublicKeyKind::Rsa(_), SigningScheme::Pss(Sha256)) => {
-                &algorithms::RSA_PSS_2048_8192_SHA256
-            }
-            (PublicKeyKind::Rsa(_), SigningScheme::Pss(Sha384)) => {
-                &algorithms::RSA_PSS_2048_8192_SHA384
-            }
-            (PublicKeyKind::Rsa(_), SigningScheme::Pss(Sha512)) => {
-                &algorithms::RSA_PSS_2048_8192_SHA512
-            }
-            (PublicKeyKind::Ecdsa(256), SigningScheme::Ecdsa(Sha256)) => {
-                &algorithms::ECDSA_P256_SHA256_ASN1
-            }
-            (PublicKeyKind::Ecdsa(256), SigningScheme::Ecdsa(Sha384)) => {
-                &algorithms::ECDSA_P256_SHA384_ASN1
-            }
-            (PublicKeyKind::Ecdsa(256), SigningScheme::Ecdsa(Sha512)) => {
-                &algorithms::ECDSA_P256_SHA512_ASN1
-            }
-            (PublicKeyKind::Ecdsa(384), SigningScheme::Ecdsa(Sha256)) => {
-                &algorithms::ECDSA_P384_SHA256_ASN1
-            }
-            (PublicKeyKind::Ecdsa(384), SigningScheme::Ecdsa(Sha384)) => {
-                &algorithms::ECDSA_P384_SHA384_ASN1
-            }
-            (PublicKeyKind::Ecdsa(384), SigningScheme::Ecdsa(Sha512)) => {
-                &algorithms::ECDSA_P384_SHA512_ASN1
-            }
-            (PublicKeyKind::Ecdsa(521), SigningScheme::Ecdsa(Sha256)) => {
-                &algorithms::ECDSA_P521_SHA256_ASN1
-            }
-            (PublicKeyKind::Ecdsa(521), SigningScheme::Ecdsa(Sha384)) => {
-                &algorithms::ECDSA_P521_SHA384_ASN1
-            }
-            (PublicKeyKind::Ecdsa(521), SigningScheme::Ecdsa(Sha512)) => {
-                &algorithms::ECDSA_P521_SHA512_ASN1
-            }
-            (PublicKeyKind::Ed25519, SigningScheme::Ed25519) => &algorithms::ED25519,
+            (Key::Rsa(_), Pkcs1(Sha256)) => &algorithms::RSA_PKCS1_2048_8192_SHA256,
+            (Key::Rsa(_), Pkcs1(Sha384)) => &algorithms::RSA_PKCS1_2048_8192_SHA384,
+            (Key::Rsa(_), Pkcs1(Sha512)) => &algorithms::RSA_PKCS1_2048_8192_SHA512,
+            (Key::Rsa(_), Pss(Sha256)) => &algorithms::RSA_PSS_2048_8192_SHA256,
+            (Key::Rsa(_), Pss(Sha384)) => &algorithms::RSA_PSS_2048_8192_SHA384,
+            (Key::Rsa(_), Pss(Sha512)) => &algorithms::RSA_PSS_2048_8192_SHA512,
+            (Key::Ecdsa(256), Ecdsa(Sha256)) => &algorithms::ECDSA_P256_SHA256_ASN1,
+            (Key::Ecdsa(256), Ecdsa(Sha384)) => &algorithms::ECDSA_P256_SHA384_ASN1,
+            (Key::Ecdsa(256), Ecdsa(Sha512)) => &algorithms::ECDSA_P256_SHA512_ASN1,
+            (Key::Ecdsa(384), Ecdsa(Sha256)) => &algorithms::ECDSA_P384_SHA256_ASN1,
+            (Key::Ecdsa(384), Ecdsa(Sha384)) => &algorithms::ECDSA_P384_SHA384_ASN1,
+            (Key::Ecdsa(384), Ecdsa(Sha512)) => &algorithms::ECDSA_P384_SHA512_ASN1,
+            (Key::Ecdsa(521), Ecdsa(Sha256)) => &algorithms::ECDSA_P521_SHA256_ASN1,
+            (Key::Ecdsa(521), Ecdsa(Sha384)) => &algorithms::ECDSA_P521_SHA384_ASN1,
+            (Key::Ecdsa(521), Ecdsa(Sha512)) => &algorithms::ECDSA_P521_SHA512_ASN1,
+            (Key::Ed25519, Ed25519) => &algorithms::ED25519,
             _ => return false,
         };
         UnparsedPublicKey::new(algorithm, &self.bytes).verify(message, signature).is_ok()

@@ -191,17 +191,10 @@ impl ServerCertVerifier for ServerVerifier {
         let sent = parse_all(intermediates)?;
         chain::verify(&leaf, &sent, trusted, Purpose::Server, now)?;
         let names = CertificateNames::of(&leaf);
-        let check = |name: &ServerName<'_>| match names.include(&name.to_str()) {
-            true => Ok(()),
-            false => Err(CertificateError::NotValidForNameContext {
-                expected: name.to_owned(),
-                presented: names.hosts(),
-            }),
-        };
         match &self.domain {
-            Some((domain, true)) => check(domain)?,
-            Some((domain, false)) => check(server_name).or_else(|_| check(domain))?,
-            None => check(server_name)?,
+            Some((_, false)) if names.include(&server_name.to_str()) => {}
+            Some((domain, _)) => names.check_server(domain)?,
+            None => names.check_server(server_name)?,
         }
         self.rules.check(&leaf, &sent)?;
         Ok(ServerCertVerified::assertion())

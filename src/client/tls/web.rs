@@ -16,9 +16,7 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-};
+use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use urd_base::tls::TlsVersion;
 
 use super::certificate::Certificate;
@@ -82,12 +80,7 @@ impl WebVerifier {
         let sent: Vec<_> =
             sent.iter().filter_map(|der| Certificate::parse_with_any_serial(der).ok()).collect();
         chain::verify(&leaf, &sent, &self.trusted, Purpose::Server, now)?;
-        let names = CertificateNames::of(&leaf);
-        if !names.include(&host.to_str()) {
-            let expected = host.to_owned();
-            let presented = names.hosts();
-            return Err(CertificateError::NotValidForNameContext { expected, presented }.into());
-        }
+        CertificateNames::of(&leaf).check_server(host)?;
         Ok(ServerCertVerified::assertion())
     }
 }
