@@ -61,7 +61,7 @@ impl Codec {
         };
         let message = message.map_err(|error| {
             let (service, method) = method.names();
-            let text = format!("the request is no valid JSON for {service}/{method}: {error}");
+            let text = format!("invalid request for {service}/{method}: {error}");
             Status::new(Code::InvalidArgument, text)
         })?;
         if message.len() > message_bytes_max {

@@ -10,7 +10,7 @@
 //! - `errors` has the HTTP status and the body for each gRPC status.
 //!
 //! Paths, forms and headers are those of etcd 3.7.1. `/v3beta/` and `/v3alpha/`, which etcd's older versions serve,
-//! mean `/v3/`. If a message of a stream is not valid JSON, etcd ends the stream silently. This gateway sends the
+//! mean `/v3/`. If a message of a stream is invalid, etcd ends the stream silently. This gateway sends the
 //! error.
 
 mod connection;

@@ -139,7 +139,7 @@ fn errors_explain_invalid_json() {
         assert_eq!(status, 400, "{json}");
         let error: serde_json::Value = serde_json::from_str(&text).unwrap();
         let message = error["message"].as_str().unwrap();
-        let begin = "the request is no valid JSON for etcdserverpb.KV/Range: ";
+        let begin = "invalid request for etcdserverpb.KV/Range: ";
         assert!(message.starts_with(begin) && message.contains(part), "{json}: {message}");
         assert_eq!((&error["error"], &error["code"]), (&error["message"], &3.into()));
     }
