@@ -4,15 +4,13 @@
 //! do. An idle connection needs no timer and no poll. The same task expires the deadlines of calls.
 
 use std::cell::{Cell, RefCell};
-use std::future::poll_fn;
 use std::rc::{Rc, Weak};
-use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use slab::Slab;
 use urd_base::limits;
+use urd_rpc::signal::Signal;
 use urd_rpc::slow::{SlowCall, SlowCalls};
-use urd_rpc::waker::WakerSlot;
 use urd_runtime::{self as runtime, Timer};
 
 use super::control::Control;
@@ -41,8 +39,12 @@ pub struct Connections {
     started: Instant,
     tick: Cell<u64>,
     intake: Cell<Intake>,
-    drained: RefCell<Vec<Waker>>,
-    alarm: Rc<Alarm>,
+    /// Set when a connection ends.
+    closed: Signal,
+    /// Interrupts the sleep of the clock task.
+    alarm: Rc<Signal>,
+    /// When the clock task wakes by itself. `None` while nothing can time out.
+    next_check: Cell<Option<Instant>>,
 }
 
 /// Whether a shard takes new requests.
@@ -68,7 +70,7 @@ impl Connections {
     /// Creates a shard's empty set of connections, and spawns the task that checks their timeouts on the current executor.
     pub fn new(mut options: Options) -> Rc<Self> {
         options.streams_max = options.streams_max.clamp(1, limits::STREAMS_PER_CONNECTION_MAX);
-        let alarm = Rc::new(Alarm::default());
+        let alarm = Rc::new(Signal::default());
         let connections = Rc::new(Self {
             options,
             statistics: Statistics::default(),
@@ -82,8 +84,9 @@ impl Connections {
             started: Instant::now(),
             tick: Cell::new(0),
             intake: Cell::new(Intake::Open),
-            drained: RefCell::new(Vec::new()),
+            closed: Signal::default(),
             alarm: Rc::clone(&alarm),
+            next_check: Cell::new(None),
         });
         runtime::spawn_local(keep_time(Rc::downgrade(&connections), alarm)).detach();
         connections
@@ -94,8 +97,12 @@ impl Connections {
         self.slow_calls.replace(Some(calls));
     }
 
-    pub(super) fn record_slow_call(&self, call: SlowCall) {
-        if let Some(calls) = &*self.slow_calls.borrow() {
+    /// Records a call that has ended, if it took longer than [`Options::slow_after`].
+    #[inline]
+    pub(super) fn record_if_slow(&self, call: SlowCall) {
+        if call.took > self.options.slow_after
+            && let Some(calls) = &*self.slow_calls.borrow()
+        {
             calls.record(call);
         }
     }
@@ -113,7 +120,6 @@ impl Connections {
             control.drain.set(true);
             control.wake();
         }
-        self.wake_drained();
     }
 
     /// Begins or ceases to send gRPC clients to other servers. Their connections get a GOAWAY, and their open calls go on.
@@ -129,15 +135,16 @@ impl Connections {
         self.controls.borrow().iter().for_each(|(_, control)| control.wake());
     }
 
+    /// The number of open connections.
+    pub fn count(&self) -> usize {
+        self.controls.borrow().len()
+    }
+
+    /// Waits until no connection is open. Only one task may wait at a time.
     pub async fn drained(&self) {
-        poll_fn(|context| {
-            if self.controls.borrow().is_empty() {
-                return Poll::Ready(());
-            }
-            self.drained.borrow_mut().push(context.waker().clone());
-            Poll::Pending
-        })
-        .await;
+        while self.count() > 0 {
+            self.closed.wait().await;
+        }
     }
 
     pub(super) fn options(&self) -> &Options {
@@ -162,15 +169,13 @@ impl Connections {
 
     /// Adds a connection to the shard's registry for timeouts and shutdown, until the returned guard is dropped.
     pub(super) fn open(self: &Rc<Self>) -> OpenConnection {
-        let is_first = self.controls.borrow().is_empty();
-        if is_first {
+        if self.count() == 0 {
             // The task that checks timeouts sleeps while there are no connections, so update its stale clock and wake it.
             self.tick.set(self.tick_at(Instant::now()));
-            self.alarm.ring();
+            self.alarm.set();
         }
         let control = Rc::new(Control::new(self.tick.get()));
         let key = self.controls.borrow_mut().insert(Rc::clone(&control));
-        self.statistics.open.set(self.statistics.open.get() + 1);
         add(&self.statistics.accepted, 1);
         OpenConnection {
             connections: Rc::clone(self),
@@ -203,8 +208,8 @@ impl Connections {
         key: usize,
     ) -> deadline::DeadlineKey {
         let (key, is_earliest) = self.deadlines.insert(at, Expiry { calls, key });
-        if is_earliest && self.alarm.planned.get().is_none_or(|planned| at < planned) {
-            self.alarm.ring();
+        if is_earliest && self.next_check.get().is_none_or(|next_check| at < next_check) {
+            self.alarm.set();
         }
         key
     }
@@ -266,68 +271,30 @@ impl Connections {
             }
         }
 
-        let has_connections = !self.controls.borrow().is_empty();
-        let tick_next = if has_connections { Some(self.options.tick) } else { None };
+        let tick_next = if self.count() > 0 { Some(self.options.tick) } else { None };
         let deadline_next = self
             .deadlines
             .earliest()
             .map(|at| at.saturating_duration_since(now).max(deadline::GRANULARITY));
-        tick_next.into_iter().chain(deadline_next).min()
-    }
-
-    fn wake_drained(&self) {
-        if self.controls.borrow().is_empty() {
-            for waker in self.drained.borrow_mut().drain(..) {
-                waker.wake();
-            }
-        }
+        let wait = tick_next.into_iter().chain(deadline_next).min();
+        self.next_check.set(wait.map(|wait| now + wait));
+        wait
     }
 }
 
 impl Drop for Connections {
     fn drop(&mut self) {
-        self.alarm.ring();
+        self.alarm.set();
     }
 }
 
 /// The shard's clock task: checks timeouts and deadlines until `connections` is dropped.
-async fn keep_time(connections: Weak<Connections>, alarm: Rc<Alarm>) {
-    loop {
-        let now = Instant::now();
-        let Some(wait) = connections.upgrade().map(|connections| connections.on_time(now)) else {
-            return;
-        };
-        alarm.planned.set(wait.map(|wait| now + wait));
-        alarm.sleep(wait).await;
-    }
-}
-
-/// A signal that interrupts the sleep of the task that checks connection timeouts and call deadlines.
-#[derive(Default)]
-struct Alarm {
-    rung: Cell<bool>,
-    planned: Cell<Option<Instant>>,
-    waker: RefCell<WakerSlot>,
-}
-
-impl Alarm {
-    fn ring(&self) {
-        self.rung.set(true);
-        self.waker.borrow_mut().wake();
-    }
-
-    /// Waits until the alarm rings, or for `wait` if that is given.
-    async fn sleep(&self, wait: Option<Duration>) {
-        let ringing = poll_fn(|context| {
-            if self.rung.take() {
-                return Poll::Ready(());
-            }
-            self.waker.borrow_mut().register(context.waker());
-            Poll::Pending
-        });
+async fn keep_time(connections: Weak<Connections>, alarm: Rc<Signal>) {
+    // The task holds no strong reference while it sleeps.
+    while let Some(wait) = connections.upgrade().map(|it| it.on_time(Instant::now())) {
         match wait {
-            Some(wait) => runtime::within(wait, ringing).await.unwrap_or_default(),
-            None => ringing.await,
+            Some(wait) => runtime::within(wait, alarm.wait()).await.unwrap_or_default(),
+            None => alarm.wait().await,
         }
     }
 }
@@ -342,9 +309,7 @@ pub(super) struct OpenConnection {
 
 impl Drop for OpenConnection {
     fn drop(&mut self) {
-        let statistics = &self.connections.statistics;
-        statistics.open.set(statistics.open.get() - 1);
         self.connections.controls.borrow_mut().remove(self.key);
-        self.connections.wake_drained();
+        self.connections.closed.set();
     }
 }

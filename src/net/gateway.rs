@@ -8,13 +8,13 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_lite::future::or;
 use http::{HeaderMap, Request, Response};
 use urd_base::error::Unavailable;
-use urd_rpc::counters::{ClientVersion, Moment};
+use urd_rpc::counters::ClientVersion;
 use urd_rpc::fair::HeldMemory;
 use urd_rpc::gateway::{self, Backlog, GatewayConnection, GatewaySettings};
 use urd_rpc::layer::{CallStep, Layer};
@@ -165,7 +165,7 @@ struct Tally {
     connections: Rc<Connections>,
     client: Option<SocketAddr>,
     method: Method,
-    start: Moment,
+    start: Instant,
     received: usize,
     /// Bytes of the last response message.
     sent: usize,
@@ -182,16 +182,14 @@ impl Tally {
 impl Drop for Tally {
     fn drop(&mut self) {
         let code = self.code.unwrap_or(Code::Cancelled);
-        let took = self.connections.statistics().call_handled(self.method, code, self.start);
-        if took > self.connections.options().slow_after {
-            self.connections.record_slow_call(SlowCall {
-                method: self.method,
-                took,
-                client: self.client,
-                request_bytes: self.received,
-                response_bytes: self.sent,
-            });
-        }
+        let took = self.connections.statistics().methods.handled(self.method, code, self.start);
+        self.connections.record_if_slow(SlowCall {
+            method: self.method,
+            took,
+            client: self.client,
+            request_bytes: self.received,
+            response_bytes: self.sent,
+        });
     }
 }
 

@@ -2,17 +2,15 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::Instant;
 
-use urd_rpc::counters::{CallCounters, ClientVersion, MethodCounters, Moment};
-use urd_rpc::{Code, Method};
+use urd_rpc::Method;
+use urd_rpc::counters::{CallCounters, ClientVersion};
 
-/// Counters of one shard. All but `open` and `calls_open` only grow.
+/// Counters of one shard. They only grow.
 #[derive(Debug, Default)]
 pub struct Statistics {
-    pub open: Cell<usize>,
     pub accepted: Cell<u64>,
-    pub calls_open: Cell<usize>,
     /// Bytes received from sockets.
     pub received_bytes: Cell<u64>,
     /// Bytes of request messages, as in `etcd_network_client_grpc_received_bytes_total`.
@@ -30,18 +28,13 @@ pub struct Statistics {
 }
 
 impl Statistics {
-    pub fn method(&self, method: Method) -> &MethodCounters {
-        self.methods.method(method)
-    }
-
     /// Counts a new call, and its request message unless the method streams its requests. Returns the call's start time.
     pub(super) fn call_started(
         &self,
         method: Method,
         client: ClientVersion,
         message_bytes: usize,
-    ) -> Moment {
-        self.calls_open.set(self.calls_open.get() + 1);
+    ) -> Instant {
         if !method.streams_requests() {
             self.call_received(method, message_bytes);
         }
@@ -61,12 +54,6 @@ impl Statistics {
     pub(super) fn messages_sent(&self, method: Method, messages: usize, bytes: usize) {
         add(&self.message_sent_bytes, bytes as u64);
         self.methods.sent(method, messages as u64);
-    }
-
-    /// Counts the end of a call, and returns its duration.
-    pub(super) fn call_handled(&self, method: Method, code: Code, start: Moment) -> Duration {
-        self.calls_open.set(self.calls_open.get() - 1);
-        self.methods.handled(method, code, start)
     }
 }
 

@@ -4,9 +4,8 @@ use std::fmt;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use rustix::time::{ClockId, clock_gettime};
 use urd_base::durations::{Histogram, doubling};
 use urd_base::go::CODE_NAMES;
 
@@ -48,16 +47,6 @@ impl Count {
 
     pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
-    }
-}
-
-/// A time of `CLOCK_MONOTONIC`. `CLOCK_MONOTONIC_COARSE` is too imprecise for the smallest histogram buckets.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Moment(pub Duration);
-
-impl Moment {
-    fn now() -> Self {
-        Self(Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default())
     }
 }
 
@@ -137,7 +126,7 @@ impl CallCounters {
 
     /// Counts the start of a gRPC call. Returns the current time, from which [`CallCounters::handled`] computes the call's
     /// duration.
-    pub fn started(&self, method: Method, version: ClientVersion) -> Moment {
+    pub fn started(&self, method: Method, version: ClientVersion) -> Instant {
         self.method(method).started.add(1);
         let is_known =
             |client: &&ClientVersionCounts| *client.version.get_or_init(|| version) == version;
@@ -146,7 +135,7 @@ impl CallCounters {
             Streaming::Unary => client.unary.add(1),
             Streaming::Answers | Streaming::Both => client.streams.add(1),
         }
-        Moment::now()
+        Instant::now()
     }
 
     /// Counts a message from a client.
@@ -160,12 +149,12 @@ impl CallCounters {
     }
 
     /// Counts the end of a call that started at `start`. Returns its duration.
-    pub fn handled(&self, method: Method, code: Code, start: Moment) -> Duration {
+    pub fn handled(&self, method: Method, code: Code, start: Instant) -> Duration {
         let counted = self.method(method);
         if let Some(count) = counted.handled.get(code as usize) {
             count.add(1);
         }
-        let took = Moment::now().0.saturating_sub(start.0);
+        let took = start.elapsed();
         counted.took.observe_as_only_writer(took);
         counted.requests[usize::from(code == Code::Ok)].observe_as_only_writer(took);
         took

@@ -141,7 +141,7 @@ mod tests {
     use std::time::Duration;
 
     use urd_rpc::Code;
-    use urd_rpc::counters::{CLIENTS_MAX, ClientVersion, Moment};
+    use urd_rpc::counters::{CLIENTS_MAX, ClientVersion};
 
     use super::*;
 
@@ -162,7 +162,7 @@ mod tests {
         }
         let start = shards[0].started(Method::Watch, ClientVersion::default());
         // Well below the bound of its bucket, because the test may have to wait for a CPU.
-        let long_ago = Moment(start.0.saturating_sub(Duration::from_secs(3)));
+        let long_ago = start - Duration::from_secs(3);
         shards[0].handled(Method::Watch, Code::Cancelled, long_ago);
         let text = page(&shards);
         let put = "grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"";

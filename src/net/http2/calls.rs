@@ -12,7 +12,7 @@ use std::future::poll_fn;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -28,7 +28,7 @@ use urd_rpc::{
 
 use super::head::Metadata;
 use super::session::Session;
-use super::stream::ResponseEnd;
+use super::stream::{CallState, ResponseEnd};
 use crate::connections::{Connections, Expire};
 use crate::control::Control;
 use crate::options::Allowance;
@@ -44,7 +44,6 @@ pub(crate) struct Calls {
     /// The number of requests that the service is working on. `held` has their bytes.
     handed: Cell<usize>,
     held: Cell<usize>,
-    response_bytes: Cell<usize>,
     /// The connection's task has been woken and has not run since.
     woken: Cell<bool>,
     /// Whether a stream waits to send, and must be woken once the connection's queue of unsent bytes has space.
@@ -70,7 +69,6 @@ impl Calls {
             session: RefCell::new(session),
             handed: Cell::new(0),
             held: Cell::new(0),
-            response_bytes: Cell::new(0),
             woken: Cell::new(false),
             waiting: Cell::new(false),
             parked: Cell::new(false),
@@ -149,15 +147,11 @@ impl Calls {
         metadata: Metadata,
         message: Bytes,
     ) -> Call {
-        if let Some(stream) = self.session.borrow_mut().streams.get_mut(key) {
-            let statistics = self.connections.statistics();
-            let client = stream.call.client;
-            stream.call.method = Some(method);
-            stream.call.start = statistics.call_started(method, client, message.len());
-        }
+        let Metadata { needs_leader, token, is_from_gateway, parent, version } = metadata;
+        let start = self.connections.statistics().call_started(method, version, message.len());
         self.hand_over(key, message.len());
-        let reply = Box::new(Slot { calls: Rc::clone(self), key, code: None });
-        let Metadata { needs_leader, token, is_from_gateway, parent } = metadata;
+        let reply =
+            Box::new(Slot { calls: Rc::clone(self), key, method, start, sent: 0, code: None });
         let client = if is_from_gateway {
             self.client.without_common_name()
         } else {
@@ -170,7 +164,7 @@ impl Calls {
     /// Ends a call that has not reached the service.
     pub(super) fn refuse(&self, key: usize, http: StatusCode, status: &Status) {
         self.session().respond_status(key, http, status);
-        self.release(key, status.code);
+        self.release(key);
     }
 
     /// Counts the request in slot `key`, which has `bytes`, in the connection's limits until [`Calls::release`].
@@ -189,7 +183,7 @@ impl Calls {
 
     pub(super) fn respond_http(&self, key: usize, response: Response<Bytes>) {
         self.session().respond_http(key, response);
-        self.release(key, Code::Ok);
+        self.release(key);
         self.wake();
     }
 
@@ -211,7 +205,7 @@ impl Calls {
             self.session().abort(key, ErrorCode::INTERNAL_ERROR);
         }
         self.session().end(key, ResponseEnd::Plain);
-        self.release(key, Code::Ok);
+        self.release(key);
         self.wake();
     }
 
@@ -240,10 +234,10 @@ impl Calls {
         piece
     }
 
-    /// Frees slot `key`, once the service has dropped the call or will never get it. The metrics count the call under `code`.
-    pub(super) fn release(&self, key: usize, code: Code) {
+    /// Frees slot `key`, once the service has dropped the call or will never get it. Returns the call's last state.
+    pub(super) fn release(&self, key: usize) -> CallState {
         let mut session = self.session();
-        let Some(stream) = session.streams.get_mut(key) else { return };
+        let Some(stream) = session.streams.get_mut(key) else { return CallState::default() };
         let call = std::mem::take(&mut stream.call);
         session.release(key);
         drop(session);
@@ -253,24 +247,10 @@ impl Calls {
         if let Some(deadline) = call.deadline {
             self.connections.deadline_remove(deadline);
         }
-        if let Some(method) = call.method {
-            let code = if call.expired { Code::DeadlineExceeded } else { code };
-            let took = self.connections.statistics().call_handled(method, code, call.start);
-            if took > self.connections.options().slow_after {
-                self.record_slow_call(method, code, took, call.held);
-            }
-        }
         if self.parked.get() {
             self.wake();
         }
-    }
-
-    #[cold]
-    fn record_slow_call(&self, method: Method, code: Code, took: Duration, request_bytes: usize) {
-        let response_bytes = if code == Code::Ok { self.response_bytes.get() } else { 0 };
-        let client = self.client.address;
-        let call = SlowCall { method, took, client, request_bytes, response_bytes };
-        self.connections.record_slow_call(call);
+        call
     }
 
     pub(super) fn stream_id(&self, key: usize) -> Option<u32> {
@@ -281,39 +261,6 @@ impl Calls {
     pub(super) fn awaits_response(&self, key: usize, id: u32) -> bool {
         let session = self.session.borrow();
         session.streams.get(key).is_some_and(|stream| stream.id == id && !stream.is_answered())
-    }
-
-    fn unary(&self, key: usize, message: Encoded) -> Code {
-        let answered = self.session().respond_unary(key, message);
-        self.wake();
-        if self.session.borrow().queued > 0 {
-            // Update the memory budget now: many more responses may be queued before the connection's task does so.
-            self.count_memory();
-        }
-        match answered {
-            Ok(bytes) => {
-                self.response_bytes.set(bytes);
-                self.count_sent(key, bytes);
-                Code::Ok
-            }
-            Err(code) => code,
-        }
-    }
-
-    fn count_sent(&self, key: usize, bytes: usize) {
-        if let Some(method) = self.method(key) {
-            self.connections.statistics().call_sent(method, bytes);
-        }
-    }
-
-    fn count_received(&self, key: usize, bytes: usize) {
-        if let Some(method) = self.method(key) {
-            self.connections.statistics().call_received(method, bytes);
-        }
-    }
-
-    fn method(&self, key: usize) -> Option<Method> {
-        self.session.borrow().streams.get(key).and_then(|stream| stream.call.method)
     }
 }
 
@@ -339,7 +286,7 @@ impl Expire for Calls {
         session.expire(key, &DEADLINE_EXCEEDED);
         drop(session);
         if !handed {
-            self.release(key, Code::DeadlineExceeded);
+            self.release(key);
         }
         self.wake();
     }
@@ -349,6 +296,11 @@ impl Expire for Calls {
 struct Slot {
     calls: Rc<Calls>,
     key: usize,
+    method: Method,
+    /// When the service got the call.
+    start: Instant,
+    /// Bytes of the last response message.
+    sent: usize,
     /// The gRPC status code under which the metrics count this call. `None` until the service responds.
     code: Option<Code>,
 }
@@ -358,19 +310,42 @@ impl Slot {
     fn delivered(&self, code: Code) -> Code {
         if self.calls.session().awaits_response(self.key) { code } else { Code::Cancelled }
     }
+
+    fn count_sent(&mut self, bytes: usize) {
+        self.sent = bytes;
+        self.calls.connections.statistics().call_sent(self.method, bytes);
+    }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
         let code = self.code.unwrap_or_else(|| self.delivered(Code::Internal));
-        self.calls.release(self.key, code);
+        let call = self.calls.release(self.key);
+        let code = if call.expired { Code::DeadlineExceeded } else { code };
+        let connections = &self.calls.connections;
+        let took = connections.statistics().methods.handled(self.method, code, self.start);
+        connections.record_if_slow(SlowCall {
+            method: self.method,
+            took,
+            client: self.calls.client.address,
+            request_bytes: call.held,
+            response_bytes: if code == Code::Ok { self.sent } else { 0 },
+        });
         self.calls.wake();
     }
 }
 
 impl Respond for Slot {
     fn unary(mut self: Box<Self>, message: Encoded) {
-        self.code = Some(self.calls.unary(self.key, message));
+        let answered = self.calls.session().respond_unary(self.key, message);
+        if self.calls.session.borrow().queued > 0 {
+            // Update the memory budget now: many more responses may be queued before the connection's task does so.
+            self.calls.count_memory();
+        }
+        if let Ok(bytes) = answered {
+            self.count_sent(bytes);
+        }
+        self.code = Some(answered.err().unwrap_or(Code::Ok));
     }
 
     fn fail(mut self: Box<Self>, status: Status) {
@@ -425,7 +400,7 @@ impl ReplyStream for Slot {
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         let request = self.calls.session().poll_request(self.key, context);
         if let Poll::Ready(Some(Ok(message))) = &request {
-            self.calls.count_received(self.key, message.len());
+            self.calls.connections.statistics().call_received(self.method, message.len());
         }
         request
     }
@@ -433,7 +408,7 @@ impl ReplyStream for Slot {
     fn send(&mut self, message: Encoded) {
         let sent = self.calls.session().send(self.key, message);
         if let Some(bytes) = sent {
-            self.calls.count_sent(self.key, bytes);
+            self.count_sent(bytes);
         }
         self.calls.wake();
     }
@@ -442,18 +417,15 @@ impl ReplyStream for Slot {
         if self.calls.session().is_compressed(self.key) {
             return messages.into_messages().for_each(|message| self.send(message));
         }
-        if let Some(method) = self.calls.method(self.key) {
-            let payload = messages.bytes() - messages.len() * Encoded::HEAD_BYTES;
-            self.calls.connections.statistics().messages_sent(method, messages.len(), payload);
-        }
+        let payload = messages.bytes() - messages.len() * Encoded::HEAD_BYTES;
+        self.calls.connections.statistics().messages_sent(self.method, messages.len(), payload);
         self.calls.session().send_part(self.key, messages.into_bytes());
         self.calls.wake();
     }
 
     fn begin_message(&mut self, bytes: u32) {
         self.calls.session().begin_message(self.key, bytes);
-        self.calls.response_bytes.set(bytes as usize);
-        self.calls.count_sent(self.key, bytes as usize);
+        self.count_sent(bytes as usize);
         self.calls.wake();
     }
 

@@ -41,6 +41,8 @@ pub(super) struct Metadata {
     pub(super) is_from_gateway: bool,
     /// The client's tracing span, from the header `traceparent`.
     pub(super) parent: Option<TraceParent>,
+    /// From the header `client-api-version`.
+    pub(super) version: ClientVersion,
 }
 
 #[derive(Debug)]
@@ -49,7 +51,6 @@ pub(super) struct Http2RequestHead {
     /// The value of the header `grpc-timeout`.
     pub(super) timeout: Option<Duration>,
     pub(super) content_length: Option<u64>,
-    pub(super) client: ClientVersion,
     /// The messages' compression, from the header `grpc-encoding`.
     pub(super) encoding: Encoding,
 }
@@ -98,9 +99,7 @@ pub(super) fn read(fields: &HeaderFields) -> Result<Http2RequestHead, MalformedH
         let parts = Box::new(parts(fields, method, path, known.authority)?);
         (RequestTarget::Http(parts), None, Encoding::Identity)
     };
-    let client = std::str::from_utf8(known.client_version.unwrap_or_default());
-    let client = client.unwrap_or_default().into();
-    Ok(Http2RequestHead { target, timeout, content_length, client, encoding })
+    Ok(Http2RequestHead { target, timeout, content_length, encoding })
 }
 
 /// Checks the names of trailers. Their values are not used.
@@ -149,11 +148,13 @@ impl<'a> Known<'a> {
 
     fn metadata(&self) -> Metadata {
         let token = self.token.or(self.authorization);
+        let version = std::str::from_utf8(self.client_version.unwrap_or_default());
         Metadata {
             needs_leader: self.needs_leader == Some(b"true"),
             token: token.map(|token| Secret(Bytes::copy_from_slice(token))),
             is_from_gateway: self.gateway_accept.is_some(),
             parent: self.trace_parent.and_then(TraceParent::parse),
+            version: version.unwrap_or_default().into(),
         }
     }
 }

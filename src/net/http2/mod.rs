@@ -266,7 +266,7 @@ impl<S: Service> Connection<S> {
                     (self.calls.session().streams.get(key)).is_none_or(|stream| stream.call.handed);
                 if !handed {
                     self.parked.retain(|(parked, _)| *parked != key);
-                    self.calls.release(key, Code::Cancelled);
+                    self.calls.release(key);
                 }
             }
         }
@@ -424,7 +424,8 @@ impl<S: Service> Connection<S> {
                 None
             };
             let Some(response) = or(response, cancelled).await else {
-                return calls.release(key, Code::Cancelled);
+                calls.release(key);
+                return;
             };
             let (parts, body) = response.into_parts();
             match body {

@@ -366,7 +366,7 @@ impl Session {
                 return None;
             }
         };
-        let Http2RequestHead { target, timeout, content_length, client, encoding } = head;
+        let Http2RequestHead { target, timeout, content_length, encoding } = head;
         let body = match target {
             RequestTarget::Http(ref parts) if gateway::is_ours(&parts.method, parts.uri.path()) => {
                 Assembler::plain(gateway::body_bytes_max(message_bytes_max))
@@ -399,7 +399,7 @@ impl Session {
                 encoding,
                 ..ResponseState::default()
             },
-            call: CallState { client, ..CallState::default() },
+            call: CallState::default(),
             reset: false,
         });
         self.open.insert(id, key);

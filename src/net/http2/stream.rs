@@ -5,9 +5,8 @@ use std::task::Context;
 
 use bytes::Bytes;
 use urd_proto::http2::frame::WINDOW_MAX;
-use urd_rpc::counters::{ClientVersion, Moment};
+use urd_rpc::Status;
 use urd_rpc::waker::WakerSlot;
-use urd_rpc::{Method, Status};
 
 use super::head::RequestTarget;
 use crate::deadline;
@@ -111,11 +110,6 @@ pub(super) struct CallState {
     pub(super) held: usize,
     /// Whether the stream's request was passed to the service that handles it.
     pub(super) handed: bool,
-    /// The gRPC method. `None` for a plain HTTP request.
-    pub(super) method: Option<Method>,
-    /// When the service got the call.
-    pub(super) start: Moment,
-    pub(super) client: ClientVersion,
     /// Whether the deadline of the stream's call has passed.
     pub(super) expired: bool,
     /// The service has dropped the call.

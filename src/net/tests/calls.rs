@@ -16,12 +16,12 @@ fn a_unary_call_is_answered() {
             assert_eq!(response.messages(), [message]);
             assert_eq!(response.status(), (0, ""));
         }
-        let statistics = server.connections.statistics().method(Method::Put);
+        let statistics = server.connections.statistics().methods.method(Method::Put);
         assert_eq!(
             (statistics.started.get(), statistics.sent.get(), statistics.handled[0].get()),
             (3, 3, 3)
         );
-        assert_eq!(server.connections.statistics().calls_open.get(), 0);
+        assert_eq!(server.calls_open(), 0);
     });
 }
 
@@ -56,7 +56,7 @@ fn delayed_responses_reach_their_streams_in_any_order() {
             })
             .collect();
         until(|| server.toy.held.borrow().len() == 200).await;
-        assert_eq!(server.connections.statistics().calls_open.get(), 200);
+        assert_eq!(server.calls_open(), 200);
         let mut held = std::mem::take(&mut *server.toy.held.borrow_mut());
         // The calls arrive in the order of the tasks.
         for (index, reply) in held.drain(..).enumerate().collect::<Vec<_>>().into_iter().rev() {
@@ -65,7 +65,7 @@ fn delayed_responses_reach_their_streams_in_any_order() {
         for (index, task) in tasks.into_iter().enumerate() {
             assert_eq!(task.await.messages(), [index.to_string().as_bytes()]);
         }
-        assert_eq!(server.connections.statistics().calls_open.get(), 0);
+        assert_eq!(server.calls_open(), 0);
     });
 }
 
@@ -85,7 +85,10 @@ fn a_call_that_the_service_drops_is_an_internal_error() {
     with_server(Options::default(), async |server| {
         let client = server.client().await;
         assert_eq!(client.call(HASH, b"").await.status().0, 13);
-        assert_eq!(server.connections.statistics().method(Method::Hash).handled[13].get(), 1);
+        assert_eq!(
+            server.connections.statistics().methods.method(Method::Hash).handled[13].get(),
+            1
+        );
     });
 }
 
@@ -193,10 +196,13 @@ fn a_call_ends_at_its_deadline() {
 
         let reply = server.toy.held.borrow_mut().pop_front().unwrap();
         assert!(reply.cancelled());
-        assert_eq!(server.connections.statistics().calls_open.get(), 1);
+        assert_eq!(server.calls_open(), 1);
         reply.unary(encoded(b"too late"));
-        assert_eq!(server.connections.statistics().calls_open.get(), 0);
-        assert_eq!(server.connections.statistics().method(Method::Range).handled[4].get(), 1);
+        assert_eq!(server.calls_open(), 0);
+        assert_eq!(
+            server.connections.statistics().methods.method(Method::Range).handled[4].get(),
+            1
+        );
 
         // The service never gets a call whose deadline has already passed.
         let call = request(RANGE).header("grpc-timeout", "0n");
@@ -238,7 +244,10 @@ fn the_service_sees_that_a_call_is_cancelled() {
         until(|| reply.cancelled()).await;
         reply.unary(encoded(b"for nobody"));
         assert!(collect(response).await.is_err());
-        assert_eq!(server.connections.statistics().method(Method::Range).handled[1].get(), 1);
+        assert_eq!(
+            server.connections.statistics().methods.method(Method::Range).handled[1].get(),
+            1
+        );
     });
 }
 
@@ -253,9 +262,9 @@ fn a_closed_connection_cancels_its_calls() {
         assert!(!reply.cancelled());
         drop(raw);
         until(|| reply.cancelled()).await;
-        until(|| server.connections.statistics().open.get() == 0).await;
+        until(|| server.connections.count() == 0).await;
         reply.unary(encoded(b"for nobody"));
-        assert_eq!(server.connections.statistics().calls_open.get(), 0);
+        assert_eq!(server.calls_open(), 0);
     });
 }
 
@@ -284,7 +293,7 @@ fn a_stream_is_sent_at_the_callers_pace() {
         assert!(server.toy.streamed.get() * 10_000 <= 65_535 + 20_000);
         drop((response, body));
         until(|| server.toy.stream_cancelled.get() == 1).await;
-        assert_eq!(server.connections.statistics().calls_open.get(), 0);
+        assert_eq!(server.calls_open(), 0);
     });
 }
 
@@ -303,7 +312,7 @@ fn an_idle_stream_sees_that_it_is_cancelled() {
         body.send_reset(h2::Reason::CANCEL);
         cancelled.await;
         // The service ends it without a status.
-        let handled = &server.connections.statistics().method(Method::HealthWatch).handled;
+        let handled = &server.connections.statistics().methods.method(Method::HealthWatch).handled;
         assert_eq!((handled[1].get(), handled[13].get()), (1, 0));
 
         let call = request(WATCH).header("grpc-timeout", "20m");
@@ -386,7 +395,7 @@ fn a_graceful_shutdown_finishes_open_calls() {
         until(|| !server.toy.held.borrow().is_empty()).await;
 
         server.connections.drain();
-        until(|| server.connections.statistics().open.get() == 1).await;
+        until(|| server.connections.count() == 1).await;
         until(|| idle.ended.borrow().is_some()).await;
         server.toy.respond_held(b"last");
         assert_eq!(call.await.messages(), [b"last"]);
@@ -435,7 +444,7 @@ fn a_malformed_message_ends_its_stream_with_a_status() {
         assert_eq!(response.messages(), [b"good"]);
         assert_eq!(response.status().0, Code::Internal as u16);
         assert_eq!(client.call(PUT, b"hello").await.status().0, 0);
-        assert_eq!(server.connections.statistics().calls_open.get(), 0);
+        assert_eq!(server.calls_open(), 0);
     });
 }
 
@@ -484,7 +493,7 @@ fn a_message_in_parts_is_sent_at_the_callers_pace() {
             assert_eq!(response.status().0, 0);
             assert!(response.messages() == [vec![call as u8; MESSAGE_BYTES]]);
         }
-        assert_eq!(server.connections.statistics().calls_open.get(), 0);
+        assert_eq!(server.calls_open(), 0);
     });
 }
 

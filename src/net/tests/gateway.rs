@@ -25,7 +25,8 @@ fn a_gateway_request_counts_as_a_call() {
         assert!(head.contains("Access-Control-Allow-Origin: *"), "{head}");
         read_until(&mut raw, b"{}").await;
         assert_eq!(
-            server.connections.statistics().method(Method::Put).handled[Code::Ok as usize].get(),
+            server.connections.statistics().methods.method(Method::Put).handled[Code::Ok as usize]
+                .get(),
             1
         );
 
@@ -67,7 +68,7 @@ fn requests_of_a_stream_are_answered_one_by_one_over_http2() {
         assert_eq!(lines.data().await.unwrap().unwrap(), LINE);
         // The end is a frame without data.
         assert!(lines.data().await.is_none_or(|end| end.unwrap().is_empty()));
-        until(|| server.connections.statistics().calls_open.get() == 0).await;
+        until(|| server.calls_open() == 0).await;
     });
 }
 
@@ -105,9 +106,9 @@ fn a_websocket_has_a_message_for_each_request_and_line() {
             raw.read_exact(&mut message).await.unwrap();
             assert_eq!(message, *b"\x81\x0d{\"result\":{}}");
         }
-        assert_eq!(server.connections.statistics().calls_open.get(), 1);
+        assert_eq!(server.calls_open(), 1);
         drop(raw);
-        until(|| server.connections.statistics().open.get() == 0).await;
-        until(|| server.connections.statistics().calls_open.get() == 0).await;
+        until(|| server.connections.count() == 0).await;
+        until(|| server.calls_open() == 0).await;
     });
 }

@@ -84,7 +84,7 @@ fn without_refills() -> Options {
 /// Writes `flood` repeatedly until the server ends the connection. Returns what the server has sent.
 async fn flood(server: &Server, begin: &[u8], mut flood: impl FnMut(u32) -> Vec<u8>) -> Vec<u8> {
     let mut raw = server.raw().await;
-    until(|| server.connections.statistics().open.get() > 0).await;
+    until(|| server.connections.count() > 0).await;
     write(&mut raw, &preface()).await;
     write(&mut raw, begin).await;
     // The writes are small, so that the server's response arrives before the socket is full.
@@ -92,7 +92,7 @@ async fn flood(server: &Server, begin: &[u8], mut flood: impl FnMut(u32) -> Vec<
         if !write(&mut raw, &flood(round)).await {
             break;
         }
-        if server.connections.statistics().open.get() == 0 {
+        if server.connections.count() == 0 {
             break;
         }
         futures_lite::future::yield_now().await;
@@ -102,8 +102,8 @@ async fn flood(server: &Server, begin: &[u8], mut flood: impl FnMut(u32) -> Vec<
     }
     let response = read_all(&mut raw).await;
     drop(raw);
-    until(|| server.connections.statistics().open.get() == 0).await;
-    assert_eq!(server.connections.statistics().calls_open.get(), server.toy.held.borrow().len());
+    until(|| server.connections.count() == 0).await;
+    assert_eq!(server.calls_open(), server.toy.held.borrow().len());
     response
 }
 
@@ -124,12 +124,12 @@ fn pings_between_responses_are_allowed() {
         let ping = raw_frame(PING, 0, 0, b"12345678");
         for round in 0..50 {
             write(&mut raw, &[call(2 * round + 1, PUT, b""), ping.clone()].concat()).await;
-            let put = || server.connections.statistics().method(Method::Put);
+            let put = || server.connections.statistics().methods.method(Method::Put);
             until(|| put().handled[0].get() == u64::from(round) + 1).await;
             runtime::sleep(Duration::from_millis(1)).await;
         }
         assert_eq!(server.connections.statistics().floods.get(), 0);
-        assert_eq!(server.connections.statistics().open.get(), 1);
+        assert_eq!(server.connections.count(), 1);
     });
 }
 
@@ -253,8 +253,8 @@ fn a_reset_stream_counts_until_the_service_has_dropped_its_call() {
         assert!(!reply.cancelled());
         reply.unary(encoded(b"for somebody"));
         server.toy.held.borrow_mut().clear();
-        assert_eq!(server.connections.statistics().calls_open.get(), 0);
-        assert_eq!(server.connections.statistics().open.get(), 1);
+        assert_eq!(server.calls_open(), 0);
+        assert_eq!(server.connections.count(), 1);
     });
 }
 
@@ -279,7 +279,7 @@ fn a_client_that_stops_reading_is_closed_without_delay_for_others() {
         for _ in 0..100 {
             assert_eq!(client.call(PUT, b"hello").await.status().0, 0);
         }
-        until(|| server.connections.statistics().open.get() == 1).await;
+        until(|| server.connections.count() == 1).await;
         assert_eq!(server.connections.statistics().timeouts.get(), 1);
         drop(raw);
     });
@@ -402,7 +402,8 @@ fn a_client_that_never_stops_sending_does_not_block_others() {
             assert_eq!(client.call(PUT, b"hello").await.status().0, 0);
         }
         stop.set(true);
-        until(|| server.connections.statistics().method(Method::Compact).started.get() > 0).await;
+        until(|| server.connections.statistics().methods.method(Method::Compact).started.get() > 0)
+            .await;
         sender.cancel().await;
     });
 }
@@ -438,7 +439,7 @@ fn random_frames_never_panic() {
             read_all(&mut raw).await;
         }
         server.toy.held.borrow_mut().clear();
-        until(|| server.connections.statistics().open.get() == 0).await;
-        assert_eq!(server.connections.statistics().calls_open.get(), 0);
+        until(|| server.connections.count() == 0).await;
+        assert_eq!(server.calls_open(), 0);
     });
 }

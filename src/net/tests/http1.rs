@@ -55,7 +55,7 @@ fn other_protocols_get_400() {
         write(&mut raw, b"PRI * HTTP/2.0\r\n\r\nSM?").await;
         read_all(&mut raw).await;
         drop(raw);
-        until(|| server.connections.statistics().open.get() == 0).await;
+        until(|| server.connections.count() == 0).await;
     });
 }
 
@@ -85,7 +85,7 @@ fn a_silent_client_is_closed() {
             write(&mut raw, begin.as_bytes()).await;
             read_all(&mut raw).await;
         }
-        until(|| server.connections.statistics().open.get() == 0).await;
+        until(|| server.connections.count() == 0).await;
         assert_eq!(server.connections.statistics().timeouts.get(), 5);
     });
 }
@@ -132,7 +132,7 @@ fn a_response_may_have_pieces() {
         // The body is dropped when the client disconnects.
         drop(raw);
         until(|| server.toy.piece_bodies.get() == 0).await;
-        until(|| server.connections.statistics().open.get() == 0).await;
+        until(|| server.connections.count() == 0).await;
     });
 }
 

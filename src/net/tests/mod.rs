@@ -183,6 +183,16 @@ struct Server {
     connections: Rc<Connections>,
 }
 
+impl Server {
+    /// The calls that the metrics count as started, but not as handled.
+    fn calls_open(&self) -> usize {
+        let counters = &self.connections.statistics().methods;
+        let handled = Method::ALL.iter().flat_map(|method| &counters.method(*method).handled);
+        let handled: u64 = handled.map(|count| count.get()).sum();
+        (counters.started_in_all() - handled) as usize
+    }
+}
+
 /// Runs a test against a server, on this thread.
 fn with_server<F: Future<Output = ()>>(options: Options, test: impl FnOnce(Rc<Server>) -> F) {
     with_listener(plain(Scope::Clients), options, test);

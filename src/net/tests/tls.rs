@@ -175,7 +175,7 @@ fn many_handshakes_at_once_all_succeed() {
         for client in clients {
             client.await;
         }
-        until(|| server.connections.statistics().open.get() == 0).await;
+        until(|| server.connections.count() == 0).await;
     });
 }
 
@@ -194,6 +194,6 @@ fn an_incomplete_handshake_times_out() {
             assert!(read_all(&mut client).await.is_empty());
         }
         assert_eq!(server.connections.statistics().timeouts.get(), 2);
-        assert_eq!(server.connections.statistics().open.get(), 0);
+        assert_eq!(server.connections.count(), 0);
     });
 }

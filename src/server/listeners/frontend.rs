@@ -128,7 +128,7 @@ impl Frontend {
             self.shard.host().count(self.shard.state());
             let statistics = self.connections.statistics();
             let now = ConnectionCounts {
-                connections: statistics.open.get() as u64,
+                connections: self.connections.count() as u64,
                 bytes_received: statistics.message_received_bytes.get(),
                 bytes_sent: statistics.message_sent_bytes.get(),
             };
