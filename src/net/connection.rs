@@ -16,7 +16,8 @@ use urd_runtime::TcpStream;
 use super::connections::{Connections, OpenConnection};
 use super::control::{ConnectionPhase, Control};
 use super::listener::ListenerOptions;
-use super::sniff::{self, Protocol};
+use super::served::ServedConnection;
+use super::sniff::Protocol;
 use super::transport::{ClientStream, Transport};
 use super::{http1, http2};
 
@@ -81,16 +82,19 @@ async fn serve_open<S: Service>(
     let OpenConnection { connections, control, .. } = &open;
     let common_name = common_name(&stream, listener);
     let client = Rc::new(ClientInfo { address, common_name, connection: open.number });
+    let served = ServedConnection {
+        scope: listener.scope,
+        is_encrypted: stream.is_encrypted(),
+        client,
+        service,
+        connections: Rc::clone(connections),
+        control: Rc::clone(control),
+    };
     let transport = Transport::new(stream, Rc::clone(connections), Rc::clone(control));
-    let scope = listener.scope;
     match recognize(&transport, control).await {
-        Ok(Protocol::Http2) => {
-            http2::serve(&transport, scope, client, service, connections, control).await;
-        }
-        Ok(Protocol::Http1) => {
-            http1::serve(&transport, scope, client, service, connections, control).await;
-        }
-        Err(_) => return,
+        Some(Protocol::Http2) => http2::serve(&transport, Rc::new(served)).await,
+        Some(Protocol::Http1) => http1::serve(&transport, &served).await,
+        None => return,
     }
     linger(&transport, connections, control).await;
 }
@@ -163,20 +167,17 @@ async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
     }
 }
 
-/// Waits for the client's first bytes, which show whether it speaks HTTP/2 or HTTP/1.1.
-async fn recognize(transport: &Transport, control: &Control) -> io::Result<Protocol> {
-    poll_fn(|context| {
-        control.register(context);
-        if control.close.get() || control.drain.get() {
-            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+/// Waits for the client's first bytes, which show whether it speaks HTTP/2 or HTTP/1.1. `None` if the connection ends first.
+async fn recognize(transport: &Transport, control: &Control) -> Option<Protocol> {
+    let mut protocol = None;
+    let sniffing = transport.drive(|context| {
+        if !control.drain.get() {
+            protocol = ready!(transport.poll_protocol(context));
         }
-        loop {
-            if let Some(protocol) = ready!(transport.poll_peek(context, sniff::sniff))? {
-                return Poll::Ready(Ok(protocol));
-            }
-        }
-    })
-    .await
+        Poll::Ready(())
+    });
+    sniffing.await;
+    protocol
 }
 
 /// Sends the remaining bytes and waits until the client closes its side. To close a socket with unread input resets the

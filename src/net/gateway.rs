@@ -20,23 +20,11 @@ use urd_rpc::gateway::{self, Backlog, GatewayConnection, GatewaySettings};
 use urd_rpc::layer::{CallStep, Layer};
 use urd_rpc::slow::SlowCall;
 use urd_rpc::status::DEADLINE_EXCEEDED;
-use urd_rpc::{Body, Call, ClientInfo, Code, Method, Pieces, Scope, Service, Status};
+use urd_rpc::{Body, Call, ClientInfo, Code, Method, Pieces, Service, Status};
 use urd_runtime::Timer;
 
 use super::connections::Connections;
 use super::grpc;
-use super::statistics::add;
-
-/// The JSON gateway's settings, if it is enabled on this listener and serves this HTTP method and path.
-pub(super) fn find<'a, S: Service>(
-    service: &'a S,
-    scope: Scope,
-    method: &http::Method,
-    path: &str,
-) -> Option<GatewaySettings<'a>> {
-    let is_ours = scope.has_gateway() && gateway::is_ours(method, path);
-    if is_ours { service.gateway() } else { None }
-}
 
 /// Serves a request to the JSON gateway, and adds the CORS headers to the response.
 pub(super) async fn serve<S: Service>(
@@ -47,7 +35,6 @@ pub(super) async fn serve<S: Service>(
     connections: &Rc<Connections>,
     request: Request<Body>,
 ) -> Response<Body> {
-    add(&connections.statistics().http_requests, 1);
     let origin = settings.origins.fields(request.headers());
     let options = connections.options();
     let connection = GatewayConnection {

@@ -44,6 +44,7 @@ mod http1;
 mod http2;
 mod listener;
 mod options;
+mod served;
 mod sniff;
 mod statistics;
 mod transport;

@@ -6,7 +6,7 @@
 //! `hyper` uses the socket through [`Http1Io`]. Its writes go to a buffer, which is sent when it is full or flushed. While a
 //! full buffer cannot be sent, `hyper` has to wait.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -20,6 +20,7 @@ use urd_runtime::TcpStream;
 use super::connections::Connections;
 use super::control::Control;
 use super::options::{POLL_RECEIVE_BYTES, SEND_BUFFER_BYTES_SHORT};
+use super::sniff::{Protocol, sniff};
 use super::statistics::add;
 
 /// A client's connection, encrypted or not.
@@ -34,24 +35,20 @@ thread_local! {
 pub(super) struct Transport {
     connections: Rc<Connections>,
     control: Rc<Control>,
-    is_encrypted: bool,
+    stream: RefCell<ClientStream>,
     /// Bytes received but not consumed yet: those peeked to detect the protocol, and those that did not fit into `hyper`'s
     /// buffer.
     unread: RefCell<BytesMut>,
-    inner: RefCell<Inner>,
-}
-
-struct Inner {
-    stream: ClientStream,
     /// Bytes that the connection's task may still read from the socket before it yields to other connections.
-    receive_left: usize,
+    receive_left: Cell<usize>,
     /// The socket had no more bytes in the current poll of the connection's task. The executor wakes the task when some arrive.
-    is_empty: bool,
+    is_empty: Cell<bool>,
 
-    unsent: Vec<u8>,
-    unsent_sent: usize,
+    unsent: RefCell<Vec<u8>>,
+    /// Bytes at the start of `unsent` that the socket has taken.
+    unsent_sent: RefCell<usize>,
     /// An HTTP/1.1 write by `hyper` is blocked until the send buffer `unsent` has space.
-    writer_waits: bool,
+    writer_waits: Cell<bool>,
 }
 
 impl Transport {
@@ -59,40 +56,31 @@ impl Transport {
         stream: ClientStream,
         connections: Rc<Connections>,
         control: Rc<Control>,
-    ) -> Rc<Self> {
-        Rc::new(Self {
+    ) -> Self {
+        Self {
             connections,
             control,
-            is_encrypted: stream.is_encrypted(),
+            stream: RefCell::new(stream),
             unread: RefCell::default(),
-            inner: RefCell::new(Inner {
-                stream,
-                receive_left: POLL_RECEIVE_BYTES,
-                is_empty: false,
-                unsent: Vec::new(),
-                unsent_sent: 0,
-                writer_waits: false,
-            }),
-        })
-    }
-
-    pub(super) fn is_encrypted(&self) -> bool {
-        self.is_encrypted
+            receive_left: Cell::new(POLL_RECEIVE_BYTES),
+            is_empty: Cell::new(false),
+            unsent: RefCell::default(),
+            unsent_sent: RefCell::new(0),
+            writer_waits: Cell::new(false),
+        }
     }
 
     /// Resets how many bytes the connection's task may read before it yields. Call it at the start of each poll of that task.
     pub(super) fn begin_poll(&self) {
-        let mut inner = self.inner.borrow_mut();
-        inner.receive_left = POLL_RECEIVE_BYTES;
-        inner.is_empty = false;
+        self.receive_left.set(POLL_RECEIVE_BYTES);
+        self.is_empty.set(false);
     }
 
     /// Whether the connection's task must wake itself, since no socket event will: it stopped reading at its byte limit per poll,
     /// or the send buffer has space again for a blocked HTTP/1.1 write.
     pub(super) fn needs_poll(&self) -> bool {
-        let inner = self.inner.borrow();
-        inner.receive_left == 0
-            || (inner.writer_waits && inner.unsent.len() < SEND_BUFFER_BYTES_SHORT)
+        self.receive_left.get() == 0
+            || (self.writer_waits.get() && self.unsent.borrow().len() < SEND_BUFFER_BYTES_SHORT)
     }
 
     /// Polls `step` until it is ready, or the connection must close. Each poll may read up to the limit of bytes.
@@ -111,63 +99,43 @@ impl Transport {
         .await;
     }
 
-    /// Waits for more bytes, and passes all received so far to `look`. They stay unread.
-    pub(super) fn poll_peek<R>(
-        &self,
-        context: &mut Context<'_>,
-        look: impl FnOnce(&[u8]) -> R,
-    ) -> Poll<io::Result<R>> {
-        let stream = &mut self.inner.borrow_mut().stream;
+    /// Receives bytes until they show the protocol. They stay unread. `None` if the socket is closed or broken.
+    pub(super) fn poll_protocol(&self, context: &mut Context<'_>) -> Poll<Option<Protocol>> {
         let unread = &mut *self.unread.borrow_mut();
-        let received = ready!(self.poll_receive(context, stream, RECEIVE_BYTES, |bytes| {
-            unread.extend_from_slice(bytes);
-        }))?;
-        if received == 0 {
-            return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+        while let Ok(1..) = ready!(self.poll_look(context, |bytes| unread.extend_from_slice(bytes)))
+        {
+            if let Some(protocol) = sniff(unread) {
+                return Poll::Ready(Some(protocol));
+            }
         }
-        Poll::Ready(Ok(look(unread)))
+        Poll::Ready(None)
     }
 
-    /// Takes the bytes that [`Transport::poll_peek`] left unread.
+    /// Takes the bytes that [`Transport::poll_protocol`] left unread.
     pub(super) fn take_unread(&self) -> Vec<u8> {
         self.unread.take().into()
     }
 
-    /// Reads from the socket once, within the byte limit per poll of the task. Passes the bytes to `look`; returns their number.
+    /// Reads from the socket once, within the byte limit per poll of the task. Passes the bytes to `look`. Returns their
+    /// number, which is 0 at EOF.
     pub(super) fn poll_look(
         &self,
         context: &mut Context<'_>,
         look: impl FnOnce(&[u8]),
     ) -> Poll<io::Result<usize>> {
-        let inner = &mut *self.inner.borrow_mut();
-        if inner.is_empty || inner.receive_left == 0 {
+        let left = self.receive_left.get();
+        if self.is_empty.get() || left == 0 {
             return Poll::Pending;
         }
-        let bytes_max = inner.receive_left;
-        let received = self.poll_receive(context, &mut inner.stream, bytes_max, look);
-        match &received {
-            Poll::Pending => inner.is_empty = true,
-            Poll::Ready(Ok(received)) => inner.receive_left -= received,
-            Poll::Ready(Err(_)) => {}
-        }
-        received
-    }
-
-    /// Reads at most `bytes_max` bytes from the socket, and passes them to `take`. Returns their number, which is 0 at EOF.
-    fn poll_receive(
-        &self,
-        context: &mut Context<'_>,
-        stream: &mut ClientStream,
-        bytes_max: usize,
-        take: impl FnOnce(&[u8]),
-    ) -> Poll<io::Result<usize>> {
         RECEIVE_BUFFER.with_borrow_mut(|buffer| {
-            let bytes_max = bytes_max.min(buffer.len());
-            let space = buffer.get_mut(..bytes_max).unwrap_or_default();
-            let received = ready!(Pin::new(stream).poll_read(context, space))?;
+            let space = buffer.get_mut(..left.min(RECEIVE_BYTES)).unwrap_or_default();
+            let read = Pin::new(&mut *self.stream.borrow_mut()).poll_read(context, space);
+            self.is_empty.set(read.is_pending());
+            let received = ready!(read)?;
+            self.receive_left.set(left - received);
             self.control.on_received(self.connections.tick());
             add(&self.connections.statistics().received_bytes, received as u64);
-            take(buffer.get(..received).unwrap_or_default());
+            look(buffer.get(..received).unwrap_or_default());
             Poll::Ready(Ok(received))
         })
     }
@@ -199,28 +167,32 @@ impl Transport {
     }
 
     /// Appends as much of `bytes` as fits to the send buffer, and returns that length. A full buffer is sent first.
-    fn poll_write(&self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if self.inner.borrow().unsent.len() >= SEND_BUFFER_BYTES_SHORT {
-            let sent = self.poll_send(context);
-            if sent.is_pending() {
-                self.inner.borrow_mut().writer_waits = true;
-            }
-            ready!(sent)?;
+    pub(super) fn poll_write(
+        &self,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let is_full = self.unsent.borrow().len() >= SEND_BUFFER_BYTES_SHORT;
+        if is_full && self.poll_send(context)?.is_pending() {
+            self.writer_waits.set(true);
+            return Poll::Pending;
         }
-        let inner = &mut *self.inner.borrow_mut();
-        inner.writer_waits = false;
-        if inner.unsent.capacity() == 0 {
-            inner.unsent = self.connections.send_buffer_take();
+        self.writer_waits.set(false);
+        let unsent = &mut *self.unsent.borrow_mut();
+        if unsent.capacity() == 0 {
+            *unsent = self.connections.send_buffer_take();
         }
-        let taken = bytes.len().min(SEND_BUFFER_BYTES_SHORT - inner.unsent.len());
-        inner.unsent.extend_from_slice(bytes.get(..taken).unwrap_or_default());
+        let taken = bytes.len().min(SEND_BUFFER_BYTES_SHORT - unsent.len());
+        unsent.extend_from_slice(bytes.get(..taken).unwrap_or_default());
         Poll::Ready(Ok(taken))
     }
 
     pub(super) fn poll_send(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let inner = &mut *self.inner.borrow_mut();
-        let Inner { stream, unsent, unsent_sent, .. } = inner;
-        self.poll_send_from(context, stream, unsent, unsent_sent)
+        self.poll_send_all(
+            context,
+            &mut self.unsent.borrow_mut(),
+            &mut self.unsent_sent.borrow_mut(),
+        )
     }
 
     /// Writes `bytes` from offset `sent` on to the socket. Once all are written, gives the buffer back to the shard for reuse.
@@ -230,16 +202,7 @@ impl Transport {
         bytes: &mut Vec<u8>,
         sent: &mut usize,
     ) -> Poll<io::Result<()>> {
-        self.poll_send_from(context, &mut self.inner.borrow_mut().stream, bytes, sent)
-    }
-
-    fn poll_send_from(
-        &self,
-        context: &mut Context<'_>,
-        stream: &mut ClientStream,
-        bytes: &mut Vec<u8>,
-        sent: &mut usize,
-    ) -> Poll<io::Result<()>> {
+        let stream = &mut *self.stream.borrow_mut();
         while *sent < bytes.len() {
             let rest = bytes.get(*sent..).unwrap_or_default();
             match Pin::new(&mut *stream).poll_write(context, rest) {
@@ -273,16 +236,15 @@ impl Transport {
 
     /// Stores `bytes`, which [`Transport::poll_shutdown`] sends from offset `sent` on before it shuts the socket down.
     pub(super) fn leave_unsent(&self, bytes: Vec<u8>, sent: usize) {
-        let mut inner = self.inner.borrow_mut();
-        inner.unsent = bytes;
-        inner.unsent_sent = sent;
+        self.unsent.replace(bytes);
+        self.unsent_sent.replace(sent);
     }
 
     /// Sends all buffered bytes, and shuts down the socket's sending side.
     pub(super) fn poll_shutdown(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.inner.borrow_mut().writer_waits = false;
+        self.writer_waits.set(false);
         ready!(self.poll_send(context))?;
-        Pin::new(&mut self.inner.borrow_mut().stream).poll_close(context)
+        Pin::new(&mut *self.stream.borrow_mut()).poll_close(context)
     }
 
     /// Discards received bytes until the client closes its side.
@@ -293,9 +255,9 @@ impl Transport {
 }
 
 /// Implements the I/O traits of `hyper` for a [`Transport`].
-pub(super) struct Http1Io(pub(super) Rc<Transport>);
+pub(super) struct Http1Io<'a>(pub(super) &'a Transport);
 
-impl hyper::rt::Read for Http1Io {
+impl hyper::rt::Read for Http1Io<'_> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -305,7 +267,7 @@ impl hyper::rt::Read for Http1Io {
     }
 }
 
-impl hyper::rt::Write for Http1Io {
+impl hyper::rt::Write for Http1Io<'_> {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -9,7 +9,6 @@
 //! The gateway also works over a [`websocket`]. gRPC needs HTTP/2.
 
 pub mod probe;
-mod shared;
 mod websocket;
 
 use std::cell::Cell;
@@ -28,46 +27,27 @@ use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use urd_rpc::fair::{HeldMemory, MemoryBudget, counted};
-use urd_rpc::gateway::OneAtATime;
+use urd_rpc::gateway::{Backlog, OneAtATime, body_bytes_max, streams_requests};
 use urd_rpc::responses::plain;
-use urd_rpc::{self as rpc, Body, ClientInfo, Pieces, Scope, Service, hosts};
+use urd_rpc::{Body, Pieces, Service};
 
-use self::shared::Http1Context;
 use super::connections::Connections;
 use super::control::{ConnectionPhase, Control};
 use super::gateway;
-use super::options::Allowance;
-use super::statistics::add;
+use super::options::{Allowance, Options};
+use super::served::ServedConnection;
 use super::transport::{Http1Io, Transport};
 
 /// Largest head of a request, as in Go's servers.
 const HEAD_BYTES_MAX: usize = 1 << 20;
 
-pub(super) async fn serve<S: Service>(
-    transport: &Rc<Transport>,
-    scope: Scope,
-    client: Rc<ClientInfo>,
-    service: Rc<S>,
-    connections: &Rc<Connections>,
-    control: &Rc<Control>,
-) {
+pub(super) async fn serve<S: Service>(transport: &Transport, served: &ServedConnection<S>) {
+    let ServedConnection { connections, control, .. } = served;
     control.enter(ConnectionPhase::Http1Idle, connections.tick());
-    let shared = Rc::new(Http1Context {
-        scope,
-        is_encrypted: transport.is_encrypted(),
-        client,
-        service,
-        connections: Rc::clone(connections),
-        control: Rc::clone(control),
-        upgrade: Cell::default(),
-    });
-    let handler = service_fn(|request| {
-        let shared = Rc::clone(&shared);
-        async move { Ok::<_, Infallible>(shared.serve(request).await) }
-    });
-    let transport_io = Http1Io(Rc::clone(transport));
-    let mut connection = pin!(builder().serve_connection(transport_io, handler));
-
+    let handler = &Handler { served, backlog: Rc::new(OneAtATime), upgrade: Cell::default() };
+    let service =
+        service_fn(|request| async move { Ok::<_, Infallible>(handler.serve(request).await) });
+    let mut connection = pin!(builder().serve_connection(Http1Io(transport), service));
     let mut draining = false;
     let serving = transport.drive(|context| {
         if control.drain.get() && !draining {
@@ -78,11 +58,11 @@ pub(super) async fn serve<S: Service>(
         connection.as_mut().poll(context).map(drop)
     });
     serving.await;
-    if let Some(request) = shared.upgrade.take()
+    if let Some(request) = handler.upgrade.take()
         && !control.close.get()
     {
         control.enter(ConnectionPhase::Http1Busy, connections.tick());
-        websocket::serve(transport, &shared, request).await;
+        websocket::serve(transport, served, request).await;
     }
 }
 
@@ -94,22 +74,23 @@ fn builder() -> http1::Builder {
     builder
 }
 
-impl<S: Service> Http1Context<S> {
+/// Handles the requests that `hyper` reads from one connection.
+struct Handler<'a, S> {
+    served: &'a ServedConnection<S>,
+    backlog: Rc<dyn Backlog>,
+    /// The request of a websocket handshake, which is served once `hyper` has answered the handshake and released the socket.
+    upgrade: Cell<Option<Request<()>>>,
+}
+
+impl<S: Service> Handler<'_, S> {
     async fn serve(&self, request: Request<Incoming>) -> Response<Sending> {
-        let path = request.uri().path();
-        let settings = gateway::find(&*self.service, self.scope, request.method(), path);
-        let refused = match self.is_encrypted {
-            true => None,
-            false => hosts::refuse(&*self.service, self.scope, request.uri(), request.headers()),
+        let response = match self.served.refuse_host(request.uri(), request.headers()) {
+            Some(refused) => refused.map(Body::Whole),
+            None => self.respond(request).await,
         };
-        let response = match (refused, settings) {
-            (Some(refused), _) => refused.map(Body::Whole),
-            (None, Some(settings)) => self.serve_gateway(settings, request).await,
-            (None, None) => self.serve_plain(request).await,
-        };
-        let busy =
-            Busy { connections: Rc::clone(&self.connections), control: Rc::clone(&self.control) };
-        let memory = &self.connections.options().memory;
+        let ServedConnection { connections, control, .. } = self.served;
+        let busy = Busy { connections: Rc::clone(connections), control: Rc::clone(control) };
+        let memory = &connections.options().memory;
         response.map(|body| match body {
             // A complete response body lets the idle timeout start at once. Only a streamed one keeps the connection marked busy.
             Body::Whole(bytes) => {
@@ -119,44 +100,29 @@ impl<S: Service> Http1Context<S> {
         })
     }
 
-    async fn serve_plain(&self, request: Request<Incoming>) -> Response<Body> {
-        let options = self.connections.options();
-        let request = whole(request, options.message_bytes_max, &options.memory).await;
-        self.control.enter(ConnectionPhase::Http1Busy, self.connections.tick());
-        match request {
-            Ok(request) => {
-                add(&self.connections.statistics().http_requests, 1);
-                self.service.http(self.scope, &self.client, request).await
-            }
-            Err(refusal) => refusal.map(Body::Whole),
-        }
-    }
-
-    async fn serve_gateway(
-        &self,
-        settings: rpc::gateway::GatewaySettings<'_>,
-        request: Request<Incoming>,
-    ) -> Response<Body> {
-        if let Some(accepted) = websocket::accept(&request) {
-            self.upgrade.set(Some(websocket::request(&request)));
+    /// Accepts a websocket, or reads the request's body unless that is a stream, and passes the request on.
+    async fn respond(&self, request: Request<Incoming>) -> Response<Body> {
+        let ServedConnection { connections, control, .. } = self.served;
+        let is_for_gateway = self.served.gateway(request.method(), request.uri().path()).is_some();
+        if is_for_gateway && let Some(accepted) = websocket::accept(&request) {
+            self.upgrade.set(Some(websocket::request(request)));
             return accepted;
         }
-        let request = if rpc::gateway::streams_requests(request.uri().path()) {
+        let request = if is_for_gateway && streams_requests(request.uri().path()) {
             Ok(request.map(|body| Body::Pieces(Box::new(IncomingPieces(body)))))
         } else {
-            let options = self.connections.options();
-            let bytes_max = rpc::gateway::body_bytes_max(options.message_bytes_max);
-            let request = whole(request, bytes_max, &options.memory).await;
+            let Options { message_bytes_max, memory, .. } = connections.options();
+            let bytes_max = if is_for_gateway {
+                body_bytes_max(*message_bytes_max)
+            } else {
+                *message_bytes_max
+            };
+            let request = whole(request, bytes_max, memory).await;
             request.map(|request| request.map(Body::Whole))
         };
-        self.control.enter(ConnectionPhase::Http1Busy, self.connections.tick());
+        control.enter(ConnectionPhase::Http1Busy, connections.tick());
         match request {
-            Ok(request) => {
-                let service = &self.service;
-                let client = &self.client;
-                let backlog = Rc::new(OneAtATime);
-                gateway::serve(service, settings, client, backlog, &self.connections, request).await
-            }
+            Ok(request) => self.served.respond(request, Rc::clone(&self.backlog)).await,
             Err(refusal) => refusal.map(Body::Whole),
         }
     }

@@ -18,7 +18,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
-use hyper::rt::{Read as _, ReadBuf, Write as _};
+use hyper::rt::{Read as _, ReadBuf};
 use sha1::{Digest, Sha1};
 use tungstenite::protocol::frame::Frame;
 use tungstenite::protocol::frame::coding::{Data, OpCode};
@@ -26,13 +26,13 @@ use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Error, Message};
 use urd_rpc::fair::{HeldMemory, MemoryBudget};
 use urd_rpc::gateway::{OneAtATime, body_bytes_max, streams_requests};
+use urd_rpc::responses::with_status;
 use urd_rpc::waker::WakerSlot;
 use urd_rpc::{Body, Pieces, Service};
 
-use super::shared::Http1Context;
 use crate::control::Control;
-use crate::gateway;
 use crate::options::Allowance;
+use crate::served::ServedConnection;
 use crate::transport::{Http1Io, Transport};
 
 /// Hashed with the client's key for the response to its handshake (RFC 6455, section 1.3).
@@ -65,8 +65,7 @@ pub(super) fn accept<B>(request: &Request<B>) -> Option<Response<Body>> {
     let key = headers.get(header::SEC_WEBSOCKET_KEY)?;
     let hash = Sha1::new().chain_update(key.as_bytes()).chain_update(HANDSHAKE_ID).finalize();
 
-    let mut response = Response::new(Body::Whole(Bytes::new()));
-    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let mut response = with_status(StatusCode::SWITCHING_PROTOCOLS).map(Body::Whole);
     let fields = response.headers_mut();
     fields.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     fields.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
@@ -81,12 +80,10 @@ pub(super) fn accept<B>(request: &Request<B>) -> Option<Response<Body>> {
 }
 
 /// Turns a websocket handshake into the head of a POST to the JSON gateway. The websocket's messages will be the body.
-pub(super) fn request<B>(handshake: &Request<B>) -> Request<()> {
-    let mut request = Request::new(());
+pub(super) fn request<B>(handshake: Request<B>) -> Request<()> {
+    let mut request = handshake.map(drop);
     *request.method_mut() = Method::POST;
-    *request.uri_mut() = handshake.uri().clone();
-    *request.headers_mut() = handshake.headers().clone();
-    if let Some(token) = token(handshake.headers()) {
+    if let Some(token) = token(request.headers()) {
         request.headers_mut().insert(header::AUTHORIZATION, token);
     }
     request
@@ -105,23 +102,23 @@ fn token(headers: &HeaderMap) -> Option<HeaderValue> {
 }
 
 pub(super) async fn serve<S: Service>(
-    transport: &Rc<Transport>,
-    shared: &Http1Context<S>,
+    transport: &Transport,
+    served: &ServedConnection<S>,
     request: Request<()>,
 ) {
-    let requests = Requests { shared: Rc::default(), control: Rc::clone(&shared.control) };
-    let message_bytes_max = body_bytes_max(shared.connections.options().message_bytes_max);
+    let requests = Requests { shared: Rc::default(), control: Rc::clone(&served.control) };
+    let message_bytes_max = body_bytes_max(served.connections.options().message_bytes_max);
     let config = WebSocketConfig::default()
         .read_buffer_size(BUFFER_BYTES)
         .write_buffer_size(BUFFER_BYTES)
         .max_message_size(Some(message_bytes_max))
         .max_frame_size(Some(message_bytes_max));
-    let memory = &shared.connections.options().memory;
+    let memory = &served.connections.options().memory;
     let mut socket = Socket {
-        transport: Rc::clone(transport),
+        transport,
         protocol: WebSocketContext::new(Role::Server, Some(config)),
         requests: requests.clone(),
-        response: Reading::Awaited(Box::pin(respond(shared, request, requests))),
+        response: Reading::Awaited(Box::pin(respond(served, request, requests))),
         is_in_message: false,
         incomplete: 0,
         held: HeldMemory::new(Arc::clone(memory)),
@@ -131,7 +128,7 @@ pub(super) async fn serve<S: Service>(
     let serving = transport.drive(|context| {
         // A graceful shutdown closes the websocket at once if no response has begun. Otherwise the service ends the response.
         let is_waiting = matches!(socket.response, Reading::Awaited(_));
-        let is_drained = shared.control.drain.get() && is_waiting;
+        let is_drained = served.control.drain.get() && is_waiting;
         if is_drained || socket.poll(context).is_err() { Poll::Ready(()) } else { Poll::Pending }
     });
     serving.await;
@@ -139,21 +136,16 @@ pub(super) async fn serve<S: Service>(
 
 /// Passes the messages of a websocket to the gateway, as the body of one request.
 async fn respond<S: Service>(
-    shared: &Http1Context<S>,
+    served: &ServedConnection<S>,
     request: Request<()>,
     mut requests: Requests,
 ) -> Response<Body> {
-    let path = request.uri().path();
-    let settings = gateway::find(&*shared.service, shared.scope, request.method(), path);
-    let Some(settings) = settings else { return Response::new(Body::Whole(Bytes::new())) };
-    let body = if streams_requests(path) {
+    let body = if streams_requests(request.uri().path()) {
         Body::Pieces(Box::new(requests))
     } else {
         Body::Whole(poll_fn(|context| requests.poll_piece(context)).await.unwrap_or_default())
     };
-    let request = request.map(|()| body);
-    let Http1Context { service, client, connections, .. } = shared;
-    gateway::serve(service, settings, client, Rc::new(OneAtATime), connections, request).await
+    served.respond(request.map(|()| body), Rc::new(OneAtATime)).await
 }
 
 /// The client's messages as a request body. Clones share the queue.
@@ -204,7 +196,7 @@ enum Reading<'a> {
 }
 
 struct Socket<'a> {
-    transport: Rc<Transport>,
+    transport: &'a Transport,
     protocol: WebSocketContext,
     requests: Requests,
     response: Reading<'a>,
@@ -226,7 +218,7 @@ impl Socket<'_> {
         loop {
             let has_ended = self.send(context)?;
             let was_blocked = self.is_blocked;
-            let stream = &mut Stream::new(&self.transport, context);
+            let stream = &mut Stream::new(self.transport, context);
             let flushed = match has_ended {
                 true => self.protocol.close(stream, None),
                 false => self.protocol.flush(stream),
@@ -244,7 +236,7 @@ impl Socket<'_> {
     }
 
     fn receive(&mut self, context: &mut Context<'_>) -> Result<(), Ended> {
-        let stream = &mut Stream::new(&self.transport, context);
+        let stream = &mut Stream::new(self.transport, context);
         while self.requests.has_space() {
             let message = self.protocol.read(stream);
             let received = std::mem::take(&mut stream.received);
@@ -296,7 +288,7 @@ impl Socket<'_> {
             let continues = std::mem::replace(&mut self.is_in_message, !is_final);
             let kind = OpCode::Data(if continues { Data::Continue } else { Data::Text });
             let frame = Message::Frame(Frame::message(piece, kind, is_final));
-            let stream = &mut Stream::new(&self.transport, context);
+            let stream = &mut Stream::new(self.transport, context);
             self.is_blocked = !is_done(self.protocol.write(stream, frame))?;
         }
         Ok(false)
@@ -314,15 +306,15 @@ fn is_done(result: Result<(), Error>) -> Result<bool, Ended> {
 
 /// The socket for `tungstenite`, during one poll of the connection's task.
 struct Stream<'a, 'b> {
-    io: Http1Io,
+    transport: &'a Transport,
     context: &'a mut Context<'b>,
     /// Bytes read from the socket, for the memory budget.
     received: usize,
 }
 
 impl<'a, 'b> Stream<'a, 'b> {
-    fn new(transport: &Rc<Transport>, context: &'a mut Context<'b>) -> Self {
-        Self { io: Http1Io(Rc::clone(transport)), context, received: 0 }
+    fn new(transport: &'a Transport, context: &'a mut Context<'b>) -> Self {
+        Self { transport, context, received: 0 }
     }
 }
 
@@ -336,7 +328,7 @@ fn now<T>(poll: Poll<io::Result<T>>) -> io::Result<T> {
 impl io::Read for Stream<'_, '_> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let mut buffer = ReadBuf::new(bytes);
-        now(Pin::new(&mut self.io).poll_read(self.context, buffer.unfilled()))?;
+        now(Pin::new(&mut Http1Io(self.transport)).poll_read(self.context, buffer.unfilled()))?;
         self.received += buffer.filled().len();
         Ok(buffer.filled().len())
     }
@@ -344,10 +336,10 @@ impl io::Read for Stream<'_, '_> {
 
 impl io::Write for Stream<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        now(Pin::new(&mut self.io).poll_write(self.context, bytes))
+        now(self.transport.poll_write(self.context, bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        now(Pin::new(&mut self.io).poll_flush(self.context))
+        now(self.transport.poll_send(self.context))
     }
 }

@@ -177,10 +177,6 @@ impl Calls {
         self.handed.set(self.handed.get() + 1);
     }
 
-    pub(super) fn client(&self) -> &Rc<ClientInfo> {
-        &self.client
-    }
-
     pub(super) fn respond_http(&self, key: usize, response: Response<Bytes>) {
         self.session().respond_http(key, response);
         self.release(key);

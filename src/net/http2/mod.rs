@@ -38,7 +38,7 @@ use http::{Method as HttpMethod, Request, Response, StatusCode};
 use urd_base::error::Unavailable;
 use urd_proto::http2::frame::PREFACE;
 use urd_rpc::responses::plain;
-use urd_rpc::{APART, Body, ClientInfo, Code, Method, Pieces, Scope, Service, Status, hosts};
+use urd_rpc::{APART, Body, Code, Method, Pieces, Scope, Service, Status};
 use urd_runtime as runtime;
 
 use self::calls::Calls;
@@ -48,22 +48,16 @@ use self::head::{Metadata, RequestTarget};
 use self::session::{Session, SessionEvent, Shutdown};
 use super::connections::{Connections, Expire};
 use super::control::{ConnectionPhase, Control};
-use super::gateway;
 use super::gateway::too_many_requests;
 use super::options::{
     Allowance, IDLE_FRAMES_PER_SECOND, POLL_REQUEST_BYTES, POLL_REQUESTS, RESETS_PER_SECOND,
 };
+use super::served::ServedConnection;
 use super::statistics::add;
 use super::transport::Transport;
 
-pub(super) async fn serve<S: Service>(
-    transport: &Rc<Transport>,
-    scope: Scope,
-    client: Rc<ClientInfo>,
-    service: Rc<S>,
-    connections: &Rc<Connections>,
-    control: &Rc<Control>,
-) {
+pub(super) async fn serve<S: Service>(transport: &Transport, served: Rc<ServedConnection<S>>) {
+    let ServedConnection { client, connections, control, .. } = &*served;
     let options = connections.options();
     control.enter(ConnectionPhase::Http2, connections.tick());
     let guard = Guard::new(FloodLimits {
@@ -73,16 +67,15 @@ pub(super) async fn serve<S: Service>(
         ping_interval_min: options.keepalive_min_time,
     });
     let session = Session::new(options.streams_max, options.message_bytes_max, guard);
-    let calls = Calls::new(Rc::clone(connections), Rc::clone(control), client, session);
+    let calls = Calls::new(Rc::clone(connections), Rc::clone(control), Rc::clone(client), session);
     let mut unread = transport.take_unread();
     unread.drain(..PREFACE.len().min(unread.len()));
     let mut connection = Connection {
-        transport: Rc::clone(transport),
-        control: Rc::clone(control),
-        connections: Rc::clone(connections),
-        calls: Rc::clone(&calls),
-        scope,
-        service,
+        transport,
+        control,
+        connections,
+        calls: &calls,
+        served: &served,
         unread,
         opened: Vec::new(),
         parked: VecDeque::new(),
@@ -123,13 +116,12 @@ enum Welcome {
     Given,
 }
 
-struct Connection<S> {
-    transport: Rc<Transport>,
-    control: Rc<Control>,
-    connections: Rc<Connections>,
-    calls: Rc<Calls>,
-    scope: Scope,
-    service: Rc<S>,
+struct Connection<'a, S> {
+    transport: &'a Transport,
+    control: &'a Rc<Control>,
+    connections: &'a Rc<Connections>,
+    calls: &'a Rc<Calls>,
+    served: &'a Rc<ServedConnection<S>>,
     /// Received bytes that are left for the next poll.
     unread: Vec<u8>,
     /// Slab keys of the streams that were opened in the current poll without a complete body, and may need a body timeout.
@@ -161,7 +153,7 @@ impl Pieces for IncomingPieces {
     }
 }
 
-impl<S: Service> Connection<S> {
+impl<S: Service> Connection<'_, S> {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<End> {
         self.control.register(context);
         self.transport.begin_poll();
@@ -179,7 +171,7 @@ impl<S: Service> Connection<S> {
         let sent = self.send(context);
         match (received, sent) {
             (Err(end), _) | (_, Err(end)) => return Poll::Ready(end),
-            (Ok(true), Ok(_)) | (Ok(_), Ok(true)) => self.connections.continue_later(&self.control),
+            (Ok(true), Ok(_)) | (Ok(_), Ok(true)) => self.connections.continue_later(self.control),
             // Reading stopped at a full send buffer, which has space again. Poll again: no socket event would wake the task.
             _ if stopped && self.calls.session().sender.has_capacity() => {
                 context.waker().wake_by_ref()
@@ -199,7 +191,7 @@ impl<S: Service> Connection<S> {
 
     /// Adapts the connection's limits to memory pressure, and queues a due GOAWAY or keepalive PING. Runs first in each poll.
     fn prepare(&mut self) {
-        let sheds = self.connections.is_shedding() && self.scope.has_grpc();
+        let sheds = self.connections.is_shedding() && self.served.scope.has_grpc();
         if !sheds {
             self.welcome = Welcome::Given;
         }
@@ -230,10 +222,9 @@ impl<S: Service> Connection<S> {
         let unread = std::mem::take(&mut self.unread);
         self.take(&unread)?;
         while self.unread.is_empty() && self.calls.session().sender.has_capacity() {
-            let transport = Rc::clone(&self.transport);
             let mut taken = Ok(());
-            match transport.poll_look(context, |bytes| taken = self.take(bytes)) {
-                Poll::Pending => return Ok(transport.needs_poll()),
+            match self.transport.poll_look(context, |bytes| taken = self.take(bytes)) {
+                Poll::Pending => return Ok(self.transport.needs_poll()),
                 Poll::Ready(Err(_) | Ok(0)) => return Err(End::Done),
                 Poll::Ready(Ok(_)) => taken?,
             }
@@ -274,12 +265,12 @@ impl<S: Service> Connection<S> {
 
     /// Refuses a call at an address without gRPC.
     fn refuse_grpc(&mut self, key: usize) {
-        let status = if self.scope == Scope::Apart {
+        let status = if self.served.scope == Scope::Apart {
             // The client's next connection may find the member ready.
             self.control.drain.set(true);
             Status::new(Code::Unavailable, APART)
         } else {
-            let flag = self.scope.flag();
+            let flag = self.served.scope.flag();
             let text = format!("no gRPC at an address of {flag}; use one of --listen-client-urls");
             Status::new(Code::Unimplemented, text)
         };
@@ -291,7 +282,7 @@ impl<S: Service> Connection<S> {
         if self.welcome == Welcome::Withheld {
             self.welcome = Welcome::Forced;
         }
-        let has_grpc = self.scope.has_grpc();
+        let has_grpc = self.served.scope.has_grpc();
         let target = self.calls.session().take_early_target(key, has_grpc);
         match target {
             None => self.await_body(key, timeout, whole),
@@ -316,7 +307,7 @@ impl<S: Service> Connection<S> {
             Some(RequestTarget::Http(parts)) => {
                 let Some(id) = self.calls.stream_id(key) else { return };
                 self.requests += 1;
-                let body = IncomingPieces { calls: Rc::clone(&self.calls), key, id };
+                let body = IncomingPieces { calls: Rc::clone(self.calls), key, id };
                 self.start_http(key, *parts, Body::Pieces(Box::new(body)));
             }
         }
@@ -397,28 +388,23 @@ impl<S: Service> Connection<S> {
 
     fn start_call(&self, key: usize, method: Method, metadata: Metadata, message: Bytes) {
         let call = self.calls.start(key, method, metadata, message);
-        self.service.call(call);
+        self.served.service.call(call);
     }
 
     /// Spawns a task for an HTTP request that is not gRPC. The task ends if the client resets the stream.
     fn start_http(&self, key: usize, parts: Parts, body: Body) {
         let bytes = if let Body::Whole(bytes) = &body { bytes.len() } else { 0 };
         self.calls.hand_over(key, bytes);
-        if !self.transport.is_encrypted()
-            && let Some(refused) =
-                hosts::refuse(&*self.service, self.scope, &parts.uri, &parts.headers)
-        {
+        if let Some(refused) = self.served.refuse_host(&parts.uri, &parts.headers) {
             return self.calls.respond_http(key, refused);
         }
-        let calls = Rc::clone(&self.calls);
+        let calls = Rc::clone(self.calls);
         let is_head = parts.method == HttpMethod::HEAD;
         let request = Request::from_parts(parts, body);
-        let service = Rc::clone(&self.service);
-        let connections = Rc::clone(&self.connections);
-        let scope = self.scope;
+        let served = Rc::clone(self.served);
         runtime::spawn_local(async move {
             let response =
-                async { Some(serve_http(&service, scope, &calls, &connections, request).await) };
+                async { Some(served.respond(request, Rc::<Calls>::clone(&calls)).await) };
             let cancelled = async {
                 poll_fn(|context| calls.session().poll_cancelled(key, context)).await;
                 None
@@ -485,7 +471,7 @@ impl<S: Service> Connection<S> {
         let expects_responses = self.requests > 0 || self.control.acks.are_held();
         if expects_responses && session.sender.has_only_acks() {
             let now = *self.now.get_or_insert_with(Instant::now);
-            if self.connections.held_acks().hold(&self.control, now) {
+            if self.connections.held_acks().hold(self.control, now) {
                 return Ok(false);
             }
         }
@@ -499,28 +485,4 @@ impl<S: Service> Connection<S> {
             }
         }
     }
-}
-
-/// Passes a non-gRPC request to the JSON gateway, or else to the service.
-async fn serve_http<S: Service>(
-    service: &Rc<S>,
-    scope: Scope,
-    calls: &Rc<Calls>,
-    connections: &Rc<Connections>,
-    request: Request<Body>,
-) -> Response<Body> {
-    let client = calls.client();
-    let method = request.method();
-    let path = request.uri().path();
-    if let Some(settings) = gateway::find(&**service, scope, method, path) {
-        let backlog = Rc::clone(calls);
-        return gateway::serve(service, settings, client, backlog, connections, request).await;
-    }
-    add(&connections.statistics().http_requests, 1);
-    // Discard a streamed body. Only requests for the JSON gateway have one, and they get here only if the gateway is off.
-    let request = request.map(|body| match body {
-        Body::Whole(bytes) => bytes,
-        Body::Pieces(_) => Bytes::new(),
-    });
-    service.http(scope, client, request).await
 }
