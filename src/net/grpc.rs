@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use urd_rpc::status::too_large;
 use urd_rpc::{Code, Encoded, Status};
 
@@ -238,14 +239,8 @@ pub(super) fn parse_timeout(value: &[u8]) -> Result<Duration, Status> {
 
 /// Percent-encodes a status text for `grpc-message`. Printable ASCII stays, except for the percent sign.
 pub(super) fn encode_message(text: &str) -> Bytes {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b' '..=b'~' if byte != b'%' => encoded.push(byte.into()),
-            _ => encoded += &format!("%{byte:02X}"),
-        }
-    }
-    encoded.into()
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    utf8_percent_encode(text, ESCAPED).to_string().into()
 }
 
 /// The error for an unknown path. Like Go's gRPC, it distinguishes unknown services from unknown methods.

@@ -2,6 +2,8 @@
 //!
 //! [W3C's Trace Context]: https://www.w3.org/TR/trace-context/
 
+use data_encoding::HEXLOWER;
+
 /// The client's trace and span, from the `traceparent` field of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceParent {
@@ -35,18 +37,8 @@ impl TraceParent {
 fn field<const N: usize>(text: &[u8]) -> Option<([u8; N], &[u8])> {
     let (digits, rest) = text.split_at_checked(2 * N)?;
     let mut bytes = [0; N];
-    for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
-        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-    }
+    HEXLOWER.decode_mut(digits, &mut bytes).ok()?;
     Some((bytes, rest))
-}
-
-fn digit(character: u8) -> Option<u8> {
-    match character {
-        b'0'..=b'9' => Some(character - b'0'),
-        b'a'..=b'f' => Some(character - b'a' + 10),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

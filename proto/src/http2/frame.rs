@@ -69,10 +69,15 @@ impl FrameHeader {
         })
     }
 
-    pub fn put(self, out: &mut Vec<u8>) {
+    #[inline]
+    pub fn to_bytes(self) -> [u8; HEAD_BYTES] {
         let [_, l0, l1, l2] = (self.length as u32).to_be_bytes();
         let [s0, s1, s2, s3] = self.stream.to_be_bytes();
-        out.extend_from_slice(&[l0, l1, l2, self.kind, self.flags, s0, s1, s2, s3]);
+        [l0, l1, l2, self.kind, self.flags, s0, s1, s2, s3]
+    }
+
+    pub fn put(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.to_bytes());
     }
 
     pub fn has(self, flag: u8) -> bool {

@@ -7,6 +7,8 @@
 
 use std::collections::VecDeque;
 
+use prost::encoding::encode_varint;
+
 use super::huffman;
 
 /// Names and values of the static table (RFC 7541, appendix A).
@@ -296,8 +298,7 @@ impl HeaderDecoder {
 fn take_string(block: &mut &[u8], out: &mut Vec<u8>) -> Result<(), HeaderError> {
     let huffman_coded = block.first().ok_or(HeaderError::Truncated)? & 0x80 != 0;
     let length = take_integer(block, 7)?;
-    let (string, rest) = block.split_at_checked(length).ok_or(HeaderError::Truncated)?;
-    *block = rest;
+    let string = block.split_off(..length).ok_or(HeaderError::Truncated)?;
     if huffman_coded {
         return huffman::decode(string, out).ok_or(HeaderError::Huffman);
     }
@@ -310,24 +311,20 @@ fn take_integer(block: &mut &[u8], prefix_bits: u32) -> Result<usize, HeaderErro
     /// The most continuation bytes of an HPACK integer. Five carry 35 bits, more than any length in a frame needs.
     const CONTINUATION_BYTES_MAX: u32 = 5;
 
-    let (&first, mut rest) = block.split_first().ok_or(HeaderError::Truncated)?;
+    let &first = block.split_off_first().ok_or(HeaderError::Truncated)?;
     let mask = (1usize << prefix_bits) - 1;
     let mut value = usize::from(first) & mask;
-    if value == mask {
-        for nth in 0.. {
-            if nth == CONTINUATION_BYTES_MAX {
-                return Err(HeaderError::IntegerTooLarge);
-            }
-            let (&byte, tail) = rest.split_first().ok_or(HeaderError::Truncated)?;
-            rest = tail;
-            value += usize::from(byte & 0x7f) << (7 * nth);
-            if byte & 0x80 == 0 {
-                break;
-            }
+    if value < mask {
+        return Ok(value);
+    }
+    for nth in 0..CONTINUATION_BYTES_MAX {
+        let &byte = block.split_off_first().ok_or(HeaderError::Truncated)?;
+        value += usize::from(byte & 0x7f) << (7 * nth);
+        if byte & 0x80 == 0 {
+            return Ok(value);
         }
     }
-    *block = rest;
-    Ok(value)
+    Err(HeaderError::IntegerTooLarge)
 }
 
 /// Appends a field as a literal. The first byte has the representation's `bits`, and `prefix_bits` bits for the `index` of the
@@ -361,12 +358,8 @@ pub fn put_integer(out: &mut Vec<u8>, bits: u8, prefix_bits: u32, value: usize) 
         return;
     }
     out.push(bits | mask as u8);
-    let mut rest = value - mask;
-    while rest >= 0x80 {
-        out.push(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    out.push(rest as u8);
+    // The rest has the same form as a varint of protobuf.
+    encode_varint((value - mask) as u64, out);
 }
 
 #[cfg(test)]

@@ -186,10 +186,7 @@ impl Sender {
         let Some(length) = self.out.len().checked_sub(at + HEAD_BYTES) else { return 0 };
         let piece = data.len().min(PAYLOAD_BYTES_MAX.saturating_sub(length));
         self.out.extend_from_slice(data.get(..piece).unwrap_or_default());
-        let [_, bytes @ ..] = u32::try_from(length + piece).unwrap_or_default().to_be_bytes();
-        if let Some(place) = self.out.get_mut(at..at + bytes.len()) {
-            place.copy_from_slice(&bytes);
-        }
+        self.set_head(at, kind::DATA, 0, stream);
         piece
     }
 
@@ -304,13 +301,19 @@ impl Sender {
 
     /// Completes the HEADERS frame at offset `at`. A header block that is too long is split into CONTINUATION frames.
     fn end_block(&mut self, at: usize, stream: u32, flags: u8) {
-        let length = self.out.len() - at - HEAD_BYTES;
-        if length > PAYLOAD_BYTES_MAX {
-            return self.split_block(at, stream, flags);
+        if self.out.len() - at - HEAD_BYTES > PAYLOAD_BYTES_MAX {
+            self.split_block(at, stream, flags);
+        } else {
+            self.set_head(at, kind::HEADERS, flags, stream);
         }
-        let mut head = Vec::with_capacity(HEAD_BYTES);
-        FrameHeader { length, kind: kind::HEADERS, flags, stream }.put(&mut head);
-        self.out.iter_mut().skip(at).zip(head).for_each(|(place, byte)| *place = byte);
+    }
+
+    /// Writes the head of the buffer's last frame, which begins at offset `at`.
+    fn set_head(&mut self, at: usize, kind: u8, flags: u8, stream: u32) {
+        let frame = self.out.get_mut(at..).unwrap_or_default();
+        if let Some((head, payload)) = frame.split_first_chunk_mut() {
+            *head = FrameHeader { length: payload.len(), kind, flags, stream }.to_bytes();
+        }
     }
 
     #[cold]
