@@ -29,18 +29,9 @@ pub struct QueuedCounts {
 /// Queues that are served round-robin. An empty queue is removed, and rejoins at the end with its next item.
 #[derive(Debug)]
 struct Ring<K, Q> {
-    queues: HashMap<K, Q>,
+    /// Each queue, with the number of its items.
+    queues: HashMap<K, (Q, usize)>,
     order: VecDeque<K>,
-    /// Items in all queues.
-    len: usize,
-}
-
-/// One level of the nested round-robin queue: all users, the connections of a user, or the items of a connection.
-trait Queue: Default {
-    type Item;
-
-    fn pop(&mut self) -> Option<Self::Item>;
-    fn len(&self) -> usize;
 }
 
 impl<T> Default for Rounds<T> {
@@ -56,72 +47,56 @@ impl<T> Rounds<T> {
 
     /// Dequeues the next item in round-robin order: the oldest item of the next user's next connection.
     pub fn pop(&mut self) -> Option<T> {
-        self.users.pop()
+        self.users.pop(|connections| connections.pop(VecDeque::pop_front))
     }
 
     pub fn len(&self) -> usize {
-        self.users.len
+        self.users.queues.values().map(|(_, len)| len).sum()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.users.order.is_empty()
     }
 
     /// Counts the queued items of the user and of the connection that `share` names.
     pub fn of(&self, share: &Share) -> QueuedCounts {
-        let Some(user) = self.users.queues.get(&share.user) else { return QueuedCounts::default() };
-        let connection = user.queues.get(&share.connection).map_or(0, VecDeque::len);
-        QueuedCounts { user: user.len, connection }
+        let Some((connections, user)) = self.users.queues.get(&share.user) else {
+            return QueuedCounts::default();
+        };
+        let connection = connections.queues.get(&share.connection).map_or(0, |(_, len)| *len);
+        QueuedCounts { user: *user, connection }
     }
 }
 
 impl<K, Q> Default for Ring<K, Q> {
     fn default() -> Self {
-        Self { queues: HashMap::new(), order: VecDeque::new(), len: 0 }
+        Self { queues: HashMap::new(), order: VecDeque::new() }
     }
 }
 
-impl<K: Clone + Eq + Hash, Q: Queue> Ring<K, Q> {
-    /// The queue of the user or connection `key`, created if missing. Increments `len`, so the caller must push exactly one item.
+impl<K: Clone + Eq + Hash, Q: Default> Ring<K, Q> {
+    /// The queue of the user or connection `key`, created if missing. Counts an item, so the caller must push exactly one.
     fn queue(&mut self, key: &K) -> &mut Q {
-        self.len += 1;
-        if !self.queues.contains_key(key) {
+        let (queue, len) = self.queues.entry(key.clone()).or_default();
+        if *len == 0 {
             self.order.push_back(key.clone());
         }
-        self.queues.entry(key.clone()).or_default()
+        *len += 1;
+        queue
     }
-}
 
-impl<K: Clone + Eq + Hash, Q: Queue> Queue for Ring<K, Q> {
-    type Item = Q::Item;
-
-    fn pop(&mut self) -> Option<Q::Item> {
+    /// Takes an item with `pop` from the queue whose turn it is.
+    fn pop<T>(&mut self, pop: impl FnOnce(&mut Q) -> Option<T>) -> Option<T> {
         let key = self.order.pop_front()?;
-        let queue = self.queues.get_mut(&key)?;
-        let item = queue.pop();
-        self.len -= usize::from(item.is_some());
-        if queue.len() == 0 {
+        let (queue, len) = self.queues.get_mut(&key)?;
+        let item = pop(queue);
+        *len -= 1;
+        if *len == 0 {
             self.queues.remove(&key);
         } else {
             self.order.push_back(key);
         }
         item
-    }
-
-    fn len(&self) -> usize {
-        self.len
-    }
-}
-
-impl<T> Queue for VecDeque<T> {
-    type Item = T;
-
-    fn pop(&mut self) -> Option<T> {
-        self.pop_front()
-    }
-
-    fn len(&self) -> usize {
-        VecDeque::len(self)
     }
 }
 

@@ -6,7 +6,7 @@
 //! A small message is converted at once, and is one piece of the response. A large one stays protobuf in the queue, and is
 //! converted as the client reads. So it is never in memory as JSON, and the calls that share its bytes keep sharing them.
 
-use std::cell::{RefCell, RefMut};
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -81,10 +81,14 @@ impl Exchange {
     ) -> (GatewayReply, ClientEnd) {
         let memory = Arc::clone(&connection.memory);
         let exchange = Rc::new(Self { route, memory, state: RefCell::default() });
-        let sender = Sender { exchange: Rc::clone(&exchange) };
-        let backlog = Rc::clone(&connection.backlog);
-        let connection = connection.client.connection;
-        (GatewayReply { sender, requests, connection, backlog }, ClientEnd { exchange })
+        let reply = GatewayReply {
+            exchange: Rc::clone(&exchange),
+            requests,
+            connection: connection.client.connection,
+            backlog: Rc::clone(&connection.backlog),
+            collected: None,
+        };
+        (reply, ClientEnd { exchange })
     }
 
     /// Whether a response message of this size is converted to JSON at once, and not part by part.
@@ -135,28 +139,30 @@ impl Exchange {
         Ok(counted(&self.memory, json.into()))
     }
 
-    /// Ready once the client has gone.
-    fn poll_cancelled(&self, context: &Context<'_>) -> Poll<()> {
-        let mut state = self.state.borrow_mut();
-        if state.has_left {
-            return Poll::Ready(());
-        }
-        state.service.register(context.waker());
-        Poll::Pending
-    }
-
     fn is_stream(&self) -> bool {
         self.route.method.streaming() != Streaming::Unary
     }
 }
 
 /// Queues a service's response for the gateway's HTTP client. Dropping it ends an unfinished call with an internal error.
-struct Sender {
+pub(super) struct GatewayReply {
     exchange: Rc<Exchange>,
+    requests: Option<JsonRequests>,
+    connection: u64,
+    backlog: Rc<dyn Backlog>,
+    /// The parts so far of a response message that is small enough to be converted to JSON at once.
+    collected: Option<Collected>,
 }
 
-impl Sender {
-    fn send(&self, message: Bytes) {
+struct Collected {
+    bytes: BytesMut,
+    /// Size of the whole message.
+    total: usize,
+    _held: HeldMemory,
+}
+
+impl GatewayReply {
+    fn send_message(&self, message: Bytes) {
         if self.exchange.is_small(message.len()) {
             return self.send_whole(message);
         }
@@ -191,17 +197,10 @@ impl Sender {
     }
 }
 
-impl Drop for Sender {
+impl Drop for GatewayReply {
     fn drop(&mut self) {
         self.end(DROPPED);
     }
-}
-
-pub(super) struct GatewayReply {
-    sender: Sender,
-    requests: Option<JsonRequests>,
-    connection: u64,
-    backlog: Rc<dyn Backlog>,
 }
 
 impl Respond for GatewayReply {
@@ -210,12 +209,12 @@ impl Respond for GatewayReply {
     }
 
     fn unary(self: Box<Self>, message: Encoded) {
-        self.sender.send(message.into_payload());
-        self.sender.end(Status::OK);
+        self.send_message(message.into_payload());
+        self.end(Status::OK);
     }
 
     fn fail(self: Box<Self>, status: Status) {
-        self.sender.end(status);
+        self.end(status);
     }
 
     fn proven(&self) -> Option<&Proven> {
@@ -227,16 +226,20 @@ impl Respond for GatewayReply {
 
 impl Reply for GatewayReply {
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
-        let Self { sender, requests, .. } = *self;
-        Box::new(GatewayStream { sender, requests, collected: None })
+        self
     }
 
     fn cancelled(&self) -> bool {
-        self.sender.exchange.state.borrow().has_left
+        self.exchange.state.borrow().has_left
     }
 
     fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()> {
-        self.sender.exchange.poll_cancelled(context)
+        let mut state = self.exchange.state.borrow_mut();
+        if state.has_left {
+            return Poll::Ready(());
+        }
+        state.service.register(context.waker());
+        Poll::Pending
     }
 
     fn congested(&self) -> bool {
@@ -248,29 +251,9 @@ impl Reply for GatewayReply {
     }
 }
 
-/// The service's end of a gateway response that has several messages, or a large one in parts.
-struct GatewayStream {
-    sender: Sender,
-    requests: Option<JsonRequests>,
-    /// The parts so far of a response message that is small enough to be converted to JSON at once.
-    collected: Option<Collected>,
-}
-
-struct Collected {
-    bytes: BytesMut,
-    missing: usize,
-    _held: HeldMemory,
-}
-
-impl GatewayStream {
-    fn state(&self) -> RefMut<'_, State> {
-        self.sender.exchange.state.borrow_mut()
-    }
-}
-
-impl ReplyStream for GatewayStream {
+impl ReplyStream for GatewayReply {
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
-        let mut state = self.state();
+        let mut state = self.exchange.state.borrow_mut();
         if state.has_left || state.end.is_some() {
             return Poll::Ready(Err(Cancelled));
         }
@@ -282,12 +265,12 @@ impl ReplyStream for GatewayStream {
     }
 
     fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        self.sender.exchange.poll_cancelled(context)
+        Reply::poll_cancelled(self, context)
     }
 
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         // End the request stream if the HTTP client has gone. Otherwise this poll makes a later disconnect wake the service.
-        if self.poll_cancelled(context).is_ready() {
+        if Reply::poll_cancelled(self, context).is_ready() {
             return Poll::Ready(None);
         }
         match &mut self.requests {
@@ -297,19 +280,18 @@ impl ReplyStream for GatewayStream {
     }
 
     fn send(&mut self, message: Encoded) {
-        self.sender.send(message.into_payload());
+        self.send_message(message.into_payload());
     }
 
     fn begin_message(&mut self, bytes: u32) {
-        let exchange = &self.sender.exchange;
-        let missing = bytes as usize;
-        if !exchange.is_small(missing) {
-            return self.sender.queue(Waiting::Begin(missing));
+        let total = bytes as usize;
+        if !self.exchange.is_small(total) {
+            return self.queue(Waiting::Begin(total));
         }
-        let mut held = HeldMemory::until_the_end(Arc::clone(&exchange.memory));
-        held.set(missing);
+        let mut held = HeldMemory::until_the_end(Arc::clone(&self.exchange.memory));
+        held.set(total);
         self.collected =
-            Some(Collected { bytes: BytesMut::with_capacity(missing), missing, _held: held });
+            Some(Collected { bytes: BytesMut::with_capacity(total), total, _held: held });
     }
 
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
@@ -318,17 +300,16 @@ impl ReplyStream for GatewayStream {
 
     fn send_part(&mut self, part: Bytes) {
         let Some(collected) = &mut self.collected else {
-            return self.sender.queue(Waiting::Part(part));
+            return self.queue(Waiting::Part(part));
         };
         collected.bytes.extend_from_slice(&part);
-        collected.missing = collected.missing.saturating_sub(part.len());
-        if let Some(collected) = self.collected.take_if(|collected| collected.missing == 0) {
-            self.sender.send_whole(collected.bytes.freeze());
+        if let Some(collected) = self.collected.take_if(|it| it.bytes.len() >= it.total) {
+            self.send_whole(collected.bytes.freeze());
         }
     }
 
     fn finish(self: Box<Self>, status: Status) {
-        self.sender.end(status);
+        self.end(status);
     }
 }
 
