@@ -1,7 +1,7 @@
 //! `Lease/LeaseKeepAlive`: all clients with the same token share one stream to the cluster. Concurrent requests for the same
 //! lease share one renewal. The proxy renews leases only at the request of clients.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::rc::Rc;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use urd_api::node::until_stopped;
 use urd_api::v3::requests::decode;
 use urd_base::error::Unavailable;
@@ -20,8 +20,7 @@ use urd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use urd_rpc::{Code, Method, ReplyStream, Status};
 use urd_runtime as runtime;
 
-use super::proxy::{Proxy, copied, is_transient};
-use super::renewals::{Renewals, Renewed};
+use super::proxy::{Proxy, Renewal, Renewed, copied, is_transient};
 
 /// Most keep-alive requests of one client's stream that wait for a response.
 const UNDER_WAY_MAX: usize = 1024;
@@ -35,34 +34,36 @@ pub(super) async fn keep_alive(
     metadata: Metadata,
     mut stream: Box<dyn ReplyStream>,
 ) {
-    let known = proxy.renewals.borrow().get(&metadata.token).cloned();
-    let is_known = known.is_some();
-    let renewals = known.unwrap_or_default();
-    renewals.streams.set(renewals.streams.get() + 1);
-    if !is_known {
-        let token = metadata.token;
-        proxy.renewals.borrow_mut().insert(token.clone(), Rc::clone(&renewals));
-        // Open one keep-alive stream to the cluster for all clients with this auth token. It ends when the last of them leaves.
-        runtime::spawn_local(keep_upstream(Rc::clone(proxy), token, Rc::clone(&renewals))).detach();
-    }
-    let mut client = Client { renewals: &renewals, under_way: VecDeque::new(), has_ended: false };
+    let renewals = shared_stream(proxy, metadata.token);
+    let mut client = Client { renewals, under_way: VecDeque::new(), has_ended: false };
     let served = poll_fn(|context| client.poll(&mut *stream, context));
     let end = until_stopped(proxy.drained(), served).await;
-    renewals.streams.set(renewals.streams.get() - 1);
-    renewals.wake();
     if let Some(status) = end {
         stream.finish(status);
     }
 }
 
-struct Client<'a> {
-    renewals: &'a Renewals,
+/// The channel to the task that has the stream to the cluster for all clients with `token`. Starts the task if there is none.
+/// The task ends when the last client drops its sender.
+fn shared_stream(proxy: &Rc<Proxy>, token: Option<Bytes>) -> mpsc::UnboundedSender<Renewal> {
+    let mut streams = proxy.renewals.borrow_mut();
+    if let Some(sender) = streams.get(&token).and_then(mpsc::WeakUnboundedSender::upgrade) {
+        return sender;
+    }
+    let (sender, renewals) = mpsc::unbounded_channel();
+    streams.insert(token.clone(), sender.downgrade());
+    runtime::spawn_local(keep_upstream(Rc::clone(proxy), token, renewals)).detach();
+    sender
+}
+
+struct Client {
+    renewals: mpsc::UnboundedSender<Renewal>,
     under_way: VecDeque<oneshot::Receiver<Renewed>>,
     /// Whether the client has closed its sending side of the keep-alive stream.
     has_ended: bool,
 }
 
-impl Client<'_> {
+impl Client {
     /// Serves a client's keep-alive stream until it ends. Returns the final status, or `None` if the client has cancelled.
     fn poll(
         &mut self,
@@ -74,7 +75,10 @@ impl Client<'_> {
                 match stream.poll_request(context) {
                     Poll::Ready(Some(message)) => match message.and_then(|it| decode(&it)) {
                         Ok(LeaseKeepAliveRequest { id }) => {
-                            self.under_way.push_back(self.renewals.renew(LeaseId(id)))
+                            let (reply, renewed) = oneshot::channel();
+                            // A failed send drops `reply`, which ends this stream below.
+                            self.renewals.send(Renewal { lease: LeaseId(id), reply }).ok();
+                            self.under_way.push_back(renewed);
                         }
                         Err(status) => return Poll::Ready(Some(status)),
                     },
@@ -102,45 +106,65 @@ impl Client<'_> {
 }
 
 /// Forwards the lease renewals of all clients with `token` to the cluster on one keep-alive stream, until no client needs it.
-async fn keep_upstream(proxy: Rc<Proxy>, token: Option<Bytes>, renewals: Rc<Renewals>) {
+async fn keep_upstream(
+    proxy: Rc<Proxy>,
+    token: Option<Bytes>,
+    mut renewals: mpsc::UnboundedReceiver<Renewal>,
+) {
+    let mut waiting: BTreeMap<LeaseId, Vec<oneshot::Sender<Renewed>>> = BTreeMap::new();
     let mut broken_since = None;
     loop {
         let metadata = Metadata { token: token.clone(), needs_leader: false };
         let path = Method::LeaseKeepAlive.path();
         let (requests, mut responses) = proxy.client.pass_stream(path, metadata);
+        let renew = |lease: &LeaseId| {
+            requests.send(Raw(LeaseKeepAliveRequest { id: lease.0 }.encode_to_vec().into()));
+        };
         // Resend the keep-alives that a broken stream has left unanswered. To renew a lease twice does no harm.
-        renewals.unsent.replace(renewals.waiting.borrow().keys().copied().collect());
+        waiting.keys().for_each(renew);
         let end = loop {
-            while let Some(id) = renewals.unsent.borrow_mut().pop_front() {
-                let request = LeaseKeepAliveRequest { id: id.0 };
-                requests.send(Raw(request.encode_to_vec().into()));
-            }
-            match poll_fn(|context| poll_cluster(&renewals, &mut responses, context)).await {
-                Next::Request => {}
-                Next::Response(id, response) => {
+            match poll_fn(|context| poll_cluster(&mut renewals, &mut responses, context)).await {
+                Next::Request(Renewal { lease, reply }) => {
+                    if !waiting.contains_key(&lease) {
+                        renew(&lease);
+                    }
+                    waiting.entry(lease).or_default().push(reply);
+                }
+                Next::Response(lease, response) => {
                     broken_since = None;
-                    renewals.finish(id, &Ok(response));
+                    answer(waiting.remove(&lease).unwrap_or_default(), &Ok(response));
                 }
                 Next::End(status) => break status,
                 Next::Unused => {
-                    proxy.renewals.borrow_mut().remove(&token);
+                    let mut streams = proxy.renewals.borrow_mut();
+                    // A new client with this token may have started another task meanwhile.
+                    if streams.get(&token).is_some_and(|sender| sender.strong_count() == 0) {
+                        streams.remove(&token);
+                    }
                     return;
                 }
             }
         };
-        if renewals.waiting.borrow().is_empty() {
+        if waiting.is_empty() {
             broken_since = None;
         }
         let since = *broken_since.get_or_insert_with(Instant::now);
         if !is_transient(&end) || since.elapsed() > PATIENCE {
-            renewals.fail(&end);
+            answer(std::mem::take(&mut waiting).into_values().flatten(), &Err(end));
         }
         runtime::sleep(PAUSE).await;
     }
 }
 
+fn answer(replies: impl IntoIterator<Item = oneshot::Sender<Renewed>>, renewed: &Renewed) {
+    for reply in replies {
+        // Ignore a failed send: the client that waited for this keep-alive response has disconnected.
+        reply.send(renewed.clone()).ok();
+    }
+}
+
 enum Next {
-    Request,
+    Request(Renewal),
     Response(LeaseId, Bytes),
     End(Status),
     /// No client needs the shared keep-alive stream to the cluster any more.
@@ -148,16 +172,12 @@ enum Next {
 }
 
 fn poll_cluster(
-    renewals: &Renewals,
+    renewals: &mut mpsc::UnboundedReceiver<Renewal>,
     responses: &mut ResponseReceiver<Raw>,
     context: &mut Context<'_>,
 ) -> Poll<Next> {
-    renewals.waker.borrow_mut().register(context.waker());
-    if renewals.streams.get() == 0 {
-        return Poll::Ready(Next::Unused);
-    }
-    if !renewals.unsent.borrow().is_empty() {
-        return Poll::Ready(Next::Request);
+    if let Poll::Ready(renewal) = renewals.poll_recv(context) {
+        return Poll::Ready(renewal.map_or(Next::Unused, Next::Request));
     }
     responses.poll_next(context).map(|response| match response {
         Some(Ok(Raw(message))) => match LeaseKeepAliveResponse::decode(message.clone()) {

@@ -14,7 +14,6 @@ mod pages;
 mod passing;
 mod proxy;
 mod registration;
-mod renewals;
 mod service;
 mod settings;
 mod standalone;
@@ -23,17 +22,14 @@ mod watch;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::rc::Rc;
 use std::time::Duration;
 
 use urd_client::tls::{self, TlsIdentity};
 use urd_client::{Client, SourceCluster};
 use urd_net as net;
 use urd_rpc::Scope;
-use urd_runtime as runtime;
 use urd_system::certificate::own_certificate;
 
-use self::proxy::Proxy;
 pub use self::settings::{ProxySettings, Resolver};
 
 pub struct GrpcProxy {
@@ -86,15 +82,6 @@ impl GrpcProxy {
         if !self.sync_interval.is_zero() {
             client.sync_endpoints(self.sync_interval);
         }
-        let settings = self.settings;
-        let serving = standalone::serve(listeners, self.connections, move |front| {
-            let resolver = settings.resolver.clone();
-            let proxy = Rc::new(Proxy::new(client, settings, front));
-            if let Some(resolver) = resolver {
-                runtime::spawn_local(registration::register(Rc::clone(&proxy), resolver)).detach();
-            }
-            proxy
-        });
-        Ok(serving?)
+        Ok(standalone::serve(listeners, self.connections, client, self.settings)?)
     }
 }

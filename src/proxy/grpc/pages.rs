@@ -39,7 +39,7 @@ pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<B
             };
         }
         "/proxy/metrics" => {
-            let text = metrics::text(&saved(proxy), &proxy.front.calls);
+            let text = metrics::text(&saved(proxy), &proxy.calls);
             return with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text);
         }
         "/health" | "/proxy/health" if request.method() != http::Method::GET => {

@@ -19,12 +19,10 @@ pub(super) async fn stream(
     message: Bytes,
     mut stream: Box<dyn ReplyStream>,
 ) {
-    let namespace = &proxy.settings.namespace;
-    let message =
-        match proxy.check_request(&message).and_then(|()| namespace.request(method, message)) {
-            Ok(message) => message,
-            Err(status) => return stream.finish(status),
-        };
+    let message = match proxy.outgoing(method, message) {
+        Ok(message) => message,
+        Err(status) => return stream.finish(status),
+    };
     let (requests, responses) = proxy.client.pass_stream(method.path(), metadata);
     let mut passing = Passing { responses, requests: Some(requests) };
     if !method.streams_requests()
@@ -41,7 +39,7 @@ pub(super) async fn stream(
         match next.await {
             Next::Response(response) => {
                 let checked = proxy.check_response(&response);
-                match checked.and_then(|()| namespace.response(method, response)) {
+                match checked.and_then(|()| proxy.settings.namespace.response(method, response)) {
                     Ok(response) => stream.send(copied(&response)),
                     Err(status) => return stream.finish(status),
                 }

@@ -3,40 +3,57 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use urd_base::ids::Revision;
+use tokio::sync::{mpsc, oneshot, watch};
+use urd_base::ids::{LeaseId, Revision};
 use urd_client::{Client, Metadata, Raw};
 use urd_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use urd_rpc::cors::Origins;
+use urd_rpc::counters::CallCounters;
 use urd_rpc::status::too_large;
 use urd_rpc::{Code, Encoded, Method, Status};
 
 use super::cache::Cache;
-use super::renewals::Renewals;
 use super::settings::ProxySettings;
 use super::users::Users;
 use super::watch::hub::ProxyWatchHub;
-use crate::grpc::standalone::Front;
+
+/// The cluster's encoded keep-alive response, or the error that ended the stream to the cluster.
+pub(super) type Renewed = Result<Bytes, Status>;
+
+/// A client's request to renew a lease.
+pub(super) struct Renewal {
+    pub(super) lease: LeaseId,
+    pub(super) reply: oneshot::Sender<Renewed>,
+}
 
 pub struct Proxy {
     pub(super) client: Client,
     pub(super) settings: ProxySettings,
     pub(super) hub: RefCell<ProxyWatchHub>,
-    /// The clients' lease keep-alives, grouped by auth token. The key `None` is for clients without a token.
-    pub(super) renewals: RefCell<BTreeMap<Option<Bytes>, Rc<Renewals>>>,
+    /// The tasks that forward lease keep-alives, by auth token. The key `None` is for clients without a token.
+    pub(super) renewals: RefCell<BTreeMap<Option<Bytes>, mpsc::WeakUnboundedSender<Renewal>>>,
     pub(super) cache: RefCell<Cache>,
     pub(super) users: RefCell<Users>,
-    pub(super) front: Front,
+    /// True once the proxy is shutting down, and must end its gRPC streams.
+    is_draining: watch::Receiver<bool>,
+    /// Counters of the gRPC calls that the proxy serves.
+    pub(super) calls: Arc<CallCounters>,
     /// The CORS origins. The proxy allows all, as a member does by default.
     pub(super) origins: Origins,
     pub(super) host_name: String,
 }
 
 impl Proxy {
-    pub fn new(client: Client, settings: ProxySettings, front: Front) -> Proxy {
+    pub fn new(
+        client: Client,
+        settings: ProxySettings,
+        is_draining: watch::Receiver<bool>,
+        calls: Arc<CallCounters>,
+    ) -> Proxy {
         let host_name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let hub = RefCell::new(ProxyWatchHub::new(settings.namespace.clone()));
         Proxy {
@@ -46,7 +63,8 @@ impl Proxy {
             renewals: RefCell::default(),
             cache: RefCell::default(),
             users: RefCell::default(),
-            front,
+            is_draining,
+            calls,
             origins: Origins::default(),
             host_name: host_name.trim_end().to_owned(),
         }
@@ -54,7 +72,7 @@ impl Proxy {
 
     /// Waits until the proxy shuts down, and all streams must end.
     pub(super) fn drained(&self) -> impl Future<Output = ()> + 'static {
-        let mut is_draining = self.front.is_draining.clone();
+        let mut is_draining = self.is_draining.clone();
         async move {
             // An error counts as a shutdown too: the sender of `is_draining` is dropped when the executor ends.
             is_draining.wait_for(|is_so| *is_so).await.ok();
@@ -101,23 +119,21 @@ impl Proxy {
         metadata: Metadata,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        self.check_request(&message)?;
-        let namespace = &self.settings.namespace;
-        let message = namespace.request(method, message)?;
+        let message = self.outgoing(method, message)?;
         let response = self.client.pass(method.path(), metadata, message).await?;
         self.check_response(&response)?;
         if let Some(revision) = revision(&response) {
             self.hub.borrow_mut().raise_revision(revision);
         }
-        namespace.response(method, response)
+        self.settings.namespace.response(method, response)
     }
 
-    /// Refuses a request that is larger than `--max-send-bytes`, with the error text of etcd's client.
-    pub(super) fn check_request(&self, message: &Bytes) -> Result<(), Status> {
+    /// Adds the namespace to a request. Refuses one that is larger than `--max-send-bytes`, with the error text of etcd's client.
+    pub(super) fn outgoing(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
         let bytes = message.len();
         let bytes_max = self.settings.sent_bytes_max;
         if bytes <= bytes_max {
-            return Ok(());
+            return self.settings.namespace.request(method, message);
         }
         let text = format!("trying to send message larger than max ({bytes} vs. {bytes_max})");
         Err(Status::new(Code::ResourceExhausted, text))

@@ -1,15 +1,13 @@
 //! The proxy as a [`Service`]: decides how each call is handled.
 
-use std::future::poll_fn;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use futures_lite::future::or;
-use urd_api::node::after;
 use urd_api::v3::reflection;
 use urd_client::Metadata;
 use urd_proto::etcdserverpb::{Member, MemberListResponse};
 use urd_rpc::method::Streaming;
+use urd_rpc::reply::unless_cancelled;
 use urd_rpc::{Body, Call, Encoded, Method, Reply, Scope, Service, Status, gateway};
 use urd_runtime as runtime;
 
@@ -41,19 +39,17 @@ impl Proxy {
         message: Bytes,
         reply: Box<dyn Reply>,
     ) {
-        let response = async {
-            Some(match method {
+        let responding = async {
+            match method {
                 Method::MemberList if !self.settings.advertised.is_empty() => {
                     self.member_list().await
                 }
                 _ => self.respond(method, metadata, message).await,
-            })
+            }
         };
-        let cancelled = after(poll_fn(|context| reply.poll_cancelled(context)), None);
-        // If the client cancels, dropping `response` cancels the request at the cluster.
-        if let Some(response) = or(response, cancelled).await {
-            reply.respond(response);
-        }
+        // If the client cancels, dropping `responding` cancels the request at the cluster.
+        let response = unless_cancelled(&*reply, responding).await;
+        reply.respond(response);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Serves clients with one executor and without a member, for a [`Service`] that forwards its calls.
+//! Serves clients with one executor and without a member, for the [`Proxy`].
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -6,29 +6,24 @@ use std::sync::Arc;
 use futures_lite::future::or;
 use tokio::sync::watch;
 use urd_base::limits;
+use urd_client::Client;
 use urd_net as net;
-use urd_rpc::Service;
-use urd_rpc::counters::CallCounters;
 use urd_runtime as runtime;
 use urd_system::executor::{join, spawn};
 use urd_system::service_manager::ServiceManager;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 use urd_system::{SystemError, cpus, resources};
 
-/// The shutdown signal and the call counters that the proxy's listeners share with its service.
-pub struct Front {
-    /// True once the proxy is shutting down, and must end its gRPC streams.
-    pub is_draining: watch::Receiver<bool>,
-    /// Counters of the gRPC calls that the proxy serves.
-    pub calls: Arc<CallCounters>,
-}
+use super::proxy::Proxy;
+use super::registration::register;
+use super::settings::ProxySettings;
 
-/// Runs the gRPC proxy until SIGTERM or SIGINT. `make` creates the handler of its calls, on the proxy's executor. Fails if the
-/// system lacks a resource.
-pub fn serve<S: Service>(
+/// Runs the gRPC proxy until SIGTERM or SIGINT. Fails if the system lacks a resource.
+pub fn serve(
     listeners: Vec<(net::Bound, net::ListenerOptions)>,
     options: net::Options,
-    make: impl FnOnce(Front) -> Rc<S> + Send + 'static,
+    client: Client,
+    settings: ProxySettings,
 ) -> Result<(), SystemError> {
     let stop = Stop::on_signals().map_err(SystemError::Signals)?;
     let manager = ServiceManager::of_environment();
@@ -42,8 +37,11 @@ pub fn serve<S: Service>(
         let (draining, is_draining) = watch::channel(false);
         let connections = net::Connections::new(options);
         let calls = Arc::clone(&connections.statistics().methods);
-        let service = make(Front { is_draining, calls });
-        let accepting = net::accept_all(listeners, &service, &connections);
+        let proxy = Rc::new(Proxy::new(client, settings, is_draining, calls));
+        if let Some(resolver) = proxy.settings.resolver.clone() {
+            runtime::spawn_local(register(Rc::clone(&proxy), resolver)).detach();
+        }
+        let accepting = net::accept_all(listeners, &proxy, &connections);
         while !stopping.is_set() {
             runtime::sleep(POLL_INTERVAL).await;
         }
