@@ -1,7 +1,6 @@
 //! A watch at the cluster with a buffer of its newest events, which all watchers of the same keys share.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
 use prost::encoding::message;
@@ -11,7 +10,6 @@ use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::mvccpb::Event;
 
 use crate::grpc::namespace::Namespace;
-use crate::grpc::users::WatchIdentity;
 
 /// Bytes of recent events that a shared watch buffers for watchers that lag or begin in the past.
 pub(super) const WINDOW_BYTES_MAX: usize = 1 << 20;
@@ -32,8 +30,9 @@ pub(super) struct Topic {
     pub(super) prev_kv: bool,
     pub(super) no_put: bool,
     pub(super) no_delete: bool,
-    /// The user that the watch is for. Different users share no watch, because their permissions differ.
-    pub(super) identity: WatchIdentity,
+    /// The stream to the cluster of the user that the watch is for. Different users share no watch, because their permissions
+    /// differ.
+    pub(super) upstream: usize,
 }
 
 impl Topic {
@@ -147,7 +146,7 @@ pub(super) struct Feed {
     pub(super) caught_up_after: Revision,
     pub(super) watchers: BTreeSet<usize>,
     pub(super) arriving: Arriving,
-    window: VecDeque<Rc<EventBatch>>,
+    window: VecDeque<EventBatch>,
     /// The sequence number of the oldest buffered batch of events.
     first: u64,
     bytes: usize,
@@ -192,16 +191,16 @@ impl Feed {
     }
 
     /// The batch of events with this sequence number. `None` if it has not arrived yet, an error if it is no longer buffered.
-    pub(super) fn read(&self, number: u64) -> Result<Option<Rc<EventBatch>>, Lagging> {
+    pub(super) fn read(&self, number: u64) -> Result<Option<&EventBatch>, Lagging> {
         let place = number.checked_sub(self.first).ok_or(Lagging)?;
-        Ok(usize::try_from(place).ok().and_then(|place| self.window.get(place)).cloned())
+        Ok(usize::try_from(place).ok().and_then(|place| self.window.get(place)))
     }
 
     /// Buffers a batch of events, and drops old batches to stay within `bytes_max`. Returns false if that would drop a batch that
     /// no watcher has read. `read` maps a watcher's id to the sequence number of its next batch.
     pub(super) fn push(
         &mut self,
-        batch: Rc<EventBatch>,
+        batch: EventBatch,
         bytes_max: usize,
         read: impl Fn(usize) -> u64,
     ) -> bool {

@@ -120,9 +120,11 @@ impl ProxyWatchHub {
     }
 
     pub fn watched(&self) -> ProxyWatchCounts {
-        let watchers = self.watchers.len();
-        let feeds = self.feeds.len();
-        ProxyWatchCounts { watchers, feeds, events_saved: self.events_saved }
+        ProxyWatchCounts {
+            watchers: self.watchers.len(),
+            feeds: self.feeds.len(),
+            events_saved: self.events_saved,
+        }
     }
 
     /// Raises the newest revision that the proxy knows of. New watchers without a start revision begin after it.
@@ -180,10 +182,6 @@ impl ProxyWatchHub {
         self.streams[stream].responses.len() > RESPONSES_MAX
     }
 
-    pub fn end_stream(&mut self, stream: usize, status: Status) {
-        self.streams[stream].end = Some(status);
-    }
-
     /// Takes the status with which a client's watch stream must end. `None` if the stream may go on.
     pub fn ended(&mut self, stream: usize) -> Option<Status> {
         self.streams[stream].end.take()
@@ -206,7 +204,7 @@ impl ProxyWatchHub {
             prev_kv: request.prev_kv,
             no_put: has(FilterType::Noput),
             no_delete: has(FilterType::Nodelete),
-            identity: self.upstreams[self.streams[stream].upstream].identity.clone(),
+            upstream: self.streams[stream].upstream,
         };
         let watcher = self.watchers.insert(ProxyWatcher {
             stream,
@@ -246,7 +244,7 @@ impl ProxyWatchHub {
     }
 
     /// Assigns a watcher to a shared watch that has the events it needs, or else opens a new one at the cluster.
-    pub(super) fn join(&mut self, watcher: usize, topic: Topic) {
+    fn join(&mut self, watcher: usize, topic: Topic) {
         let start = self.watchers[watcher].next;
         let known = self.topics.get(&topic).into_iter().flatten().copied();
         let found = known.filter(|feed| self.feeds[*feed].has(start));
@@ -260,14 +258,19 @@ impl ProxyWatchHub {
         self.attach(watcher, feed);
     }
 
+    /// Moves a watcher from a shared watch that lacks its next events to one that has them.
+    pub(super) fn rejoin(&mut self, watcher: usize) {
+        let topic = self.feeds[self.watchers[watcher].feed].topic.clone();
+        self.detach(watcher);
+        self.join(watcher, topic);
+    }
+
     /// Creates a shared watch at the cluster, from the first revision whose events have not arrived.
     pub(super) fn reopen(&mut self, feed: usize) {
         let Feed { topic, next, state, arriving, .. } = &mut self.feeds[feed];
         *state = FeedState::Opening;
         *arriving = Arriving::default();
-        let upstream = self.by_identity.get(&topic.identity);
-        let upstream = upstream.and_then(|upstream| self.upstreams.get_mut(*upstream));
-        let upstream = upstream.expect("invariant: a watcher's stream keeps its upstream");
+        let upstream = &mut self.upstreams[topic.upstream];
         upstream.creating.push_back(Some(feed));
         upstream.request(RequestUnion::CreateRequest(topic.request(*next)));
     }
@@ -296,12 +299,10 @@ impl ProxyWatchHub {
 
     /// Queues the `created` response for watcher `key`, unless it was queued before.
     pub(super) fn confirm(&mut self, key: usize) {
-        let ProxyWatcher { stream, id, is_created, .. } = &mut self.watchers[key];
+        let ProxyWatcher { stream, id, ref mut is_created, .. } = self.watchers[key];
         if std::mem::replace(is_created, true) {
             return;
         }
-        let stream = *stream;
-        let id = *id;
         let created = WatchResponse { watch_id: id, created: true, ..self.response() };
         self.respond(stream, &created);
     }
@@ -334,9 +335,7 @@ impl ProxyWatchHub {
                     return None;
                 }
                 Err(Lagging) => {
-                    let topic = self.feeds[place].topic.clone();
-                    self.detach(key);
-                    self.join(key, topic);
+                    self.rejoin(key);
                     return None;
                 }
             };
@@ -391,7 +390,7 @@ impl ProxyWatchHub {
     }
 
     /// Removes a watcher from its shared watch, which ends with its last watcher.
-    pub(super) fn detach(&mut self, key: usize) {
+    fn detach(&mut self, key: usize) {
         let place = self.watchers[key].feed;
         let feed = &mut self.feeds[place];
         feed.watchers.remove(&key);
@@ -404,11 +403,10 @@ impl ProxyWatchHub {
         self.stop(place);
         let feed = self.feeds.remove(place);
         self.bytes -= feed.bytes();
-        let topic = feed.topic;
-        if let Some(feeds) = self.topics.get_mut(&topic) {
-            feeds.retain(|feed| *feed != place);
+        if let Some(feeds) = self.topics.get_mut(&feed.topic) {
+            feeds.retain(|other| *other != place);
             if feeds.is_empty() {
-                self.topics.remove(&topic);
+                self.topics.remove(&feed.topic);
             }
         }
     }
@@ -416,8 +414,7 @@ impl ProxyWatchHub {
     /// Cancels a shared watch at the cluster. Its buffered events stay.
     pub(super) fn stop(&mut self, place: usize) {
         let feed = &self.feeds[place];
-        let upstream = self.by_identity.get(&feed.topic.identity).copied();
-        let Some(upstream) = upstream.and_then(|key| self.upstreams.get_mut(key)) else { return };
+        let upstream = &mut self.upstreams[feed.topic.upstream];
         match feed.state {
             FeedState::Opening => {
                 for creating in &mut upstream.creating {

@@ -42,10 +42,9 @@ pub(super) async fn watch(proxy: &Rc<Proxy>, metadata: Metadata, mut stream: Box
     if let Some(upstream) = upstream {
         runtime::spawn_local(keep_upstream(Rc::clone(proxy), upstream, identity.clone())).detach();
     }
-    let client = Client { identity, token };
-    let served: &Proxy = proxy;
-    let mut requests = Requests { client: &client, checking: None, has_ended: false };
-    let served = poll_fn(|context| poll(served, key, &mut *stream, &mut requests, context));
+    let client = Client { proxy, key, identity, token };
+    let mut requests = Requests { client: &client, creating: None, has_ended: false };
+    let served = poll_fn(|context| poll(&mut *stream, &mut requests, context));
     let end = until_stopped(proxy.drained(), served).await;
     proxy.hub.borrow_mut().close(key);
     if let Some(status) = end {
@@ -53,45 +52,39 @@ pub(super) async fn watch(proxy: &Rc<Proxy>, metadata: Metadata, mut stream: Box
     }
 }
 
-struct Client {
+/// A client's watch stream.
+struct Client<'a> {
+    proxy: &'a Proxy,
+    /// The stream's key in the hub.
+    key: usize,
     identity: WatchIdentity,
     token: Option<Bytes>,
 }
 
-type Checked = (WatchCreateRequest, Result<(), Status>);
-
 struct Requests<'a> {
-    client: &'a Client,
-    /// The running permission check of a create request. Later requests wait, because clients expect responses in order.
-    checking: Option<Pin<Box<dyn Future<Output = Checked> + 'a>>>,
+    client: &'a Client<'a>,
+    /// The create request whose permission is being checked. Later requests wait, because clients expect responses in order.
+    creating: Option<Pin<Box<dyn Future<Output = ()> + 'a>>>,
     /// The client has closed its sending side. Its watchers continue until it cancels the call.
     has_ended: bool,
 }
 
-impl<'a> Requests<'a> {
-    /// Polls the permission check of a create request, and creates or refuses the watch. Returns false while the check runs.
-    fn is_checked(&mut self, proxy: &Proxy, key: usize, context: &mut Context<'_>) -> bool {
-        let Some(checking) = &mut self.checking else { return true };
-        let Poll::Ready((create, checked)) = checking.as_mut().poll(context) else { return false };
-        self.checking = None;
-        let mut hub = proxy.hub.borrow_mut();
-        match checked {
-            Ok(()) => hub.create(key, &create),
-            // End the stream after a transient error, so that the client retries as after the loss of its member.
-            Err(status) if is_transient(&status) => hub.end_stream(key, status),
-            Err(status) => hub.refuse(key, &reason(&status)),
+impl Requests<'_> {
+    /// Polls the create request in progress. Returns false while its permission check runs.
+    fn is_idle(&mut self, context: &mut Context<'_>) -> bool {
+        if let Some(creating) = &mut self.creating
+            && creating.as_mut().poll(context).is_ready()
+        {
+            self.creating = None;
         }
-        true
+        self.creating.is_none()
     }
 
-    fn take(&mut self, proxy: &'a Proxy, key: usize, message: Bytes) -> Result<(), Status> {
+    fn take(&mut self, message: Bytes) -> Result<(), Status> {
+        let Client { proxy, key, .. } = *self.client;
         match decode::<WatchRequest>(&message)?.request_union {
-            Some(RequestUnion::CreateRequest(create)) => {
-                let client = self.client;
-                self.checking = Some(Box::pin(async move {
-                    let checked = check(proxy, client, &create).await;
-                    (create, checked)
-                }));
+            Some(RequestUnion::CreateRequest(request)) => {
+                self.creating = Some(Box::pin(create(self.client, request)));
             }
             Some(RequestUnion::CancelRequest(cancel)) => {
                 proxy.hub.borrow_mut().cancel(key, cancel.watch_id);
@@ -104,22 +97,33 @@ impl<'a> Requests<'a> {
     }
 }
 
+/// Creates a watcher if the client may read its keys, and refuses it otherwise.
+async fn create(client: &Client<'_>, request: WatchCreateRequest) {
+    let checked = check(client, &request).await;
+    let mut hub = client.proxy.hub.borrow_mut();
+    match checked {
+        Ok(()) => hub.create(client.key, &request),
+        // End the stream after a transient error, so that the client retries as after the loss of its member.
+        Err(status) if is_transient(&status) => hub.streams[client.key].end = Some(status),
+        Err(status) => hub.refuse(client.key, &reason(&status)),
+    }
+}
+
 /// Formats `status` as etcd does in the `cancel_reason` of a refused watch.
 fn reason(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code, status.message)
 }
 
 /// Serves a client's stream. Ready when the stream ends: with its status, or with `None` if the client has cancelled it.
-fn poll<'a>(
-    proxy: &'a Proxy,
-    key: usize,
+fn poll(
     stream: &mut dyn ReplyStream,
-    requests: &mut Requests<'a>,
+    requests: &mut Requests<'_>,
     context: &mut Context<'_>,
 ) -> Poll<Option<Status>> {
+    let Client { proxy, key, .. } = *requests.client;
     let mut taken = 0;
     let mut is_unfinished = false;
-    while requests.is_checked(proxy, key, context) && !requests.has_ended {
+    while requests.is_idle(context) && !requests.has_ended {
         // Stop reading requests after `POLL_REQUESTS` of them in this poll, or while the client leaves too many responses unread.
         if taken >= POLL_REQUESTS || proxy.hub.borrow().is_full(key) {
             is_unfinished = true;
@@ -128,7 +132,7 @@ fn poll<'a>(
         taken += 1;
         match stream.poll_request(context) {
             Poll::Ready(Some(message)) => {
-                if let Err(status) = message.and_then(|it| requests.take(proxy, key, it)) {
+                if let Err(status) = message.and_then(|it| requests.take(it)) {
                     return Poll::Ready(Some(status));
                 }
             }
@@ -167,17 +171,20 @@ fn poll<'a>(
 
 /// Checks by a `Range` at the cluster that a client may read the keys that it wants to watch. Joining a watch that the proxy
 /// already has would skip the cluster's check, although tokens, permissions or the auth setting may have changed since it began.
-async fn check(proxy: &Proxy, client: &Client, create: &WatchCreateRequest) -> Result<(), Status> {
+async fn check(client: &Client<'_>, create: &WatchCreateRequest) -> Result<(), Status> {
     let (key, range_end) = watched_keys(create);
-    let serializable = true;
-    let count_only = true;
-    let limit = 1;
-    let range =
-        RangeRequest { key, range_end, serializable, count_only, limit, ..RangeRequest::default() };
+    let range = RangeRequest {
+        key,
+        range_end,
+        serializable: true,
+        count_only: true,
+        limit: 1,
+        ..RangeRequest::default()
+    };
     let metadata = Metadata { token: client.token.clone(), needs_leader: false };
     // Send the `Range` that tests the permission through the proxy's cache: many clients may begin the same watch at once.
-    proxy.respond(Method::Range, metadata, range.encode_to_vec().into()).await?;
-    proxy.users.borrow_mut().accept(&client.identity, &client.token);
+    client.proxy.respond(Method::Range, metadata, range.encode_to_vec().into()).await?;
+    client.proxy.users.borrow_mut().accept(&client.identity, &client.token);
     Ok(())
 }
 

@@ -1,6 +1,5 @@
 //! The half of the [`ProxyWatchHub`] that faces the cluster.
 
-use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use urd_api::v3::watch::NO_WATCH_ID;
@@ -140,20 +139,15 @@ impl ProxyWatchHub {
         feed.state = FeedState::Paused;
         feed.is_confirmed = false;
         feed.begin = Some(Revision(i64::MAX));
-        let topic = feed.topic.clone();
         let keys: Vec<usize> = feed.watchers.iter().copied().collect();
         let compacted = response.compact_revision;
         for key in keys {
-            let watcher = &self.watchers[key];
-            if compacted > 0 && watcher.next >= Revision(compacted) {
+            let ProxyWatcher { stream, id, next, is_created, .. } = self.watchers[key];
+            if compacted > 0 && next >= Revision(compacted) {
                 // A compaction ended the shared watch. This watcher needs no compacted revision, so it joins another watch.
-                self.detach(key);
-                self.join(key, topic.clone());
+                self.rejoin(key);
                 continue;
             }
-            let stream = watcher.stream;
-            let id = watcher.id;
-            let is_created = watcher.is_created;
             let is_refused = response.created && !is_created;
             let ended = WatchResponse {
                 watch_id: if is_refused { NO_WATCH_ID } else { id },
@@ -170,7 +164,7 @@ impl ProxyWatchHub {
 
     /// Adds the events that have arrived from the cluster to the buffer of the shared watch `place`, and wakes its watchers.
     fn publish(&mut self, place: usize) {
-        let batch = Rc::new(std::mem::take(&mut self.feeds[place].arriving).finish());
+        let batch = std::mem::take(&mut self.feeds[place].arriving).finish();
         let ProxyWatchHub { feeds, watchers, streams, .. } = self;
         let feed = &mut feeds[place];
         let before = feed.bytes();
