@@ -68,6 +68,18 @@ pub(super) struct ProxyWatchStream {
     pub(super) waker: WakerSlot,
 }
 
+impl ProxyWatchStream {
+    pub(super) fn respond(&mut self, response: &WatchResponse) {
+        self.responses.push_back(Encoded::new(response).into());
+        self.waker.wake();
+    }
+
+    /// Queues a progress notification for the revision in `header`.
+    pub(super) fn report(&mut self, watch_id: i64, header: ResponseHeader) {
+        self.respond(&WatchResponse { header: Some(header), watch_id, ..WatchResponse::default() });
+    }
+}
+
 /// A watch stream to the cluster, which all client streams of one user or auth token share.
 #[derive(Default)]
 pub(super) struct Upstream {
@@ -230,13 +242,7 @@ impl ProxyWatchHub {
             cancel_reason: reason.to_owned(),
             ..self.response()
         };
-        self.respond(stream, &refused);
-    }
-
-    pub(super) fn respond(&mut self, stream: usize, response: &WatchResponse) {
-        let stream = &mut self.streams[stream];
-        stream.responses.push_back(Encoded::new(response).into());
-        stream.waker.wake();
+        self.streams[stream].respond(&refused);
     }
 
     pub(super) fn response(&self) -> WatchResponse {
@@ -304,7 +310,7 @@ impl ProxyWatchHub {
             return;
         }
         let created = WatchResponse { watch_id: id, created: true, ..self.response() };
-        self.respond(stream, &created);
+        self.streams[stream].respond(&created);
     }
 
     /// Takes the next response for a client's watch stream. `None` if there is nothing to send now.
@@ -365,7 +371,7 @@ impl ProxyWatchHub {
         let Some(&key) = self.streams[stream].watchers.get(&id) else { return };
         self.remove(key);
         let canceled = WatchResponse { watch_id: id, canceled: true, ..self.response() };
-        self.respond(stream, &canceled);
+        self.streams[stream].respond(&canceled);
     }
 
     /// Requests the progress of a stream's watchers from the cluster.

@@ -158,7 +158,7 @@ impl ProxyWatchHub {
                 ..self.response()
             };
             self.remove(key);
-            self.respond(stream, &ended);
+            self.streams[stream].respond(&ended);
         }
     }
 
@@ -190,7 +190,7 @@ impl ProxyWatchHub {
         let feed = &mut self.feeds[place];
         feed.next = feed.next.max(revision.next());
         let end = feed.end();
-        let mut notified = Vec::new();
+        let header = ResponseHeader { revision: revision.0, ..self.header };
         for key in &feed.watchers {
             let watcher = &mut self.watchers[*key];
             if watcher.batch < end || watcher.next > revision.next() {
@@ -198,24 +198,16 @@ impl ProxyWatchHub {
             }
             watcher.next = revision.next();
             if watcher.progress {
-                notified.push((watcher.stream, watcher.id));
+                self.streams[watcher.stream].report(watcher.id, header);
             }
         }
-        for (stream, watch_id) in notified {
-            self.report(stream, watch_id, revision);
-        }
-    }
-
-    fn report(&mut self, stream: usize, watch_id: i64, revision: Revision) {
-        let header = Some(ResponseHeader { revision: revision.0, ..self.header });
-        self.respond(stream, &WatchResponse { header, watch_id, ..WatchResponse::default() });
     }
 
     /// Forwards the cluster's progress response to the clients that requested one and have read all events. The proxy does not
     /// record `revision` as reached, because etcd before 3.4.25 and 3.5.8 may report it before sending all events up to it.
     fn progressed(&mut self, upstream: usize, revision: Revision) {
-        let mut notified = Vec::new();
-        for (key, stream) in &mut self.streams {
+        let header = ResponseHeader { revision: revision.0, ..self.header };
+        for (_, stream) in &mut self.streams {
             if stream.upstream != upstream || !std::mem::take(&mut stream.wants_progress) {
                 continue;
             }
@@ -226,11 +218,8 @@ impl ProxyWatchHub {
                 is_open && batch == feed.end() && next <= revision.next()
             };
             if stream.watchers.values().all(has_all) {
-                notified.push(key);
+                stream.report(NO_WATCH_ID, header);
             }
-        }
-        for stream in notified {
-            self.report(stream, NO_WATCH_ID, revision);
         }
     }
 
