@@ -18,6 +18,21 @@ impl From<Bytes> for Body {
     }
 }
 
+/// A whole body is one piece, or none if it is empty.
+impl Pieces for Body {
+    fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        match self {
+            Self::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
+            Self::Whole(bytes) => Poll::Ready(Some(std::mem::take(bytes))),
+            Self::Pieces(pieces) => pieces.poll_piece(context),
+        }
+    }
+
+    fn is_cut_off(&self) -> bool {
+        matches!(self, Self::Pieces(pieces) if pieces.is_cut_off())
+    }
+}
+
 /// A streamed HTTP body. It is dropped when it has ended, or when its reader has gone.
 pub trait Pieces {
     /// The next piece; `None` ends the body.

@@ -205,17 +205,11 @@ impl hyper::body::Body for Sending {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
-        let piece = match &mut self.body {
-            Body::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
-            Body::Whole(bytes) => Poll::Ready(Some(std::mem::take(bytes))),
-            Body::Pieces(pieces) => match pieces.poll_piece(context) {
-                Poll::Ready(None) if pieces.is_cut_off() => {
-                    return Poll::Ready(Some(Err(io::ErrorKind::UnexpectedEof.into())));
-                }
-                piece => piece,
-            },
-        };
-        piece.map(|piece| piece.map(|bytes| Ok(Frame::data(bytes))))
+        Poll::Ready(match ready!(self.body.poll_piece(context)) {
+            Some(piece) => Some(Ok(Frame::data(piece))),
+            None if self.body.is_cut_off() => Some(Err(io::ErrorKind::UnexpectedEof.into())),
+            None => None,
+        })
     }
 
     fn is_end_stream(&self) -> bool {

@@ -10,7 +10,7 @@ use urd_base::error::Unavailable;
 
 use super::connection::{GatewayConnection, body_bytes_max};
 use super::routes::Route;
-use crate::body::Body;
+use crate::body::{Body, Pieces};
 use crate::fair::{HeldMemory, MemoryBudget, MemoryPressure};
 use crate::status::{Status, too_large};
 
@@ -48,6 +48,20 @@ impl JsonRequests {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Bytes, Status>>> {
+        let Some(object) = ready!(self.poll_object(context)) else { return Poll::Ready(None) };
+        let Route { method, codec } = self.route;
+        let message =
+            object.and_then(|json| codec.read_message(*method, &json, self.message_bytes_max));
+        if message.is_err() {
+            self.body = None;
+            self.unread = BytesMut::new();
+            self.held.set(0);
+        }
+        Poll::Ready(Some(message))
+    }
+
+    /// The next JSON object. An error if its beginning exceeds a limit.
+    fn poll_object(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BytesMut, Status>>> {
         loop {
             if let Some(object) = self.scanner.next(&mut self.unread) {
                 if object.len() > self.unread.len() {
@@ -55,54 +69,30 @@ impl JsonRequests {
                     self.unread = self.unread[..].into();
                 }
                 self.held.set(self.unread.len());
-                return Poll::Ready(Some(self.read(&object)));
+                return Poll::Ready(Some(Ok(object)));
             }
             self.held.set(self.unread.len());
             if self.unread.len() > SCARCE_BYTES_MAX && self.memory.level() == MemoryPressure::Scarce
             {
                 self.memory.count_refused();
-                self.end();
                 return Poll::Ready(Some(Err(Unavailable::TooManyRequests.into())));
             }
             let bytes_max = body_bytes_max(self.message_bytes_max);
             if self.unread.len() > bytes_max {
-                let status = too_large(self.unread.len(), bytes_max);
-                self.end();
-                return Poll::Ready(Some(Err(status)));
+                return Poll::Ready(Some(Err(too_large(self.unread.len(), bytes_max))));
             }
-            let piece = match &mut self.body {
-                None => return Poll::Ready(None),
-                Some(Body::Pieces(pieces)) => ready!(pieces.poll_piece(context)),
-                Some(Body::Whole(bytes)) if bytes.is_empty() => None,
-                Some(Body::Whole(bytes)) => Some(std::mem::take(bytes)),
-            };
-            match piece {
+            let Some(body) = &mut self.body else { return Poll::Ready(None) };
+            match ready!(body.poll_piece(context)) {
                 Some(piece) => self.unread.extend_from_slice(&piece),
                 None => {
                     self.body = None;
                     if !self.unread.is_empty() {
                         // The body ends within a JSON object. Parse the fragment to get an error with a position.
-                        let rest = self.unread.split();
-                        return Poll::Ready(Some(self.read(&rest)));
+                        return Poll::Ready(Some(Ok(self.unread.split())));
                     }
                 }
             }
         }
-    }
-
-    fn read(&mut self, json: &[u8]) -> Result<Bytes, Status> {
-        let message =
-            self.route.codec.read_message(self.route.method, json, self.message_bytes_max);
-        if message.is_err() {
-            self.end();
-        }
-        message
-    }
-
-    fn end(&mut self) {
-        self.body = None;
-        self.unread = BytesMut::new();
-        self.held.set(0);
     }
 }
 
