@@ -8,35 +8,23 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_lite::future::or;
 use http::{HeaderMap, Request, Response};
 use urd_base::error::Unavailable;
-use urd_rpc::counters::{ClientVersion, Moment};
+use urd_rpc::counters::ClientVersion;
 use urd_rpc::fair::HeldMemory;
 use urd_rpc::gateway::{self, Backlog, GatewayConnection, GatewaySettings};
 use urd_rpc::layer::{CallStep, Layer};
 use urd_rpc::slow::SlowCall;
 use urd_rpc::status::DEADLINE_EXCEEDED;
-use urd_rpc::{Body, Call, ClientInfo, Code, Method, Pieces, Scope, Service, Status};
+use urd_rpc::{Body, Call, ClientInfo, Code, Method, Pieces, Service, Status};
 use urd_runtime::Timer;
 
 use super::connections::Connections;
 use super::grpc;
-use super::statistics::add;
-
-/// The JSON gateway's settings, if it is enabled on this listener and serves this HTTP method and path.
-pub(super) fn find<'a, S: Service>(
-    service: &'a S,
-    scope: Scope,
-    method: &http::Method,
-    path: &str,
-) -> Option<GatewaySettings<'a>> {
-    let is_ours = scope.has_gateway() && gateway::is_ours(method, path);
-    if is_ours { service.gateway() } else { None }
-}
 
 /// Serves a request to the JSON gateway, and adds the CORS headers to the response.
 pub(super) async fn serve<S: Service>(
@@ -47,7 +35,6 @@ pub(super) async fn serve<S: Service>(
     connections: &Rc<Connections>,
     request: Request<Body>,
 ) -> Response<Body> {
-    add(&connections.statistics().http_requests, 1);
     let origin = settings.origins.fields(request.headers());
     let options = connections.options();
     let connection = GatewayConnection {
@@ -165,7 +152,7 @@ struct Tally {
     connections: Rc<Connections>,
     client: Option<SocketAddr>,
     method: Method,
-    start: Moment,
+    start: Instant,
     received: usize,
     /// Bytes of the last response message.
     sent: usize,
@@ -182,16 +169,14 @@ impl Tally {
 impl Drop for Tally {
     fn drop(&mut self) {
         let code = self.code.unwrap_or(Code::Cancelled);
-        let took = self.connections.statistics().call_handled(self.method, code, self.start);
-        if took > self.connections.options().slow_after {
-            self.connections.record_slow_call(SlowCall {
-                method: self.method,
-                took,
-                client: self.client,
-                request_bytes: self.received,
-                response_bytes: self.sent,
-            });
-        }
+        let took = self.connections.statistics().methods.handled(self.method, code, self.start);
+        self.connections.record_if_slow(SlowCall {
+            method: self.method,
+            took,
+            client: self.client,
+            request_bytes: self.received,
+            response_bytes: self.sent,
+        });
     }
 }
 

@@ -1,6 +1,5 @@
 //! The half of the [`ProxyWatchHub`] that faces the cluster.
 
-use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use urd_api::v3::watch::NO_WATCH_ID;
@@ -140,20 +139,15 @@ impl ProxyWatchHub {
         feed.state = FeedState::Paused;
         feed.is_confirmed = false;
         feed.begin = Some(Revision(i64::MAX));
-        let topic = feed.topic.clone();
         let keys: Vec<usize> = feed.watchers.iter().copied().collect();
         let compacted = response.compact_revision;
         for key in keys {
-            let watcher = &self.watchers[key];
-            if compacted > 0 && watcher.next >= Revision(compacted) {
+            let ProxyWatcher { stream, id, next, is_created, .. } = self.watchers[key];
+            if compacted > 0 && next >= Revision(compacted) {
                 // A compaction ended the shared watch. This watcher needs no compacted revision, so it joins another watch.
-                self.detach(key);
-                self.join(key, topic.clone());
+                self.rejoin(key);
                 continue;
             }
-            let stream = watcher.stream;
-            let id = watcher.id;
-            let is_created = watcher.is_created;
             let is_refused = response.created && !is_created;
             let ended = WatchResponse {
                 watch_id: if is_refused { NO_WATCH_ID } else { id },
@@ -164,13 +158,13 @@ impl ProxyWatchHub {
                 ..self.response()
             };
             self.remove(key);
-            self.respond(stream, &ended);
+            self.streams[stream].respond(&ended);
         }
     }
 
     /// Adds the events that have arrived from the cluster to the buffer of the shared watch `place`, and wakes its watchers.
     fn publish(&mut self, place: usize) {
-        let batch = Rc::new(std::mem::take(&mut self.feeds[place].arriving).finish());
+        let batch = std::mem::take(&mut self.feeds[place].arriving).finish();
         let ProxyWatchHub { feeds, watchers, streams, .. } = self;
         let feed = &mut feeds[place];
         let before = feed.bytes();
@@ -196,7 +190,7 @@ impl ProxyWatchHub {
         let feed = &mut self.feeds[place];
         feed.next = feed.next.max(revision.next());
         let end = feed.end();
-        let mut notified = Vec::new();
+        let header = ResponseHeader { revision: revision.0, ..self.header };
         for key in &feed.watchers {
             let watcher = &mut self.watchers[*key];
             if watcher.batch < end || watcher.next > revision.next() {
@@ -204,24 +198,16 @@ impl ProxyWatchHub {
             }
             watcher.next = revision.next();
             if watcher.progress {
-                notified.push((watcher.stream, watcher.id));
+                self.streams[watcher.stream].report(watcher.id, header);
             }
         }
-        for (stream, watch_id) in notified {
-            self.report(stream, watch_id, revision);
-        }
-    }
-
-    fn report(&mut self, stream: usize, watch_id: i64, revision: Revision) {
-        let header = Some(ResponseHeader { revision: revision.0, ..self.header });
-        self.respond(stream, &WatchResponse { header, watch_id, ..WatchResponse::default() });
     }
 
     /// Forwards the cluster's progress response to the clients that requested one and have read all events. The proxy does not
     /// record `revision` as reached, because etcd before 3.4.25 and 3.5.8 may report it before sending all events up to it.
     fn progressed(&mut self, upstream: usize, revision: Revision) {
-        let mut notified = Vec::new();
-        for (key, stream) in &mut self.streams {
+        let header = ResponseHeader { revision: revision.0, ..self.header };
+        for (_, stream) in &mut self.streams {
             if stream.upstream != upstream || !std::mem::take(&mut stream.wants_progress) {
                 continue;
             }
@@ -232,11 +218,8 @@ impl ProxyWatchHub {
                 is_open && batch == feed.end() && next <= revision.next()
             };
             if stream.watchers.values().all(has_all) {
-                notified.push(key);
+                stream.report(NO_WATCH_ID, header);
             }
-        }
-        for stream in notified {
-            self.report(stream, NO_WATCH_ID, revision);
         }
     }
 
