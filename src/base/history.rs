@@ -18,10 +18,10 @@
 use std::fmt;
 use std::str::FromStr;
 
-use bytes::{Buf, BufMut};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Index, Revision};
+use crate::numbers::{ByteReader, put_numbers};
 
 /// Most branches that a history remembers. A further one drops the oldest.
 pub const BRANCHES_MAX: usize = 64;
@@ -125,29 +125,27 @@ impl ClusterHistory {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        bytes.put_u64_le(self.origin.0);
-        bytes.put_u64_le(self.timeline.0);
-        for branch in &self.branches {
-            bytes.put_u64_le(branch.parent.0);
-            bytes.put_u64_le(branch.index.0);
-            bytes.put_i64_le(branch.revision.0);
+        put_numbers(&mut bytes, &[self.origin.0, self.timeline.0]);
+        for Branch { parent, index, revision } in &self.branches {
+            put_numbers(&mut bytes, &[parent.0, index.0, revision.0.cast_unsigned()]);
         }
         bytes
     }
 
     /// Decodes untrusted bytes. `None` if they are not exactly one history.
     #[must_use]
-    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let origin = Origin::unless_zero(bytes.try_get_u64_le().ok()?)?;
-        let timeline = Timeline(bytes.try_get_u64_le().ok()?);
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = ByteReader(bytes);
+        let origin = Origin::unless_zero(reader.u64()?)?;
+        let timeline = Timeline(reader.u64()?);
         let mut branches = Vec::new();
-        while bytes.has_remaining() && branches.len() < BRANCHES_MAX {
-            let parent = Timeline(bytes.try_get_u64_le().ok()?);
-            let index = Index(bytes.try_get_u64_le().ok()?);
-            let revision = Revision(bytes.try_get_i64_le().ok()?);
+        while !reader.0.is_empty() && branches.len() < BRANCHES_MAX {
+            let parent = Timeline(reader.u64()?);
+            let index = Index(reader.u64()?);
+            let revision = Revision(reader.u64()?.cast_signed());
             branches.push(Branch { parent, index, revision });
         }
-        if bytes.has_remaining() {
+        if !reader.0.is_empty() {
             return None;
         }
         Some(Self { origin, timeline, branches })
@@ -181,18 +179,18 @@ impl LogId {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(Self::BYTES);
-        bytes.put_u64_le(self.origin.0);
-        bytes.put_u64_le(self.timeline.0);
-        bytes.put_u8(self.is_late.into());
+        put_numbers(&mut bytes, &[self.origin.0, self.timeline.0]);
+        bytes.push(self.is_late.into());
         bytes
     }
 
     /// Decodes untrusted bytes. `None` if they are not exactly one id.
     #[must_use]
-    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let origin = Origin::unless_zero(bytes.try_get_u64_le().ok()?)?;
-        let timeline = Timeline::unless_zero(bytes.try_get_u64_le().ok()?)?;
-        let is_late = match bytes {
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = ByteReader(bytes);
+        let origin = Origin::unless_zero(reader.u64()?)?;
+        let timeline = Timeline::unless_zero(reader.u64()?)?;
+        let is_late = match reader.0 {
             [0] => false,
             [1] => true,
             _ => return None,

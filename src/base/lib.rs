@@ -6,6 +6,7 @@
 //! | [`history`] | origins, timelines and the ids of disks |
 //! | [`error`], [`limits`], [`version`] | errors of requests, bounds that users can meet, versions and their features |
 //! | [`url`], [`values`], [`go`], [`rfc3339`] | text as etcd and Go parse and print it |
+//! | [`numbers`] | little-endian numbers and varints in files and messages |
 //! | [`source`], [`credentials`], [`tls`] | the settings of a client and of TLS, as flags give them |
 //! | [`takeover`] | the keys with which a cluster switches between etcd and Urd |
 //! | [`command_line`], [`manual`], [`ownership`] | cobra's command lines, manual pages, hints for "permission denied" |
@@ -36,6 +37,7 @@ pub mod identity;
 pub mod ids;
 pub mod limits;
 pub mod manual;
+pub mod numbers;
 pub mod output;
 pub mod ownership;
 pub mod pem;

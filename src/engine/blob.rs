@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use memmap2::Advice;
+use urd_base::numbers::ByteReader;
 
 use crate::damage::{Checked, Damage};
 use crate::map::{DirectRead, MappedFile};
-use crate::numbers::ByteReader;
 
 pub(crate) const PAGE_BYTES: usize = 4096;
 const MAGIC: [u8; 4] = *b"urdf";

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use thiserror::Error;
 use urd_base::coverage::RarePath;
+use urd_base::numbers::NUMBER_LIMIT;
 use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
@@ -14,7 +15,6 @@ use crate::blob::{Blob, BlobStorage, PAGE_BYTES, trailer};
 use crate::damage::{Checked, Damage, REMEDY};
 use crate::manifest::{self, FORMAT, Manifest};
 use crate::map::MappedFile;
-use crate::numbers::NUMBER_LIMIT;
 use crate::output::{FileRole, OutputFile};
 use crate::sizes::EngineSizes;
 

@@ -42,7 +42,6 @@ mod index;
 mod job;
 mod manifest;
 mod map;
-mod numbers;
 mod open;
 mod output;
 mod plan;

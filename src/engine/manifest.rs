@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use urd_base::numbers::{ByteReader, NUMBER_LIMIT, put_numbers};
+
 use crate::blob::{Blob, FileId, Sealer};
 use crate::damage::{Checked, Damage};
 use crate::history::{DeadRecords, History, HistoryPart, Segment};
 use crate::index::Index;
-use crate::numbers::{ByteReader, NUMBER_LIMIT, put_numbers};
 use crate::output::FileRole;
 use crate::reader::EngineReader;
 use crate::run::Run;

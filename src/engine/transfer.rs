@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 
+use urd_base::numbers::ByteReader;
 use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File};
 
@@ -11,7 +12,6 @@ use crate::blob::{Blob, BlobStorage, PAGE_BYTES};
 use crate::damage::Damage;
 use crate::directory::{self, EngineError};
 use crate::manifest::{FORMAT, Manifest};
-use crate::numbers::ByteReader;
 use crate::open::read_named;
 use crate::output::{BlobOwner, FileRole, FileSource, OutputFile};
 use crate::reader::EngineSnapshot;

@@ -2,11 +2,12 @@
 
 use std::ops::Range;
 
+use urd_base::numbers::{ByteReader, NUMBER_LIMIT, put_numbers, put_varint};
+
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::{Checked, Damage};
 use crate::map::prefetch_lines;
-use crate::numbers::{ByteReader, NUMBER_LIMIT, put_numbers, put_varint};
 
 /// Size of a slot in a segment's table of records: the revision relative to the segment's first, the change's `sub`, and the
 /// record's end offset.

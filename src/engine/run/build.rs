@@ -1,6 +1,7 @@
 //! Builds a run from sorted entries. The same entries give the same bytes.
 
 use urd_base::coverage::RarePath;
+use urd_base::numbers::{ByteReader, put_numbers};
 
 use super::filter::{self, KeyHash};
 use super::node::{BRANCH_BYTES, NodeBuilder, common_bytes};
@@ -8,7 +9,6 @@ use super::{Child, Footer, IndexEntry};
 use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
 use crate::map::prefetch_lines;
-use crate::numbers::{ByteReader, put_numbers};
 
 /// A leaf is ended early and padded if at most this many bytes of its page are left.
 const PADDING_MAX: usize = 256;

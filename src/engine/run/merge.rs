@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
+use urd_base::numbers::NUMBER_LIMIT;
+
 use super::build::RunBuilder;
 use super::{IndexEntry, Run, RunCursor, RunNode, RunQueue, filter, total_bytes, total_entries};
 use crate::change::ChangeId;
 use crate::damage::Checked;
-use crate::numbers::NUMBER_LIMIT;
 
 pub(crate) struct Merge {
     /// The runs to merge, the oldest first.

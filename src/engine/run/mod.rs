@@ -12,6 +12,8 @@ mod sum;
 use std::sync::Arc;
 
 pub(crate) use self::cursor::{RunCursor, find_newest};
+use urd_base::numbers::{ByteReader, put_numbers};
+
 use self::filter::KeyHash;
 pub(crate) use self::merge::Merge;
 pub use self::node::IndexEntry;
@@ -25,7 +27,6 @@ use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::map::prefetch_lines;
-use crate::numbers::{ByteReader, put_numbers};
 
 const FOOTER_BYTES: usize = 10 * 8;
 /// Cache lines to prefetch at the start of a node: enough for the header and the slot array of a typical node.

@@ -3,11 +3,12 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use urd_base::numbers::{ByteReader, put_varint};
+
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::{Checked, Damage};
 use crate::map::prefetch_lines;
-use crate::numbers::{ByteReader, put_varint};
 
 /// A branch node is complete once it has reached this size and has at least two children.
 pub(super) const BRANCH_BYTES: usize = 4096;

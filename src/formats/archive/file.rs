@@ -22,6 +22,7 @@ use bytes::{BufMut, Bytes};
 use thiserror::Error;
 use urd_base::ids::{ClusterId, Index, MemberId, Revision, Term};
 use urd_base::limits::NUMBER_MAX;
+use urd_base::numbers::{ByteReader, u32_at, u64_at};
 use urd_base::version::NEWER;
 use urd_store::Damage;
 
@@ -103,16 +104,6 @@ pub struct ArchivedEntry {
     pub batch: Bytes,
 }
 
-fn number(bytes: &[u8], at: usize) -> u64 {
-    let bytes = bytes.get(at..).and_then(|rest| rest.first_chunk());
-    u64::from_le_bytes(*bytes.expect("invariant: offsets lie in the part"))
-}
-
-fn short_number(bytes: &[u8], at: usize) -> u32 {
-    let bytes = bytes.get(at..).and_then(|rest| rest.first_chunk());
-    u32::from_le_bytes(*bytes.expect("invariant: offsets lie in the part"))
-}
-
 fn kind_number(kind: ArchiveFileKind) -> u32 {
     match kind {
         ArchiveFileKind::Log => 1,
@@ -148,18 +139,18 @@ pub(super) fn decode_head(
     if head[..8] != MAGIC {
         return Err(Error::damaged(file, "it does not begin as a file of an archive"));
     }
-    let found = short_number(head, 8);
+    let found = u32_at(head, 8);
     if found > FORMAT {
         return Err(Error::Newer { file: file.to_owned(), found });
     }
-    if short_number(head, 48) != crc32fast::hash(&head[..48]) {
+    if u32_at(head, 48) != crc32fast::hash(&head[..48]) {
         return Err(Error::damaged(file, "the checksum of its head is wrong"));
     }
-    let found = (short_number(head, 12), number(head, 32), Index(number(head, 40)));
+    let found = (u32_at(head, 12), u64_at(head, 32), Index(u64_at(head, 40)));
     if found != (kind_number(piece.kind), tag(piece), piece.first) {
         return Err(Error::damaged(file, "its head does not fit its name"));
     }
-    Ok(ArchiveOwner { cluster: ClusterId(number(head, 16)), member: MemberId(number(head, 24)) })
+    Ok(ArchiveOwner { cluster: ClusterId(u64_at(head, 16)), member: MemberId(u64_at(head, 24)) })
 }
 
 /// Appends a record with its batch to a log file.
@@ -186,20 +177,17 @@ fn encode_moment(moment: Moment, term: Term) -> [[u8; 8]; 4] {
 
 /// Decodes the index, term, revision and time at offset `at`. `None` if a number is out of range.
 fn read_moment(bytes: &[u8], at: usize) -> Option<(Moment, Term)> {
-    let index = number(bytes, at);
-    let term = number(bytes, at + 8);
-    let revision = number(bytes, at + 16);
-    let time = UtcTime(number(bytes, at + 24));
+    let [index, term, revision, time] = ByteReader(&bytes[at..]).numbers()?;
     if index.max(term).max(revision) > NUMBER_MAX {
         return None;
     }
     let revision = Revision(revision.cast_signed());
-    Some((Moment { index: Index(index), revision, time }, Term(term)))
+    Some((Moment { index: Index(index), revision, time: UtcTime(time) }, Term(term)))
 }
 
 /// The length of the batch after the head of a record.
 pub(super) fn record_bytes(head: &[u8; RECORD_HEAD_BYTES]) -> u32 {
-    short_number(head, 0)
+    u32_at(head, 0)
 }
 
 /// Decodes a record from its head and its batch. `None` if it is damaged.
@@ -208,7 +196,7 @@ pub(super) fn decode_record(
     batch: Vec<u8>,
 ) -> Option<ArchivedEntry> {
     let (moment, term) = read_moment(head, 8)?;
-    if short_number(head, 4) != record_crc(record_bytes(head), &head[8..], &batch) {
+    if u32_at(head, 4) != record_crc(record_bytes(head), &head[8..], &batch) {
         return None;
     }
     Some(ArchivedEntry { moment, term, batch: batch.into() })
@@ -221,9 +209,9 @@ pub(super) fn encode_end(records: u64, last: Moment, term: Term) -> Vec<u8> {
 
 /// Decodes a log file's trailer: the record count, and the last record's index, term, revision and time. `None` if damaged.
 pub(super) fn decode_end(end: &[u8; END_BYTES]) -> Option<(u64, (Moment, Term))> {
-    let is_whole = end[..8] == END_MAGIC && short_number(end, 48) == crc32fast::hash(&end[..48]);
+    let is_whole = end[..8] == END_MAGIC && u32_at(end, 48) == crc32fast::hash(&end[..48]);
     if !is_whole {
         return None;
     }
-    Some((number(end, 8), read_moment(end, 16)?))
+    Some((u64_at(end, 8), read_moment(end, 16)?))
 }

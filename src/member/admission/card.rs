@@ -9,10 +9,11 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{Buf, BufMut};
+use bytes::BufMut;
 use serde::{Deserialize, Serialize};
 use urd_base::history::{DiskId, LogId};
 use urd_base::ids::{Index, MemberId};
+use urd_base::numbers::{ByteReader, put_numbers};
 use urd_store::history::{MARKS_MAX, Mark};
 
 use super::marks::TermMarks;
@@ -83,41 +84,35 @@ impl Card {
         let disks: Vec<_> = first.into_iter().chain(others).take(DISKS_MAX).collect();
         out.put_u32_le(u32::try_from(disks.len()).expect("invariant: there are DISKS_MAX at most"));
         for (member, disk) in disks {
-            out.put_u64_le(member.0);
-            out.put_u64_le(disk.0);
+            put_numbers(out, &[member.0, disk.0]);
         }
-        out.put_u64_le(self.marks.applied);
-        out.put_u64_le(self.marks.term);
+        put_numbers(out, &[self.marks.applied, self.marks.term]);
         let marks = &self.marks.newest[self.marks.newest.len().saturating_sub(MARKS_MAX)..];
         out.put_u32_le(u32::try_from(marks.len()).expect("invariant: there are MARKS_MAX at most"));
         for mark in marks {
-            out.put_u64_le(mark.index);
-            out.put_u64_le(mark.term);
-            out.put_u64_le(mark.number);
+            put_numbers(out, &[mark.index, mark.term, mark.number]);
         }
     }
 
     /// Decodes untrusted bytes. `None` if they are not a card.
     #[must_use]
-    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let length = bytes.try_get_u8().ok()?;
-        let log = match bytes.split_off(..usize::from(length))? {
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = ByteReader(bytes);
+        let [length] = reader.array::<1>()?;
+        let log = match reader.bytes(length.into())? {
             [] => None,
             id => Some(LogId::decode(id)?),
         };
         let mut disks = BTreeMap::new();
-        for _ in 0..bytes.try_get_u32_le().ok()? {
-            let member = MemberId(bytes.try_get_u64_le().ok()?);
-            let disk = DiskId::unless_zero(bytes.try_get_u64_le().ok()?)?;
-            disks.insert(member, disk);
+        for _ in 0..reader.u32()? {
+            let [member, disk] = reader.numbers()?;
+            disks.insert(MemberId(member), DiskId::unless_zero(disk)?);
         }
-        let applied = bytes.try_get_u64_le().ok()?;
-        let term = bytes.try_get_u64_le().ok()?;
+        let [applied, term] = reader.numbers()?;
         let mut newest = Vec::new();
-        for _ in 0..bytes.try_get_u32_le().ok()? {
-            let index = bytes.try_get_u64_le().ok()?;
-            let term = bytes.try_get_u64_le().ok()?;
-            newest.push(Mark { index, term, number: bytes.try_get_u64_le().ok()? });
+        for _ in 0..reader.u32()? {
+            let [index, term, number] = reader.numbers()?;
+            newest.push(Mark { index, term, number });
         }
         Some(Self { log, disks, marks: TermMarks { applied, term, newest } })
     }

@@ -5,8 +5,9 @@
 //! response  a record, an entry as the log has it, or an offer: index u64 | term u64. Empty: the peer does not have it
 //! ```
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use urd_base::ids::{Index, MemberId, Term};
+use urd_base::numbers::{ByteReader, put_numbers};
 use urd_engine::{ChangeId, StoreSalvage};
 use urd_wal::salvage::Fragment;
 
@@ -32,18 +33,13 @@ impl WantedPiece {
             Self::FreshSnapshot => (3, 0, 0),
         };
         let mut bytes = vec![kind];
-        bytes.put_u64_le(from.0);
-        bytes.put_u64_le(one);
-        bytes.put_u64_le(other);
+        put_numbers(&mut bytes, &[from.0, one, other]);
         bytes.into()
     }
 
-    pub(crate) fn decode(mut bytes: &[u8]) -> Option<(MemberId, Self)> {
-        let kind = bytes.try_get_u8().ok()?;
-        let mut number = || bytes.try_get_u64_le().ok();
-        let from = number()?;
-        let one = number()?;
-        let other = number()?;
+    pub(crate) fn decode(bytes: &[u8]) -> Option<(MemberId, Self)> {
+        let (&kind, rest) = bytes.split_first()?;
+        let [from, one, other] = ByteReader(rest).numbers()?;
         let wanted = match kind {
             0 => Self::Change(ChangeId { revision: one, sub: other.try_into().ok()? }),
             1 => Self::EntryBefore { index: Index(one), term: Term(other) },
@@ -67,9 +63,9 @@ impl Offer {
         [self.index.0, self.term.0].map(u64::to_le_bytes).concat().into()
     }
 
-    pub fn decode(mut bytes: Bytes) -> Option<Self> {
-        let index = Index(bytes.try_get_u64_le().ok()?);
-        Some(Self { index, term: Term(bytes.try_get_u64_le().ok()?) })
+    pub fn decode(bytes: Bytes) -> Option<Self> {
+        let [index, term] = ByteReader(&bytes[..]).numbers()?;
+        Some(Self { index: Index(index), term: Term(term) })
     }
 }
 

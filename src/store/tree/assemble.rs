@@ -15,12 +15,13 @@
 
 use bytes::BytesMut;
 use urd_base::limits::RECEIVED_NUMBER_MAX;
+use urd_base::numbers::{u32_at, u64_at};
 use urd_engine::EngineError;
 
 use super::build::{Build, Piece};
 use super::cell::{CellKey, CellValue, RunRef};
 use super::damage::{Damage, Mismatch, ensure, show};
-use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES, PAGES_MAX, u32_at, u64_at, verify};
+use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES, PAGES_MAX, verify};
 use super::page::{BRANCH_KEY_BYTES_MAX, KIND_AT, KIND_RUN, Kind, LEAF_KEY_BYTES_MAX, Node};
 use super::page_id::PageId;
 use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, run_pages};

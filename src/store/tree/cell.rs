@@ -4,8 +4,9 @@
 //! [`RunRef`] in the cell; a key also leaves its first bytes, which decide most comparisons without its overflow pages.
 
 use bytes::BufMut;
+use urd_base::numbers::{u32_at, u64_at};
 
-use super::layout::{to_u16, u16_at, u32_at, u64_at};
+use super::layout::{to_u16, u16_at};
 use super::page_id::PageId;
 
 /// Bytes of a long key that are also in its cell. The whole key is in overflow pages.

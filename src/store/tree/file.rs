@@ -5,9 +5,10 @@
 use std::fmt;
 
 use urd_base::ids::{Index, Term};
+use urd_base::numbers::{u32_at, u64_at};
 
 use super::damage::Mismatch;
-use super::layout::{PAGE_BYTES, seal, u32_at, u64_at, verify};
+use super::layout::{PAGE_BYTES, seal, verify};
 use super::page_id::PageId;
 use crate::meta::Stamp;
 

@@ -2,6 +2,8 @@
 //!
 //! `FORMAT.md` specifies the bytes.
 
+use urd_base::numbers::{u32_at, u64_at};
+
 use super::damage::Mismatch;
 use super::page_id::PageId;
 
@@ -54,18 +56,6 @@ pub(super) fn compare_checksums(expected: u32, found: u32) -> Result<(), Mismatc
 #[inline]
 pub(super) fn u16_at(bytes: &[u8], at: usize) -> usize {
     usize::from(u16::from_le_bytes([bytes[at], bytes[at + 1]]))
-}
-
-#[inline]
-pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    let field: [u8; 4] = bytes[at..at + 4].try_into().expect("invariant: four bytes");
-    u32::from_le_bytes(field)
-}
-
-#[inline]
-pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    let field: [u8; 8] = bytes[at..at + 8].try_into().expect("invariant: eight bytes");
-    u64::from_le_bytes(field)
 }
 
 pub(super) fn set_u16_at(bytes: &mut [u8], at: usize, value: usize) {

@@ -5,9 +5,10 @@ use std::io;
 use std::path::Path;
 
 use memmap2::Mmap;
+use urd_base::numbers::{u32_at, u64_at};
 
 use super::damage::{Damage, Mismatch};
-use super::layout::{PAGE_BYTES, PAGES_MAX, u32_at, u64_at, verify};
+use super::layout::{PAGE_BYTES, PAGES_MAX, verify};
 use super::page::{BODY_BYTES, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_RUN, Node, VERSION_AT};
 use super::page_id::PageId;
 use super::run::{RUN_HEADER_BYTES, RUN_LEN_AT, RUN_VERSION_AT, run_pages};

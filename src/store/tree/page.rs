@@ -12,11 +12,13 @@
 
 use std::ops::Range;
 
+use urd_base::numbers::u64_at;
+
 use super::cell::{
     BRANCH_HEAD_BYTES, BranchCell, CHILD_AT, COUNTED_AT, CellKey, FLAG_COUNTED, KEY_LEN_AT,
     KEY_PREFIX_BYTES, LEAF_HEAD_BYTES, LeafCell, VALUE_LEN_AT, key_part,
 };
-use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal, set_u16_at, u16_at, u64_at};
+use super::layout::{PAGE_BYTES, TRAILER_BYTES, seal, set_u16_at, u16_at};
 use super::page_id::PageId;
 
 /// Size of a page in memory, where it lacks the trailer that it has in a file.

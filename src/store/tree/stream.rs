@@ -3,12 +3,13 @@
 //! `FORMAT.md` specifies and explains it. `export` makes the stream, `assemble` reads it.
 
 use urd_base::ids::{Index, Term};
+use urd_base::numbers::{u32_at, u64_at};
 use urd_base::version::NEWER;
 
 use super::cell::RunRef;
 use super::damage::Mismatch;
 use super::file::Format;
-use super::layout::{PAGE_BYTES, compare_checksums, u32_at, u64_at};
+use super::layout::{PAGE_BYTES, compare_checksums};
 use super::map::Shape;
 use super::page::{Kind, Node};
 use super::page_id::PageId;

@@ -1,9 +1,10 @@
-//! Numbers in files: little-endian, or varints as in protobuf.
+//! Numbers in files and messages: little-endian, or varints as in protobuf.
 
-/// Revisions, counters and file numbers that are read from the disk must be below this, so that adding to them cannot overflow.
-pub(crate) const NUMBER_LIMIT: u64 = 1 << 63;
+/// Revisions, counters and file numbers that the engine reads must be below this, so that adding to them cannot overflow.
+pub const NUMBER_LIMIT: u64 = 1 << 63;
 
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
+#[inline]
+pub fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -12,11 +13,11 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
 }
 
 /// Decodes numbers from the front of a byte slice. Its methods return `None` if the slice is too short, or a number too large.
-pub(crate) struct ByteReader<'a>(pub(crate) &'a [u8]);
+pub struct ByteReader<'a>(pub &'a [u8]);
 
 impl<'a> ByteReader<'a> {
     #[inline(always)]
-    pub(crate) fn varint(&mut self) -> Option<u64> {
+    pub fn varint(&mut self) -> Option<u64> {
         let mut number = 0;
         let mut shift = 0;
         loop {
@@ -33,29 +34,29 @@ impl<'a> ByteReader<'a> {
     }
 
     #[inline(always)]
-    pub(crate) fn bytes(&mut self, length: u64) -> Option<&'a [u8]> {
+    pub fn bytes(&mut self, length: u64) -> Option<&'a [u8]> {
         self.0.split_off(..usize::try_from(length).ok()?)
     }
 
     #[inline(always)]
-    pub(crate) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+    pub fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (first, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
         Some(*first)
     }
 
     #[inline(always)]
-    pub(crate) fn u32(&mut self) -> Option<u32> {
+    pub fn u32(&mut self) -> Option<u32> {
         self.array().map(u32::from_le_bytes)
     }
 
     #[inline(always)]
-    pub(crate) fn u64(&mut self) -> Option<u64> {
+    pub fn u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_le_bytes)
     }
 
     /// Reads `N` little-endian 64-bit numbers.
-    pub(crate) fn numbers<const N: usize>(&mut self) -> Option<[u64; N]> {
+    pub fn numbers<const N: usize>(&mut self) -> Option<[u64; N]> {
         let mut numbers = [0; N];
         for number in &mut numbers {
             *number = self.u64()?;
@@ -64,8 +65,22 @@ impl<'a> ByteReader<'a> {
     }
 }
 
-pub(crate) fn put_numbers(out: &mut Vec<u8>, numbers: &[u64]) {
+/// Appends little-endian 64-bit numbers.
+#[inline]
+pub fn put_numbers(out: &mut Vec<u8>, numbers: &[u64]) {
     for number in numbers {
         out.extend_from_slice(&number.to_le_bytes());
     }
+}
+
+/// The little-endian number at offset `at`. Panics unless the caller has checked that `bytes` are long enough.
+#[inline]
+pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    ByteReader(&bytes[at..]).u32().expect("invariant: a field lies within its record")
+}
+
+/// The little-endian number at offset `at`. Panics unless the caller has checked that `bytes` are long enough.
+#[inline]
+pub fn u64_at(bytes: &[u8], at: usize) -> u64 {
+    ByteReader(&bytes[at..]).u64().expect("invariant: a field lies within its record")
 }
