@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 
-use percent_encoding::percent_decode_str;
-
+use crate::go::quote;
 use crate::limits;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -59,7 +58,9 @@ impl Url {
             _ => return Err(bad_scheme()),
         };
         if matches!(scheme, Scheme::Unix | Scheme::Unixs) {
-            let host = unescape(rest).ok_or_else(|| format!("invalid URL escape: {text}"))?;
+            let path = unescape(rest.as_bytes(), b'+').ok();
+            let path = path.and_then(|path| String::from_utf8(path).ok());
+            let host = path.ok_or_else(|| format!("invalid URL escape: {text}"))?;
             return Ok(Url { text: text.to_owned(), scheme, host, port: 0 });
         }
         let authority_len = rest.find(['/', '?', '#']).unwrap_or(rest.len());
@@ -164,14 +165,40 @@ fn split_scheme(text: &str) -> Option<(&str, &str)> {
     })
 }
 
-/// Decodes escapes such as `%20` in the path of a unix socket. `None` for an invalid escape, or if the result is not UTF-8.
-fn unescape(text: &str) -> Option<String> {
-    let is_hex = |digits: &str| digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    // `percent_decode_str` would keep an invalid escape as it is.
-    if !text.split('%').skip(1).all(|escape| escape.get(..2).is_some_and(is_hex)) {
-        return None;
+/// Replaces `+` by `plus` and `%XX` by its byte.
+///
+/// # Errors
+/// An escape is invalid. The text is that of Go.
+pub fn unescape(text: &[u8], plus: u8) -> Result<Vec<u8>, String> {
+    let mut plain = Vec::with_capacity(text.len());
+    let mut rest = text;
+    while let Some((&byte, tail)) = rest.split_first() {
+        rest = match byte {
+            b'%' => {
+                plain.push(escaped(tail).ok_or_else(|| {
+                    let invalid = rest.get(..3).unwrap_or(rest);
+                    format!("invalid URL escape {}", quote(invalid))
+                })?);
+                tail.get(2..).unwrap_or_default()
+            }
+            byte => {
+                plain.push(if byte == b'+' { plus } else { byte });
+                tail
+            }
+        };
     }
-    percent_decode_str(text).decode_utf8().ok().map(String::from)
+    Ok(plain)
+}
+
+/// Decodes the two hexadecimal digits that follow the `%` of a URL escape. `None` if there are not two.
+pub fn escaped(digits: &[u8]) -> Option<u8> {
+    let digit = |nth| digits.get(nth).and_then(|byte| char::from(*byte).to_digit(16));
+    u8::try_from(digit(0)? * 16 + digit(1)?).ok()
+}
+
+/// Formats `host:port`, with an IPv6 address in brackets.
+pub fn join_host_port(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Splits `host:port`. `None` without a port, and for an IPv6 address without brackets, in which the port is ambiguous.

@@ -21,7 +21,7 @@ use rustls::{CertificateError, ClientConfig};
 use tonic::{Code, Status, Streaming};
 use urd_base::credentials::ClientCredentials;
 use urd_base::source::{SourceCluster, Timing};
-use urd_base::url::{Scheme, Url};
+use urd_base::url::{Scheme, Url, join_host_port};
 use urd_proto::etcdserverpb as pb;
 
 use super::connect::{Connector, Encryption, ServerAddress};
@@ -392,8 +392,7 @@ impl Target {
         let is_unix = matches!(url.scheme(), Scheme::Unix | Scheme::Unixs);
         let server = match host {
             path if is_unix => ServerAddress::Unix(path.into()),
-            host if host.contains(':') => ServerAddress::Tcp(format!("[{host}]:{}", url.port())),
-            host => ServerAddress::Tcp(format!("{host}:{}", url.port())),
+            host => ServerAddress::Tcp(join_host_port(host, url.port())),
         };
         let encryption = match config {
             Some(config) if url.is_encrypted() => {

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use urd_base::ids::MemberId;
+use urd_base::url::join_host_port;
 
 /// Another member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,11 +53,7 @@ impl fmt::Display for PeerAddress {
         match &self.endpoint {
             PeerEndpoint::Tcp { host, port } => {
                 f.write_str(if is_encrypted { "https://" } else { "" })?;
-                if host.contains(':') {
-                    write!(f, "[{host}]:{port}")
-                } else {
-                    write!(f, "{host}:{port}")
-                }
+                f.write_str(&join_host_port(host, *port))
             }
             PeerEndpoint::Unix(path) => {
                 write!(f, "{}://{}", if is_encrypted { "unixs" } else { "unix" }, path.display())

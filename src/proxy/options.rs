@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, Args};
-use urd_base::url::Url;
+use urd_base::url::{Url, join_host_port};
 use urd_base::values;
 use urd_client::dns;
 use urd_client::tls::{self, CertificateNames, CipherSuite, TlsVersion};
@@ -278,7 +278,7 @@ impl GrpcOptions {
             if url.is_encrypted() && !is_encrypted {
                 return Err(format!("--metrics-addr: {url} needs --cert-file and --key-file"));
             }
-            let address = format!("{}:{}", bracketed(url.host()), url.port());
+            let address = join_host_port(url.host(), url.port());
             let address = listen_address("--metrics-addr", &address)?;
             listeners.push((Scope::Metrics, address, url.is_encrypted()));
         }
@@ -426,10 +426,6 @@ impl TlsOptions {
             ..tls::Settings::default()
         })
     }
-}
-
-fn bracketed(host: &str) -> String {
-    if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
 /// Resolves an address to listen on. As in Go, an address without a host means all interfaces.

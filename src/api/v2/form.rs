@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use http::{Method, Request, header};
-use urd_base::go::quote;
 use urd_base::limits;
+use urd_base::url::unescape;
 
 /// The names and values in the query and the form body of a request.
 #[derive(Debug, Default)]
@@ -51,34 +51,6 @@ impl Form {
         let found = self.0.iter().find(|(known, _)| known == name.as_bytes());
         found.map(|(_, value)| value.as_slice())
     }
-}
-
-/// Replaces `+` by `plus` and `%XX` by its byte.
-pub(super) fn unescape(text: &[u8], plus: u8) -> Result<Vec<u8>, String> {
-    let mut plain = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((&byte, tail)) = rest.split_first() {
-        rest = match byte {
-            b'%' => {
-                plain.push(escaped(tail).ok_or_else(|| {
-                    let invalid = rest.get(..3).unwrap_or(rest);
-                    format!("invalid URL escape {}", quote(invalid))
-                })?);
-                tail.get(2..).unwrap_or_default()
-            }
-            byte => {
-                plain.push(if byte == b'+' { plus } else { byte });
-                tail
-            }
-        };
-    }
-    Ok(plain)
-}
-
-/// Decodes the two hexadecimal digits that follow the `%` of a URL escape. `None` if there are not two.
-fn escaped(digits: &[u8]) -> Option<u8> {
-    let digit = |nth| digits.get(nth).and_then(|byte| char::from(*byte).to_digit(16));
-    u8::try_from(digit(0)? * 16 + digit(1)?).ok()
 }
 
 /// The type in a `Content-Type`, in lower case. An invalid header gets the error text of Go's `mime` package.

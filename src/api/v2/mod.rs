@@ -30,6 +30,7 @@ use bytes::Bytes;
 pub use guard::is_open_to_guests;
 use http::{Request, Response, StatusCode};
 pub use hub::V2Tally;
+use urd_base::url;
 use urd_rpc::body::Body;
 use urd_rpc::call::ClientInfo;
 use urd_rpc::responses;
@@ -98,7 +99,7 @@ fn unescape(path: &str) -> Option<String> {
     if !path.contains('%') {
         return Some(path.to_owned());
     }
-    let plain = form::unescape(path.as_bytes(), b'+').ok()?;
+    let plain = url::unescape(path.as_bytes(), b'+').ok()?;
     let mut text = String::with_capacity(plain.len());
     for chunk in plain.utf8_chunks() {
         text.push_str(chunk.valid());

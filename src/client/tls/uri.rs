@@ -2,6 +2,8 @@
 
 use std::net::Ipv6Addr;
 
+use urd_base::url::escaped;
+
 /// The host of a URI with its port, still percent-encoded. Empty if it has none. `None` if the URI is invalid.
 pub(super) fn host(uri: &str) -> Option<&str> {
     let (uri, fragment) = uri.split_once('#').unwrap_or((uri, ""));
@@ -32,13 +34,7 @@ fn is_scheme(text: &str) -> bool {
 
 /// Whether two hexadecimal digits follow each `%`.
 fn has_valid_escapes(text: &str) -> bool {
-    text.split('%').skip(1).all(|after| escaped(after).is_some())
-}
-
-/// The byte that the two hexadecimal digits at the beginning of `text` encode.
-fn escaped(text: &str) -> Option<u8> {
-    let digits = text.get(..2).filter(|it| it.bytes().all(|digit| digit.is_ascii_hexdigit()))?;
-    u8::from_str_radix(digits, 16).ok()
+    text.split('%').skip(1).all(|after| escaped(after.as_bytes()).is_some())
 }
 
 /// Whether a user or a host may have this byte without an escape. Each of the two allows some `others`.
@@ -63,7 +59,7 @@ fn is_host(text: &str, is_web: bool) -> bool {
     }
     let parts = if is_web { text.split_once(':') } else { text.rsplit_once(':') };
     // Other escapes are invalid in a host, or give bytes that are invalid in a domain.
-    text.split('%').skip(1).all(|after| escaped(after) == Some(b'%'))
+    text.split('%').skip(1).all(|after| escaped(after.as_bytes()) == Some(b'%'))
         && parts.is_none_or(|(_, port)| is_port(port))
 }
 
@@ -72,7 +68,7 @@ fn is_ipv6(text: &str) -> bool {
     let Some((address, zone)) = text.split_once("%25") else {
         return text.parse::<Ipv6Addr>().is_ok();
     };
-    let mut escapes = zone.split('%').skip(1).map(escaped);
+    let mut escapes = zone.split('%').skip(1).map(str::as_bytes).map(escaped);
     address.parse::<Ipv6Addr>().is_ok()
         && !zone.is_empty()
         && escapes.all(|byte| byte.is_some_and(|byte| is_plain(byte, b"[]<>\"%")))
