@@ -22,6 +22,7 @@
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use prost::Enumeration;
 use urd_base::error::Unavailable;
 use urd_base::ids::{LeaseId, MemberId, Revision};
 
@@ -29,7 +30,8 @@ use super::repair::WantedPiece;
 use crate::lease_request::{LeaseRequest, LeaseResponse};
 
 /// The kind of a request to a peer, as its number on the wire.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
 pub enum PeerRequestKind {
     /// Asks the leader to renew leases, or for their remaining TTLs.
     Leases = 1,
@@ -53,12 +55,7 @@ pub enum PeerRequestKind {
 
 impl PeerRequestKind {
     pub fn from_byte(byte: u8) -> Option<Self> {
-        use PeerRequestKind::{
-            Admission, ChangeMembers, Differs, Hash, Leases, Members, Rejoin, Repair, Report,
-        };
-        [Leases, ChangeMembers, Hash, Members, Report, Repair, Differs, Rejoin, Admission]
-            .into_iter()
-            .find(|kind| *kind as u8 == byte)
+        Self::try_from(i32::from(byte)).ok()
     }
 }
 
