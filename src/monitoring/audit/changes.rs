@@ -229,9 +229,8 @@ const SECOND_NUMBER_TAG: u8 = 0x10;
 /// Splits an encoded response into its header and the bytes after it. `None` if it does not begin with a valid header.
 fn header(response: &[u8]) -> Option<(pb::ResponseHeader, &[u8])> {
     let mut rest = response.strip_prefix(&[HEADER_TAG])?;
-    let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
-    let (header, rest) = rest.split_at_checked(length)?;
-    Some((pb::ResponseHeader::decode(header).ok()?, rest))
+    let header = pb::ResponseHeader::decode_length_delimited(&mut rest).ok()?;
+    Some((header, rest))
 }
 
 /// The revision in the header of an encoded response. `None` if it has no valid header.
