@@ -11,6 +11,7 @@ use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
+use urd_client::call::causes;
 use urd_config::log::Format;
 
 use super::writer::LogQueue;
@@ -176,13 +177,8 @@ impl Visit for Fields {
     }
 
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
-        let mut text = value.to_string();
-        let mut source = value.source();
-        while let Some(cause) = source {
-            text.push_str(&format!(": {cause}"));
-            source = cause.source();
-        }
-        self.add_text(field, text);
+        let texts: Vec<String> = causes(value).map(|cause| cause.to_string()).collect();
+        self.add_text(field, texts.join(": "));
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
