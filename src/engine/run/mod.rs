@@ -11,9 +11,9 @@ mod sum;
 
 use std::sync::Arc;
 
-pub(crate) use self::cursor::{RunCursor, find_newest};
 use urd_base::numbers::{ByteReader, put_numbers};
 
+pub(crate) use self::cursor::{RunCursor, find_newest};
 use self::filter::KeyHash;
 pub(crate) use self::merge::Merge;
 pub use self::node::IndexEntry;
