@@ -1,10 +1,11 @@
 //! The members that this one refuses, because they have another history or another disk.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
 use urd_base::ids::MemberId;
+use urd_base::mutex::Mutex;
 
 /// Members connect again and again. So a conflict is over if no handshake has shown it for this long.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
@@ -34,7 +35,7 @@ impl Conflicts {
     }
 
     fn current(&self) -> MutexGuard<'_, BTreeMap<MemberId, (Instant, String)>> {
-        let mut conflicts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut conflicts = self.0.lock();
         conflicts.retain(|_, (seen, _)| seen.elapsed() < FORGET_AFTER);
         conflicts
     }

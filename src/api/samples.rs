@@ -1,8 +1,9 @@
 //! The load of the last hour, for the plots of the console.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use urd_base::mutex::Mutex;
 
 /// Time between two samples of the request rates and put latencies that the web console plots.
 pub const INTERVAL: Duration = Duration::from_secs(10);
@@ -31,7 +32,7 @@ pub struct LoadSamples(Mutex<VecDeque<LoadSample>>);
 impl LoadSamples {
     /// Adds the newest sample. If the clock was set back, samples of later times are dropped.
     pub fn push(&self, sample: LoadSample) {
-        let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut samples = self.0.lock();
         samples.retain(|known| known.time < sample.time);
         if samples.len() == SAMPLES_MAX {
             samples.pop_front();
@@ -41,7 +42,7 @@ impl LoadSamples {
 
     /// The samples after a time in milliseconds of Unix time, the oldest first.
     pub fn after(&self, time: i64) -> Vec<LoadSample> {
-        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let samples = self.0.lock();
         samples.iter().filter(|sample| sample.time > time).copied().collect()
     }
 }

@@ -1,7 +1,8 @@
 //! The progress of scrubs on this member, and the damage found in its files.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use urd_base::mutex::Mutex;
 
 #[derive(Clone, Debug, Default)]
 pub struct ScrubState {
@@ -33,30 +34,28 @@ pub struct Scrubs(Mutex<ScrubState>);
 
 impl Scrubs {
     pub fn get(&self) -> ScrubState {
-        self.update(|state| state.clone())
+        self.0.lock().clone()
     }
 
     pub fn update<T>(&self, change: impl FnOnce(&mut ScrubState) -> T) -> T {
-        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.0.lock())
     }
 
     /// Requests a scrub that begins after this call, and returns its number.
     pub fn request(&self) -> u64 {
-        self.update(|state| {
-            state.requested = state.begun + 1;
-            state.requested
-        })
+        let mut state = self.0.lock();
+        state.requested = state.begun + 1;
+        state.requested
     }
 
     /// Records that a scrub begins, and returns its sequence number. `None` if no scrub is due or requested.
     pub fn begin(&self, is_due: bool) -> Option<u64> {
-        self.update(|state| {
-            let is_requested = state.requested > state.begun;
-            if !is_due && !is_requested {
-                return None;
-            }
-            state.begun += 1;
-            Some(state.begun)
-        })
+        let mut state = self.0.lock();
+        let is_requested = state.requested > state.begun;
+        if !is_due && !is_requested {
+            return None;
+        }
+        state.begun += 1;
+        Some(state.begun)
     }
 }

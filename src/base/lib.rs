@@ -11,7 +11,7 @@
 //! | [`command_line`], [`manual`], [`ownership`] | cobra's command lines, manual pages, hints for "permission denied" |
 //! | [`output`] | standard output and standard error, with a reader that may close its pipe |
 //! | [`pem`] | the blocks of PEM files, and the system's trusted CAs |
-//! | [`thread`], [`queue`] | threads with names, and the bounded queue for a thread that writes |
+//! | [`thread`], [`mutex`], [`queue`] | threads with names, a mutex without poisoning, the bounded queue for a thread that writes |
 //! | [`coverage`] | marks on rare paths, which the simulator must reach |
 //! | [`durations`], [`traffic`], [`random`], [`scripts`] | histograms, peers' counters, random numbers, the scripts of tests |
 //!
@@ -36,6 +36,7 @@ pub mod identity;
 pub mod ids;
 pub mod limits;
 pub mod manual;
+pub mod mutex;
 pub mod output;
 pub mod ownership;
 pub mod pem;

@@ -3,9 +3,11 @@
 //! Shards only append to a buffer, so a slow disk or a full pipe does not block them. The thread holds the lock only to swap the
 //! buffer, and so takes all items at once.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, PoisonError};
 use std::time::Duration;
 use std::{io, mem};
+
+use crate::mutex::Mutex;
 
 /// Items that wait for a writer thread. A full queue drops new items, and counts them.
 ///
@@ -55,7 +57,7 @@ impl<T: Send + 'static> WriterQueue<T> {
 
     /// Lets `append` queue items of total `size`. If they exceed the capacity, counts one dropped push and returns false.
     pub fn push(&self, size: usize, append: impl FnOnce(&mut Vec<T>)) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let size = state.size + size;
         let fits = size <= self.size_max;
         if fits {
@@ -75,7 +77,8 @@ impl<T: Send + 'static> WriterQueue<T> {
 
     /// Waits until the writer has written all items and calls [`WriterQueue::wait`]. Returns false after `timeout`.
     pub fn flush(&self, timeout: Duration) -> bool {
-        let wait = self.changed.wait_timeout_while(self.lock(), timeout, |state| state.is_busy);
+        let wait =
+            self.changed.wait_timeout_while(self.state.lock(), timeout, |state| state.is_busy);
         let (_state, result) = wait.unwrap_or_else(PoisonError::into_inner);
         !result.timed_out()
     }
@@ -83,19 +86,19 @@ impl<T: Send + 'static> WriterQueue<T> {
     /// Notifies the writer thread that the process ends: its current and all later calls of [`WriterQueue::pause`] return at
     /// once.
     pub fn end(&self) {
-        self.lock().is_ending = true;
+        self.state.lock().is_ending = true;
         self.changed.notify_all();
     }
 
     /// Whether the process is ending, as announced by [`WriterQueue::end`].
     pub fn is_ending(&self) -> bool {
-        self.lock().is_ending
+        self.state.lock().is_ending
     }
 
     /// Blocks the writer thread until there are items to take, or dropped pushes to report. Returns whether it had to wait. Call
     /// it only after writing all items from `take`.
     pub fn wait(&self) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let is_idle = state.items.is_empty() && state.lost == 0;
         if is_idle {
             state.is_busy = false;
@@ -107,31 +110,26 @@ impl<T: Send + 'static> WriterQueue<T> {
 
     /// Blocks the writer thread for `time`, or until the queued items have reached `size` or the process is ending.
     pub fn pause(&self, time: Duration, size: usize) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.wake_size = Some(size);
         drop(self.changed.wait_timeout_while(state, time, |it| it.size < size && !it.is_ending));
     }
 
     /// Moves all items into `batch`, which must be empty. Returns how many pushes the full queue dropped since the last call.
     pub fn take(&self, batch: &mut Vec<T>) -> u64 {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         mem::swap(batch, &mut state.items);
         mem::take(&mut state.lost)
     }
 
     /// Frees `size` of the queue's capacity. Items keep using capacity after `take` has removed them, until this call.
     pub fn release(&self, size: usize) {
-        self.lock().size -= size;
+        self.state.lock().size -= size;
     }
 
     /// The total size of the items that were pushed and not released yet.
     pub fn size(&self) -> usize {
-        self.lock().size
-    }
-
-    /// Ignores a poisoned lock: the state is consistent after every statement.
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().size
     }
 }
 

@@ -1,12 +1,13 @@
 //! Opens the files of a directory, and writes new ones.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use thiserror::Error;
 use urd_base::coverage::RarePath;
+use urd_base::mutex::Mutex;
 use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
@@ -193,8 +194,7 @@ async fn fill<D: Disk>(
         file.allocate(reserved).await.map_err(&io)?;
     }
     let shared: Arc<Mutex<Checked<OutputFile>>> = Arc::new(Mutex::new(Ok(output)));
-    let lock = || shared.lock().unwrap_or_else(PoisonError::into_inner);
-    while lock().as_ref().is_ok_and(|output| output.file().is_none()) {
+    while shared.lock().as_ref().is_ok_and(|output| output.file().is_none()) {
         if is_canceled.load(Relaxed) {
             RarePath::CanceledJob.mark();
             return Err(EngineError::Canceled);
@@ -202,7 +202,7 @@ async fn fill<D: Disk>(
         let shared = Arc::clone(&shared);
         // The iterator is lazy, so the file's contents are computed on the I/O thread that writes them.
         let pieces = std::iter::from_fn(move || {
-            let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = shared.lock();
             match state.as_mut().ok()?.next_piece(write_bytes) {
                 Ok(piece) => piece,
                 Err(damage) => {
@@ -215,7 +215,7 @@ async fn fill<D: Disk>(
         file.write_pieces(pieces, write_bytes / 2).await.map_err(|(_, source)| io(source))?;
     }
     let taken = Blob::in_memory(Vec::new()).damage(0, "taken");
-    let output = std::mem::replace(&mut *lock(), Err(taken))?;
+    let output = std::mem::replace(&mut *shared.lock(), Err(taken))?;
     if let Some(id) = output.file().filter(|id| id.bytes < reserved) {
         file.truncate(id.bytes).await.map_err(&io)?;
     }

@@ -18,9 +18,8 @@ pub(crate) type DirectRead<'a> = (&'a File, Range<usize>);
 /// waits for the disk.
 static UNMAPPER: LazyLock<mpsc::Sender<Mmap>> = LazyLock::new(|| {
     let (sender, mappings) = mpsc::channel();
-    let thread = std::thread::Builder::new().name("urd-unmap".to_owned());
     // If the background thread for `munmap` cannot start, each thread that drops a mapping unmaps it itself.
-    thread.spawn(move || mappings.into_iter().for_each(drop)).ok();
+    urd_base::thread::spawn("urd-unmap", move || mappings.into_iter().for_each(drop)).ok();
     sender
 });
 

@@ -8,11 +8,12 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, PoisonError};
 
 use rustix::process::{getpriority_process, setpriority_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tokio::sync::oneshot;
+use urd_base::mutex::Mutex;
 use urd_base::thread::{self, BoxedOutput};
 
 /// Added to the nice value of a background thread. On a CPU that it shares with a busy shard, it gets a quarter of the time.
@@ -47,20 +48,15 @@ struct Queue {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        // Poisoning is ignored: no thread panics while it holds the lock.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether more threads are idle than the queued work needs.
     fn has_idle_thread(&self) -> bool {
-        let queue = self.lock();
+        let queue = self.queue.lock();
         queue.idle > queue.work.len()
     }
 
     /// Waits for the next work. `None` once the pool is closed and no work is left.
     fn next(&self) -> Option<Work> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.idle += 1;
         let woken = self.wake.wait_while(queue, |queue| queue.work.is_empty() && !queue.is_closed);
         let mut queue = woken.unwrap_or_else(PoisonError::into_inner);
@@ -113,7 +109,7 @@ impl Pool {
             self.start_thread();
         }
         if self.started.get() > 0 {
-            self.shared.lock().work.push_back(work);
+            self.shared.queue.lock().work.push_back(work);
             self.shared.wake.notify_one();
         } else {
             work();
@@ -147,7 +143,7 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        self.shared.lock().is_closed = true;
+        self.shared.queue.lock().is_closed = true;
         self.shared.wake.notify_all();
     }
 }

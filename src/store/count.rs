@@ -5,9 +5,10 @@
 //! remembered ([`RecentCounts`]), and the next page only subtracts the keys between its range and the remembered one.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use urd_base::coverage::RarePath;
+use urd_base::mutex::Mutex;
 use urd_engine::{Checked, CountProgress, EngineReader};
 
 use super::change_id::ChangeId;
@@ -34,23 +35,19 @@ struct RangeCount {
 pub(super) struct RecentCounts(Mutex<VecDeque<Arc<RangeCount>>>);
 
 impl RecentCounts {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<RangeCount>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The smallest cached key count as of `until`, among the ranges that contain `bounds` and have the same end.
     fn find(&self, bounds: &KeyBounds, until: ChangeId) -> Option<Arc<RangeCount>> {
         let contains = |counted: &&Arc<RangeCount>| {
             let KeyBounds { from, to, .. } = &counted.bounds;
             counted.until == until && *from <= bounds.from && bounds.to == *to
         };
-        self.lock().iter().filter(contains).min_by_key(|counted| counted.keys).cloned()
+        self.0.lock().iter().filter(contains).min_by_key(|counted| counted.keys).cloned()
     }
 
     /// Caches a range's key count, and drops `replaced`, the count for the previous page of the same paginated list. So each list
     /// takes one cache slot, and does not evict the counts of other lists.
     fn remember(&self, counted: RangeCount, replaced: Option<&Arc<RangeCount>>) {
-        let mut recent = self.lock();
+        let mut recent = self.0.lock();
         recent.retain(|other| !replaced.is_some_and(|replaced| Arc::ptr_eq(replaced, other)));
         if recent.len() == RECENT_MAX {
             recent.pop_front();

@@ -1,10 +1,10 @@
 //! Reports members that still run etcd. They connect to the peer port with etcd's protocol, which Urd does not have.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::Request;
+use urd_base::mutex::Mutex;
 
 /// How long this member reports that a peer still runs etcd, after etcd's last raft request. etcd retries several times a second.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -25,7 +25,7 @@ pub(super) fn record(request: &Request<Bytes>) {
     let from = from.and_then(|id| u64::from_str_radix(id, 16).ok());
     let Some(from) = from else { return };
     let now = Instant::now();
-    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = LAST.lock();
     let warned = last.map(|(_, warned)| warned).filter(|at| at.elapsed() < WARNING_INTERVAL);
     *last = Some((now, warned.unwrap_or(now)));
     if warned.is_none() {
@@ -36,7 +36,7 @@ pub(super) fn record(request: &Request<Bytes>) {
 
 /// A suffix for this member's "not ready" message, saying that a peer still runs etcd. Empty if none has connected lately.
 pub(super) fn hint() -> String {
-    match *LAST.lock().unwrap_or_else(PoisonError::into_inner) {
+    match *LAST.lock() {
         Some((seen, _)) if seen.elapsed() < SILENCE => format!(": {REASON}"),
         _ => String::new(),
     }

@@ -6,9 +6,11 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
+
+use urd_base::mutex::Mutex;
 
 use super::error::{Error, Flaw, TlsFileCause, Warning};
 use super::identity::TlsIdentity;
@@ -41,7 +43,7 @@ pub struct CertificateExpiry {
 /// When each watched certificate file expires. A file is listed once for each purpose that it serves, such as "client".
 pub fn expiries() -> Vec<CertificateExpiry> {
     let mut all = Vec::new();
-    for (purpose, identity) in &*WATCHED.lock().unwrap_or_else(PoisonError::into_inner) {
+    for (purpose, identity) in &*WATCHED.lock() {
         let files = identity.upgrade().map(|identity| identity.expiries()).unwrap_or_default();
         all.extend(files.into_iter().map(|(path, time)| CertificateExpiry { purpose, path, time }));
     }
@@ -55,10 +57,7 @@ pub fn watch(identity: &Arc<TlsIdentity>, purpose: &'static str) {
     if identity.settings().files().next().is_none() {
         return;
     }
-    WATCHED
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .push((purpose, Arc::downgrade(identity)));
+    WATCHED.lock().push((purpose, Arc::downgrade(identity)));
     let mut watched = WatchedIdentity::new(identity, purpose);
     watched.warn(identity);
     let spawned = urd_base::thread::spawn("urd-certs", move || {

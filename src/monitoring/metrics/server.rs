@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
 
 use urd_api::limits::ServiceLimits;
 use urd_base::identity::MemberIdentity;
+use urd_base::mutex::Mutex;
 use urd_base::version::ETCD_VERSION;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::AlarmType;
@@ -44,7 +44,7 @@ struct Checks {
 impl Metrics {
     /// Counts the result of a single named check within `/livez` or `/readyz`, or of `/health` as a whole.
     pub fn health_checked(&self, endpoint: &'static str, check: &'static str, passes: bool) {
-        let mut checks = self.server.checks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checks = self.server.checks.lock();
         let outcomes = checks.entry((endpoint, check)).or_default();
         outcomes.passed += u64::from(passes);
         outcomes.failed += u64::from(!passes);
@@ -135,7 +135,7 @@ impl ServerMetrics {
     }
 
     fn show_checks(&self, page: &mut MetricsPage) {
-        let checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let checks = self.checks.lock().clone();
         let whole = checks.get(&WHOLE).copied().unwrap_or_default();
         page.counter("etcd_server_health_success", "Passed checks of /health.", whole.passed);
         page.counter("etcd_server_health_failures", "Failed checks of /health.", whole.failed);

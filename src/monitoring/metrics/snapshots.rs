@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use urd_base::durations::{Histogram, doubling};
+use urd_base::mutex::Mutex;
 
 use super::Metrics;
 use super::page::MetricsPage;
@@ -43,13 +43,13 @@ impl Metrics {
     /// Records that a client has begun to download a snapshot. Returns the number to pass to [`Metrics::snapshot_ended`].
     pub fn snapshot_begun(&self) -> u64 {
         let number = self.snapshots.begun.fetch_add(1, Relaxed);
-        self.snapshots.under_way().insert(number, Instant::now());
+        self.snapshots.under_way.lock().insert(number, Instant::now());
         number
     }
 
     /// Records the duration of a client's snapshot download, complete or not. `number` comes from `snapshot_begun`.
     pub fn snapshot_ended(&self, number: u64) {
-        if let Some(begun) = self.snapshots.under_way().remove(&number) {
+        if let Some(begun) = self.snapshots.under_way.lock().remove(&number) {
             self.snapshots.durations.observe(begun.elapsed());
         }
     }
@@ -62,10 +62,6 @@ impl Metrics {
 }
 
 impl SnapshotMetrics {
-    fn under_way(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
-        self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn show(&self, page: &mut MetricsPage) {
         let help = "Durations of snapshot downloads, cancelled ones included.";
         page.durations(&self.durations, "etcd_disk_backend_snapshot_duration_seconds", help);
@@ -74,7 +70,7 @@ impl SnapshotMetrics {
         let help =
             "Time to write and flush a snapshot of the leader, without waiting for the network.";
         page.durations(&self.flushes, "etcd_snap_db_fsync_duration_seconds", help);
-        let under_way = self.under_way();
+        let under_way = self.under_way.lock();
         let help = "Snapshot downloads in progress. Each keeps obsolete data files on the disk.";
         page.gauge("urd_snapshots_under_way", help, under_way.len());
         let oldest = under_way.values().min().map_or(0, |begun| begun.elapsed().as_secs());

@@ -7,12 +7,13 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::PathBuf;
 use std::process::{self, Command, ExitCode, ExitStatus};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::{env, fs};
 
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::{Handle, Signals};
+use urd_base::mutex::Mutex;
 use urd_config::takeover::{arguments_of_etcd, own_variables};
 use urd_system::service_manager::ServiceManager;
 
@@ -70,7 +71,7 @@ impl EtcdBinary {
         let process = Arc::clone(&child.process);
         urd_base::thread::spawn("urd-signals", move || {
             for signal in signals.forever().filter_map(Signal::from_named_raw) {
-                let mut process = process.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut process = process.lock();
                 // The id of a child that has been reaped may belong to another process.
                 if matches!(process.try_wait(), Ok(None)) {
                     kill_process(Pid::from_child(&process), signal).ok();
@@ -116,18 +117,14 @@ pub(super) struct RunningEtcd {
 }
 
 impl RunningEtcd {
-    fn process(&self) -> std::sync::MutexGuard<'_, process::Child> {
-        self.process.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The exit code for this process, once etcd has ended.
     pub(super) fn end(&self) -> Option<ExitCode> {
-        self.process().try_wait().ok().flatten().map(exit_code)
+        self.process.lock().try_wait().ok().flatten().map(exit_code)
     }
 
     /// The bytes of memory that etcd uses, without its mapped files.
     pub(super) fn memory_bytes(&self) -> u64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.process().id()));
+        let status = fs::read_to_string(format!("/proc/{}/status", self.process.lock().id()));
         let status = status.unwrap_or_default();
         let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB"));
         kib.and_then(|kib| kib.trim().parse::<u64>().ok()).unwrap_or(0) << 10
@@ -136,7 +133,7 @@ impl RunningEtcd {
     /// Kills etcd, and waits for its end. After SIGTERM, a leader would wait for seconds to transfer leadership.
     pub(super) fn kill(self) -> io::Result<()> {
         self.signals.close();
-        let mut process = self.process();
+        let mut process = self.process.lock();
         process.kill()?;
         process.wait().map(drop)
     }

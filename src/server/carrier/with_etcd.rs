@@ -1,10 +1,11 @@
 //! Runs the carried etcd until it ends, or until the switch to Urd. The main thread converts, and another runs the agent.
 
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use urd_base::mutex::Mutex;
 use urd_base::takeover::{MemberProgram, TakeoverCheck, TakeoverReport};
 use urd_config::Config;
 use urd_system::stop::{POLL_INTERVAL, Stop};
@@ -33,10 +34,6 @@ struct Shared {
     /// `None` until etcd has written its files.
     local: Option<LocalReport>,
     advice: Advice,
-}
-
-fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, Error> {
@@ -71,7 +68,7 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, Error> {
         if let Some(code) = child.end() {
             return Ok(EtcdEnd::Ended(code));
         }
-        let advice = lock(&shared).advice;
+        let advice = shared.lock().advice;
         if matches!(advice, Advice::Switch(_))
             && !stop.is_set()
             && let Some(ahead) = converter.take_if_caught_up()
@@ -82,7 +79,7 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, Error> {
         }
         let is_ordered = matches!(advice, Advice::Prepare | Advice::Switch(_));
         let progress = converter.step(&child, is_ordered);
-        lock(&shared).local = converter.local(is_ordered);
+        shared.lock().local = converter.local(is_ordered);
         if progress == ConversionProgress::Idle {
             sleep(if is_ordered { POLL_INTERVAL / 10 } else { POLL_INTERVAL });
         }
@@ -95,7 +92,7 @@ fn advise(config: &Config, shared: &Mutex<Shared>) {
     let mut certificates: Option<(TakeoverCheck, Instant)> = None;
     let mut rounds_without_majority = 0;
     loop {
-        let Some(mut local) = lock(shared).local.clone() else {
+        let Some(mut local) = shared.lock().local.clone() else {
             sleep(POLL_INTERVAL);
             continue;
         };
@@ -119,7 +116,7 @@ fn advise(config: &Config, shared: &Mutex<Shared>) {
         if is_switch {
             sleep(GRACE);
         }
-        lock(shared).advice = advice;
+        shared.lock().advice = advice;
         if is_switch {
             return;
         }

@@ -6,9 +6,10 @@
 //! already waiting, or if there are more than `BYTES_MAX` of data: reading them would cost more than the compaction itself.
 
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use urd_base::ids::Revision;
+use urd_base::mutex::Mutex;
 use urd_runtime as runtime;
 use urd_store::{HashKv, HashScan, View};
 
@@ -59,7 +60,7 @@ impl CompactionHashes {
 
     /// The `HashKV` result saved for the compaction at `revision`. `None` unless that compaction is recent and has been hashed.
     pub fn get(&self, revision: Revision) -> Option<HashKv> {
-        lock(&self.hashes).iter().find(|hash| hash.revision == revision).copied()
+        self.hashes.lock().iter().find(|hash| hash.revision == revision).copied()
     }
 }
 
@@ -81,14 +82,9 @@ fn run(
             }
         };
         drop(scan);
-        let mut hashes = lock(hashes);
+        let mut hashes = hashes.lock();
         hashes.push(hash);
         let surplus = hashes.len().saturating_sub(KEPT);
         hashes.drain(..surplus);
     }
-}
-
-fn lock(hashes: &Mutex<Vec<HashKv>>) -> MutexGuard<'_, Vec<HashKv>> {
-    // Poisoning is ignored: no code that can panic runs under this lock.
-    hashes.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -12,10 +12,11 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicI32};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use urd_base::mutex::Mutex;
 use urd_member::repair::{RepairCause, RestartFacts, StartStage};
 use urd_store::Damage;
 use urd_system::process::{again, wait_for_last_lines};
@@ -83,35 +84,31 @@ impl Restarter {
         self.was_opened_before
     }
 
-    fn facts(&self) -> MutexGuard<'_, RestartFacts> {
-        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn stage(&self) -> StartStage {
-        self.facts().stage
+        self.facts.lock().stage
     }
 
     pub fn set_stage(&self, stage: StartStage) {
-        self.facts().stage = stage;
+        self.facts.lock().stage = stage;
     }
 
     /// Whether the cluster has other members.
     pub fn has_peers(&self) -> bool {
-        self.facts().has_peers
+        self.facts.lock().has_peers
     }
 
     pub fn set_has_peers(&self, has_peers: bool) {
-        self.facts().has_peers = has_peers;
+        self.facts.lock().has_peers = has_peers;
     }
 
     /// Logs damage, and creates the marker file that makes the next start repair it. The member goes on, but is not healthy.
     pub fn record(&self, cause: RepairCause, reason: &str) {
-        let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut found = self.found.lock();
         if found.as_deref() == Some(reason) {
             return;
         }
         tracing::error!("this member's files need a repair: {reason}");
-        let marker = self.facts().marker_for(cause);
+        let marker = self.facts.lock().marker_for(cause);
         let path = self.directory.join(marker.file_name());
         let created = File::create(&path).and_then(|mut file| file.flush());
         if let Err(error) = created.and_then(|()| File::open(&self.directory)?.sync_all()) {
@@ -122,7 +119,7 @@ impl Restarter {
 
     /// The description of the first damage that this process has found in the member's files. `None` if it has found none.
     pub fn found(&self) -> Option<String> {
-        self.found.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.found.lock().clone()
     }
 
     /// Records the damage that a read has met, and makes another thread restart the process at once. The caller goes on until
@@ -154,7 +151,7 @@ impl Restarter {
 
     /// Restarts the process with `exec`. Returns only after a shutdown signal, after too many restarts, or if `exec` fails.
     fn execute(&self) {
-        let facts = *self.facts();
+        let facts = *self.facts.lock();
         let Some(failures) = facts.next_failures() else { return wait_for_last_lines() };
         if self.stop.is_signalled() {
             return wait_for_last_lines();

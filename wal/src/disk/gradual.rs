@@ -25,7 +25,7 @@ const RETRY: Duration = Duration::from_millis(20);
 static REMOVED: LazyLock<mpsc::SyncSender<File>> = LazyLock::new(|| {
     let (sender, files) = mpsc::sync_channel(WAITING_MAX);
     // If this background thread cannot start, unlinked files are just closed, which frees their blocks at once, not in steps.
-    thread::Builder::new().name("urd-free".to_owned()).spawn(move || free_all(&files)).ok();
+    urd_base::thread::spawn("urd-free", move || free_all(&files)).ok();
     sender
 });
 

@@ -1,8 +1,9 @@
 //! Repeats a request after a transient failure, and keeps the pause that a server asks for with `Retry-After`.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
+
+use urd_base::mutex::Mutex;
 
 const ATTEMPTS: u32 = 4;
 /// The longest pause before the first retry of a request. It doubles with each retry; jitter shortens a pause by up to half.
@@ -81,12 +82,12 @@ impl Retries {
     fn begin_pause(&self, time: Duration, reason: &str) {
         let until = Instant::now() + time.min(RETRY_AFTER_MAX);
         let pause = Pause { until, reason: reason.to_owned() };
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(pause);
+        *self.0.lock() = Some(pause);
     }
 
     /// Sleeps for the rest of the pause, if there is one. Fails at once if it lasts beyond `end`.
     fn wait_for_pause(&self, end: Instant) -> io::Result<()> {
-        let pause = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let pause = self.0.lock().clone();
         let Some(Pause { until, reason }) = pause else { return Ok(()) };
         let rest = until.saturating_duration_since(Instant::now());
         if until > end {

@@ -3,12 +3,12 @@
 //! The keys are renewed when half of their life has passed. If that fails, they stay in use until they expire.
 
 use std::fs;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use chrono::DateTime;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rusty_s3::Credentials;
+use urd_base::mutex::Mutex;
 use urd_client::http1::{HttpAnswer, HttpCause};
 
 use super::super::address::endpoint_of_aws;
@@ -63,7 +63,7 @@ impl WebIdentity {
 
     /// Keys that have not expired. Blocks while it renews them.
     pub(super) fn keys(&self) -> Result<Credentials, FailedAttempt> {
-        let mut current = self.lock();
+        let mut current = self.session.lock();
         if let Some(session) = &*current
             && Instant::now() < session.renew_at
         {
@@ -88,11 +88,7 @@ impl WebIdentity {
     }
 
     pub(super) fn discard(&self) {
-        *self.lock() = None;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Session>> {
-        self.session.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.session.lock() = None;
     }
 
     fn assume_role(&self) -> Result<Session, FailedAttempt> {
