@@ -12,6 +12,7 @@
 //! | [`output`] | standard output and standard error, with a reader that may close its pipe |
 //! | [`pem`] | the blocks of PEM files, and the system's trusted CAs |
 //! | [`thread`], [`mutex`], [`queue`] | threads with names, a mutex without poisoning, the bounded queue for a thread that writes |
+//! | [`throttle`] | limits how often a warning is repeated |
 //! | [`coverage`] | marks on rare paths, which the simulator must reach |
 //! | [`durations`], [`traffic`], [`random`], [`scripts`] | histograms, peers' counters, random numbers, the scripts of tests |
 //!
@@ -47,6 +48,7 @@ pub mod scripts;
 pub mod source;
 pub mod takeover;
 pub mod thread;
+pub mod throttle;
 pub mod tls;
 pub mod traffic;
 pub mod url;

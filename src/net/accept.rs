@@ -1,8 +1,9 @@
 //! Accepts connections.
 
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use urd_base::throttle::Throttle;
 use urd_rpc::{Scope, Service};
 use urd_runtime::{self as runtime, AcceptedTcpStream};
 
@@ -19,14 +20,13 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Passes each accepted connection to `take`, unless too few file descriptors are left for a listener of `scope`. Dropping the
 /// future stops that, and closes the listener.
 pub async fn accept(listener: Listener, scope: Scope, take: impl Fn(AcceptedTcpStream)) {
-    let mut next_warning = Instant::now();
+    let mut warnings = Throttle::new(WARNING_INTERVAL);
     loop {
         match listener.accept().await {
             Ok(accepted) if descriptors::has_spare(scope) => take(accepted),
             Ok(accepted) => {
                 drop(accepted);
-                if Instant::now() >= next_warning {
-                    next_warning = Instant::now() + WARNING_INTERVAL;
+                if warnings.admit() {
                     tracing::warn!(
                         "closing new connections at {}: few file descriptors are left; raise the limit of open files (ulimit -n)",
                         scope.flag()

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::Request;
 use urd_base::mutex::Mutex;
+use urd_base::throttle::Throttle;
 
 /// How long this member reports that a peer still runs etcd, after etcd's last raft request. etcd retries several times a second.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -13,8 +14,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const REASON: &str =
     "another member still runs etcd, and only members that run Urd count for a majority";
 
-/// Times of the last raft request from an etcd peer, and of the last warning about one. A process runs only one member.
-static LAST: Mutex<Option<(Instant, Instant)>> = Mutex::new(None);
+/// Time of the last raft request from an etcd peer. A process runs only one member.
+static LAST: Mutex<Option<Instant>> = Mutex::new(None);
+static WARNINGS: Mutex<Throttle> = Mutex::new(Throttle::new(WARNING_INTERVAL));
 
 /// Records a request to the peer port, if it is a raft stream of etcd.
 pub(super) fn record(request: &Request<Bytes>) {
@@ -24,11 +26,8 @@ pub(super) fn record(request: &Request<Bytes>) {
     let from = request.headers().get("x-server-from").and_then(|id| id.to_str().ok());
     let from = from.and_then(|id| u64::from_str_radix(id, 16).ok());
     let Some(from) = from else { return };
-    let now = Instant::now();
-    let mut last = LAST.lock();
-    let warned = last.map(|(_, warned)| warned).filter(|at| at.elapsed() < WARNING_INTERVAL);
-    *last = Some((now, warned.unwrap_or(now)));
-    if warned.is_none() {
+    *LAST.lock() = Some(Instant::now());
+    if WARNINGS.lock().admit() {
         let member = format!("{from:x}");
         tracing::warn!(member, "{REASON}: stop etcd there, and start Urd on its data directory");
     }
@@ -37,7 +36,7 @@ pub(super) fn record(request: &Request<Bytes>) {
 /// A suffix for this member's "not ready" message, saying that a peer still runs etcd. Empty if none has connected lately.
 pub(super) fn hint() -> String {
     match *LAST.lock() {
-        Some((seen, _)) if seen.elapsed() < SILENCE => format!(": {REASON}"),
+        Some(seen) if seen.elapsed() < SILENCE => format!(": {REASON}"),
         _ => String::new(),
     }
 }

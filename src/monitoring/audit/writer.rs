@@ -4,9 +4,10 @@ use std::mem;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use urd_base::queue::WriterQueue;
+use urd_base::throttle::Throttle;
 use urd_system::logging::Sink;
 
 use super::line;
@@ -35,15 +36,15 @@ pub(super) struct AuditWriter {
     path: PathBuf,
     sink: Sink,
     status: Arc<AuditCounts>,
-    /// When the last warning about lost audit lines was logged.
-    warned: Option<Instant>,
+    /// Limits the warnings about lost audit lines.
+    warnings: Throttle,
     /// Formatted audit lines that are not yet written to the file.
     text: String,
 }
 
 impl AuditWriter {
     pub(super) fn new(path: PathBuf, sink: Sink, status: Arc<AuditCounts>) -> Self {
-        Self { path, sink, status, warned: None, text: String::new() }
+        Self { path, sink, status, warnings: Throttle::new(WARNING_INTERVAL), text: String::new() }
     }
 
     pub(super) fn run(mut self, queue: &WriterQueue<AuditRecord>) {
@@ -87,8 +88,7 @@ impl AuditWriter {
 
     fn record_lost(&mut self, lost: u64, reason: &str) {
         self.status.lost.fetch_add(lost, Relaxed);
-        if self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
-            self.warned = Some(Instant::now());
+        if self.warnings.admit() {
             tracing::warn!(path = %self.path.display(), lost, reason, "lines of the audit log are lost");
         }
     }

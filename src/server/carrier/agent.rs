@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 use urd_base::ids::{MemberId, Term};
 use urd_base::takeover::{MemberProgram, TakeoverReport};
+use urd_base::throttle::Throttle;
 use urd_client::CALL_TIMEOUT;
 use urd_config::Config;
 
@@ -57,8 +58,8 @@ pub(super) struct Agent {
     unconfirmed_at: Option<Instant>,
     /// Since when all members have been ready, without any order.
     ready_at: Option<Instant>,
-    /// The time of the next warning, while calls fail.
-    warn_at: Option<Instant>,
+    /// Limits the warnings about failed calls. `None` while calls succeed.
+    warnings: Option<Throttle>,
 }
 
 impl Agent {
@@ -71,7 +72,7 @@ impl Agent {
             prepared_at: None,
             unconfirmed_at: None,
             ready_at: None,
-            warn_at: None,
+            warnings: None,
         }
     }
 
@@ -109,7 +110,7 @@ impl Agent {
             self.served = self.served.max(term);
         }
         match published {
-            Ok(()) => self.warn_at = None,
+            Ok(()) => self.warnings = None,
             Err(status) => self.warn(&status),
         }
         Ok(board)
@@ -166,11 +167,10 @@ impl Agent {
     }
 
     fn warn(&mut self, status: &Status) {
-        let now = Instant::now();
-        if now < *self.warn_at.get_or_insert(now + WARNING_DELAY) {
+        let delayed = || Throttle::starting_at(Instant::now() + WARNING_DELAY, WARNING_INTERVAL);
+        if !self.warnings.get_or_insert_with(delayed).admit() {
             return;
         }
-        self.warn_at = Some(now + WARNING_INTERVAL);
         let remedy = match status.code() {
             _ if status.message().contains("authentication failed") => {
                 "; check --takeover-user and its password"

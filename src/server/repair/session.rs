@@ -11,6 +11,7 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::ids::{Index, MemberId};
 use urd_base::limits;
+use urd_base::throttle::Throttle;
 use urd_config::Config;
 use urd_formats::archive;
 use urd_member::MemberEnd;
@@ -185,7 +186,7 @@ impl Session {
         let others =
             RepairPeers { own, transport, service, disk, state_dir, peers, leader_due, pause };
         others.set_members(&self.members);
-        let mut warn_at = begun + WARNING_DELAY;
+        let mut warnings = Throttle::starting_at(begun + WARNING_DELAY, WARNING_INTERVAL);
         let ended = loop {
             let setback = match repair.attempt(&others).await {
                 Ok(()) => break Ok(None),
@@ -195,8 +196,7 @@ impl Session {
                 }
                 Err(setback) => setback,
             };
-            if Instant::now() >= warn_at {
-                warn_at = Instant::now() + WARNING_INTERVAL;
+            if warnings.admit() {
                 tracing::error!("the repair waits: {setback}. See docs/repair.md if that lasts");
             }
             runtime::sleep(others.pause.get()).await;

@@ -7,8 +7,9 @@ pub(crate) mod etcd;
 mod token;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use urd_base::throttle::Throttle;
 use urd_base::url::Url;
 use urd_client::tls::TlsIdentity;
 use urd_config::{Config, Discovery};
@@ -68,17 +69,16 @@ pub fn await_members(
     stop: &Stop,
 ) -> Result<MemberList, RunError> {
     let mut found = members(config, identity, stop);
-    let mut warn_at = Instant::now();
+    let mut warnings = Throttle::new(WARNING_INTERVAL);
     while let Err(error @ (RunError::NothingToJoin { .. } | RunError::MemberIsEtcd { .. })) = &found
         && others(config).next().is_some()
     {
-        if Instant::now() >= warn_at {
+        if warnings.admit() {
             let reason = match error {
                 RunError::NothingToJoin { reasons } => reasons.clone(),
                 error => error.to_string(),
             };
             tracing::warn!("this member has no data yet, and waits for another one: {reason}");
-            warn_at = Instant::now() + WARNING_INTERVAL;
         }
         stop.sleep(RETRY_INTERVAL)?;
         found = ask(config, identity, stop);

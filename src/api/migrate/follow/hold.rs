@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_lite::future::or;
 use tokio::time::{Instant, sleep};
 use urd_base::ids::LeaseId;
+use urd_base::throttle::Throttle;
 use urd_store::mirror::{Release, Step};
 
 use super::{Follower, Interruption, LOOK_INTERVAL, MigratingMember, NEWEST};
@@ -50,7 +51,7 @@ impl<M: MigratingMember> Follower<M> {
     async fn release_held_leases(&self) {
         // For each lease, the earliest time at which it can have expired at etcd.
         let mut expiries = BTreeMap::new();
-        let mut next_warning = Instant::now();
+        let mut warnings = Throttle::new(WARNING_INTERVAL);
         loop {
             let Ok(mut due) = self.intact(self.member.view().held_leases()) else {
                 // The member restarts for a repair.
@@ -67,7 +68,7 @@ impl<M: MigratingMember> Follower<M> {
             for ids in due.chunks(LEASES_PER_ENTRY) {
                 let Err(reason) = self.release_expired(ids, &mut expiries).await else { continue };
                 self.member.record_failure(reason.to_string());
-                if is_due(&mut next_warning) {
+                if warnings.admit() {
                     tracing::warn!(
                         %reason,
                         leases = held,
@@ -114,13 +115,13 @@ impl<M: MigratingMember> Follower<M> {
     }
 
     async fn report_watchers(&self) {
-        let mut next_warning = Instant::now();
+        let mut warnings = Throttle::new(WARNING_INTERVAL);
         loop {
             sleep(COUNT_INTERVAL).await;
             let watchers: i64 =
                 watchers::count(&self.client).await.iter().map(|it| it.watchers).sum();
             self.member.record_watchers(watchers);
-            if watchers > 0 && is_due(&mut next_warning) {
+            if watchers > 0 && warnings.admit() {
                 tracing::warn!(
                     watchers,
                     "watchers at etcd get no events since the switch: give their clients this cluster's endpoints, and stop etcd"
@@ -128,13 +129,4 @@ impl<M: MigratingMember> Follower<M> {
             }
         }
     }
-}
-
-/// Rate-limits a warning: true if the time `next` has come. In that case, sets `next` to `WARNING_INTERVAL` from now.
-fn is_due(next: &mut Instant) -> bool {
-    let is_due = *next <= Instant::now();
-    if is_due {
-        *next = Instant::now() + WARNING_INTERVAL;
-    }
-    is_due
 }
