@@ -12,6 +12,7 @@
 //! | [`output`] | standard output and standard error, with a reader that may close its pipe |
 //! | [`pem`] | the blocks of PEM files, and the system's trusted CAs |
 //! | [`thread`], [`mutex`], [`queue`] | threads with names, a mutex without poisoning, the bounded queue for a thread that writes |
+//! | [`waker`], [`signal`] | the waker of one waiting task, and a flag that wakes it |
 //! | [`throttle`] | limits how often a warning is repeated |
 //! | [`coverage`] | marks on rare paths, which the simulator must reach |
 //! | [`durations`], [`traffic`], [`random`], [`scripts`] | histograms, peers' counters, random numbers, the scripts of tests |
@@ -45,6 +46,7 @@ pub mod queue;
 pub mod random;
 pub mod rfc3339;
 pub mod scripts;
+pub mod signal;
 pub mod source;
 pub mod takeover;
 pub mod thread;
@@ -54,3 +56,4 @@ pub mod traffic;
 pub mod url;
 pub mod values;
 pub mod version;
+pub mod waker;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use slab::Slab;
 use urd_base::limits;
-use urd_rpc::signal::Signal;
+use urd_base::signal::Signal;
 use urd_rpc::slow::{SlowCall, SlowCalls};
 use urd_runtime::{self as runtime, Timer};
 

@@ -35,11 +35,9 @@ pub mod responses;
 pub mod scope;
 mod secret;
 pub mod service;
-pub mod signal;
 pub mod slow;
 pub mod status;
 pub mod trace_parent;
-pub mod waker;
 
 pub use body::{Body, Pieces};
 pub use call::{Call, ClientInfo, Credentials};

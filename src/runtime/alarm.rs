@@ -3,17 +3,18 @@
 //! tokio's timers round up to the next millisecond, and large reads and background work wait for a timer before each slice. So
 //! the executor has a timerfd.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
 };
+use urd_base::waker::WakerSlot;
 
 use super::polled::Polled;
 
@@ -26,9 +27,9 @@ pub(super) struct Alarm {
     rings_at: Cell<Option<Instant>>,
     /// Whether a timer expires within [`SOON`], so that the timers are checked without waiting for the timerfd.
     is_due: Cell<bool>,
-    /// Waker of the task that expires timers. `None` while that task yields to let tokio poll the sockets: a wake-up would end
+    /// Waker of the task that expires timers. Empty while that task yields to let tokio poll the sockets: a wake-up would end
     /// the yield too early.
-    waiter: Cell<Option<Waker>>,
+    waiter: RefCell<WakerSlot>,
 }
 
 impl Alarm {
@@ -41,7 +42,7 @@ impl Alarm {
             timerfd,
             rings_at: Cell::new(None),
             is_due: Cell::new(false),
-            waiter: Cell::new(None),
+            waiter: RefCell::default(),
         })
     }
 
@@ -53,9 +54,7 @@ impl Alarm {
         let left = at.saturating_duration_since(Instant::now());
         if left <= SOON {
             self.is_due.set(true);
-            if let Some(waiter) = self.waiter.take() {
-                waiter.wake();
-            }
+            self.waiter.borrow_mut().wake();
             return;
         }
         let it_value = Timespec::try_from(left).expect("invariant: an Instant fits a timespec");
@@ -74,7 +73,7 @@ impl Alarm {
     }
 
     fn poll_wait(&self, context: &mut Context<'_>) -> Poll<()> {
-        self.waiter.set(None);
+        self.waiter.borrow_mut().clear();
         let timerfd = self.timerfd.registration().expect("invariant: `new` has registered it");
         if let Poll::Ready(Ok(mut ready)) = timerfd.poll_read_ready(context) {
             ready.clear_ready();
@@ -86,7 +85,7 @@ impl Alarm {
         if self.is_due.get() {
             return Poll::Ready(());
         }
-        self.waiter.set(Some(context.waker().clone()));
+        self.waiter.borrow_mut().register(context.waker());
         Poll::Pending
     }
 }

@@ -22,12 +22,12 @@ use std::time::Instant;
 use slab::Slab;
 use tokio::sync::{oneshot, watch};
 use urd_base::error::{Error, Unavailable};
+use urd_base::signal::Signal;
 use urd_member::batches::Batches;
 use urd_member::leases::timeout_error;
 use urd_member::slow::SlowEntry;
 use urd_member::{self as member, RequestKey, ShardRequest, ShardResponse};
 use urd_rpc::call::Call;
-use urd_rpc::signal::Signal;
 use urd_rpc::slow::{SlowCallDetails, WriteStages};
 use urd_store::command::BatchBuilder;
 

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use slab::Slab;
-use urd_rpc::waker::WakerSlot;
+use urd_base::waker::WakerSlot;
 use urd_store::v2::{FoundEvent, Interest};
 use urd_store::{Checked, View};
 

@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use futures_lite::future::or;
 use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
+use urd_base::waker::WakerSlot;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use urd_rpc::call::{Call, Credentials};
@@ -20,7 +21,6 @@ use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
 use urd_rpc::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond, unless_cancelled};
 use urd_rpc::status::{Code, Status};
-use urd_rpc::waker::WakerSlot;
 use urd_store::auth::Caller;
 
 use super::access;

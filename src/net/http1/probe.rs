@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 
 use hyper::rt::ReadBufCursor;
 use hyper::service::service_fn;
-use urd_rpc::waker::WakerSlot;
+use urd_base::waker::WakerSlot;
 use urd_rpc::{Body, Scope, Service};
 
 use super::{Sending, builder, whole};

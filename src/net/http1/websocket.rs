@@ -24,10 +24,10 @@ use tungstenite::protocol::frame::Frame;
 use tungstenite::protocol::frame::coding::{Data, OpCode};
 use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Error, Message};
+use urd_base::waker::WakerSlot;
 use urd_rpc::fair::{HeldMemory, MemoryBudget};
 use urd_rpc::gateway::{OneAtATime, body_bytes_max, streams_requests};
 use urd_rpc::responses::with_status;
-use urd_rpc::waker::WakerSlot;
 use urd_rpc::{Body, Pieces, Service};
 
 use crate::control::Control;

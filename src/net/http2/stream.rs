@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::task::Context;
 
 use bytes::Bytes;
+use urd_base::waker::WakerSlot;
 use urd_proto::http2::frame::WINDOW_MAX;
 use urd_rpc::Status;
-use urd_rpc::waker::WakerSlot;
 
 use super::head::RequestTarget;
 use crate::deadline;

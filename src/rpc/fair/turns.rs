@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
+use urd_base::signal::Signal;
 
 use super::memory::MemoryBudget;
 use super::rounds::{Rounds, Share};
-use crate::signal::Signal;
 
 /// Most large reads that one connection may have queued. etcd refuses requests if 5,000 wait in the whole member.
 const WAITING_PER_CONNECTION_MAX: usize = 5_000;

@@ -15,6 +15,7 @@ use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
 use http::{Response, StatusCode};
+use urd_base::waker::WakerSlot;
 
 use super::connection::{Backlog, GatewayConnection};
 use super::errors;
@@ -29,7 +30,6 @@ use crate::method::Streaming;
 use crate::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond};
 use crate::responses::{JSON, with_type};
 use crate::status::{Code, DROPPED, Status};
-use crate::waker::WakerSlot;
 
 /// Bytes that may be queued for a client before the service has to wait. Also the most protobuf bytes in one converted part.
 const WAITING_BYTES_MAX: usize = 64 * 1024;

@@ -14,12 +14,13 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use io_uring::types::Fd;
 use io_uring::{cqueue, opcode};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
+use urd_base::waker::WakerSlot;
 
 use super::buffers::{BUFFER_BYTES, FilledBuffer, GROUP, ReceiveBuffers};
 use super::crowd::Period;
@@ -64,7 +65,7 @@ struct State {
     taken: usize,
     /// Bytes that `recv` has returned since the socket was last empty.
     burst: usize,
-    reader: Option<Waker>,
+    reader: WakerSlot,
     is_closed: bool,
     counted: Period,
 }
@@ -105,10 +106,7 @@ impl Inbound {
             let is_bulk = std::mem::take(&mut state.burst) > UNREAD_MAX * BUFFER_BYTES;
             state.source = self.wait(ring, !is_bulk && reading == ReadMode::Take);
         }
-        match &mut state.reader {
-            Some(reader) => reader.clone_from(context.waker()),
-            None => state.reader = Some(context.waker().clone()),
-        }
+        state.reader.register(context.waker());
         Poll::Pending
     }
 
@@ -130,7 +128,7 @@ impl Inbound {
     pub(super) fn close(&self, ring: &Ring) {
         let state = &mut *self.state.borrow_mut();
         state.is_closed = true;
-        state.reader = None;
+        state.reader.clear();
         if let Source::Polling(key) | Source::Multishot(key) = state.source {
             ring.cancel(key);
         }
@@ -233,8 +231,6 @@ impl RequestOwner for Inbound {
         if matches!(state.source, Source::Stopping) {
             state.burst = (UNREAD_MAX + 1) * BUFFER_BYTES;
         }
-        if let Some(reader) = state.reader.take() {
-            reader.wake();
-        }
+        state.reader.wake();
     }
 }

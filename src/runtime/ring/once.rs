@@ -3,16 +3,15 @@
 
 use std::cell::Cell;
 use std::fs::File;
-use std::future::poll_fn;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
 
 use io_uring::types::Fd;
 use io_uring::{opcode, squeue};
 use rustix::io::Errno;
+use urd_base::signal::Signal;
 use urd_wal::disk::real::RealBuffer;
 
 use super::queue::{RequestOwner, Ring, RingRequestKey, Urgency};
@@ -21,7 +20,7 @@ struct Once<T> {
     /// The request's descriptor and memory.
     _resources: T,
     result: Cell<Option<Result<usize, Errno>>>,
-    waiter: Cell<Option<Waker>>,
+    completed: Signal,
     /// `None` once the request has completed.
     key: Cell<Option<RingRequestKey>>,
 }
@@ -30,9 +29,7 @@ impl<T> RequestOwner for Once<T> {
     fn complete(self: Rc<Self>, _: &Ring, result: Result<usize, Errno>, _: u32) {
         self.key.set(None);
         self.result.set(Some(result));
-        if let Some(waiter) = self.waiter.take() {
-            waiter.wake();
-        }
+        self.completed.set();
     }
 }
 
@@ -43,7 +40,7 @@ impl<T: 'static> Once<T> {
         let once = Rc::new(Self {
             _resources: resources,
             result: Cell::new(None),
-            waiter: Cell::new(None),
+            completed: Signal::default(),
             key: Cell::new(None),
         });
         // SAFETY: `once` keeps the resources, and never touches them.
@@ -52,11 +49,8 @@ impl<T: 'static> Once<T> {
     }
 
     async fn result(&self) -> io::Result<usize> {
-        let result = poll_fn(|context| {
-            self.waiter.set(Some(context.waker().clone()));
-            self.result.get().map_or(Poll::Pending, Poll::Ready)
-        });
-        Ok(result.await?)
+        self.completed.wait().await;
+        Ok(self.result.get().expect("invariant: a completed request has a result")?)
     }
 }
 

@@ -7,12 +7,13 @@
 use std::cell::RefCell;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use io_uring::opcode;
 use io_uring::types::Fd;
 use rustix::io::Errno;
 use rustix::net::{SendFlags, send};
+use urd_base::waker::WakerSlot;
 
 use super::queue::{RequestOwner, Ring, RingRequestKey, Urgency};
 
@@ -33,7 +34,7 @@ struct State {
     /// The bytes that follow `sending`. Empty if there is no request.
     waiting: Vec<u8>,
     error: Option<Errno>,
-    writer: Option<Waker>,
+    writer: WakerSlot,
     is_closed: bool,
 }
 
@@ -55,7 +56,7 @@ impl Outbound {
         }
         if state.request.is_some() {
             if state.waiting.len() + bytes.len() > QUEUED_BYTES_MAX {
-                state.writer = Some(context.waker().clone());
+                state.writer.register(context.waker());
                 return Poll::Pending;
             }
             state.waiting.extend_from_slice(bytes);
@@ -77,7 +78,7 @@ impl Outbound {
     pub(super) fn poll_sent(&self, context: &Context<'_>) -> Poll<Result<(), Errno>> {
         let state = &mut *self.state.borrow_mut();
         if state.request.is_some() {
-            state.writer = Some(context.waker().clone());
+            state.writer.register(context.waker());
             return Poll::Pending;
         }
         Poll::Ready(state.error.map_or(Ok(()), Err))
@@ -87,7 +88,7 @@ impl Outbound {
     pub(super) fn close(&self, ring: &Ring) {
         let state = &mut *self.state.borrow_mut();
         state.is_closed = true;
-        state.writer = None;
+        state.writer.clear();
         // The kernel tries the send before it takes the cancellation.
         if let Some(request) = state.request {
             ring.cancel(request);
@@ -120,8 +121,6 @@ impl RequestOwner for Outbound {
         if !state.sending.is_empty() {
             self.queue(ring, state);
         }
-        if let Some(writer) = state.writer.take() {
-            writer.wake();
-        }
+        state.writer.wake();
     }
 }

@@ -8,9 +8,9 @@ use std::time::Duration;
 use slab::Slab;
 use tokio::sync::oneshot;
 use urd_base::ids::Index;
+use urd_base::signal::Signal;
 use urd_member::peer_request::PeerResponse;
 use urd_member::{MemberEvent, PeerEvent, Ticket};
-use urd_rpc::signal::Signal;
 use urd_runtime as runtime;
 use urd_system::memory_pressure::Prefetcher;
 

@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::time::Instant;
 
+use urd_base::signal::Signal;
 use urd_monitoring::metrics::Metrics;
-use urd_rpc::signal::Signal;
 
 /// Entries whose responses wait in the send buffers of connections.
 #[derive(Default)]

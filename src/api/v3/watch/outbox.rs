@@ -9,9 +9,9 @@ use bytes::{BufMut, BytesMut};
 use prost::Message;
 use prost::encoding::int64;
 use urd_base::ids::Revision;
+use urd_base::waker::WakerSlot;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use urd_rpc::encoded::{Encoded, Frames};
-use urd_rpc::waker::WakerSlot;
 
 use super::events::{Outgoing, ResponseEvents, SHARED_BYTES_MIN};
 use super::large::LargeRevision;

@@ -17,13 +17,13 @@ use std::task::Waker;
 use slab::Slab;
 use urd_api::v3::watch::{NO_WATCH_ID, Outgoing, WatchedRange, check_create, watched_keys};
 use urd_base::ids::Revision;
+use urd_base::waker::WakerSlot;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{
     ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
     WatchResponse,
 };
-use urd_rpc::waker::WakerSlot;
 use urd_rpc::{Encoded, Status};
 
 use super::feed::{Arriving, FROM_NOW, Feed, FeedState, Lagging, Topic};

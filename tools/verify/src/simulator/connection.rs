@@ -12,7 +12,7 @@ use fastrand::Rng;
 use urd_api::node::StateAccess;
 use urd_api::shard::{Shard, ShardHost};
 use urd_base::ids::Index;
-use urd_rpc::waker::WakerSlot;
+use urd_base::waker::WakerSlot;
 use urd_rpc::{
     Call, CallEvent, Cancelled, ClientInfo, Credentials, Encoded, Method, Proven, Reply,
     ReplyStream, Respond, Status,

@@ -2,23 +2,23 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
-use std::task::{Poll, Waker};
+use std::task::Poll;
+
+use crate::waker::WakerSlot;
 
 /// A wake-up flag within one executor. Any number of tasks set it, and one task waits for it.
 #[derive(Debug, Default)]
 pub struct Signal {
     set: Cell<bool>,
-    waiter: RefCell<Option<Waker>>,
+    waiter: RefCell<WakerSlot>,
 }
 
 impl Signal {
     /// Wakes the waiting task, or lets its next wait return at once.
     #[inline]
     pub fn set(&self) {
-        if !self.set.replace(true)
-            && let Some(waiter) = self.waiter.borrow_mut().take()
-        {
-            waiter.wake();
+        if !self.set.replace(true) {
+            self.waiter.borrow_mut().wake();
         }
     }
 
@@ -28,7 +28,7 @@ impl Signal {
             if self.set.replace(false) {
                 return Poll::Ready(());
             }
-            self.waiter.replace(Some(context.waker().clone()));
+            self.waiter.borrow_mut().register(context.waker());
             Poll::Pending
         })
         .await;

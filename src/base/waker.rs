@@ -20,4 +20,10 @@ impl WakerSlot {
             waker.wake();
         }
     }
+
+    /// Drops the waker without waking its task.
+    #[inline]
+    pub fn clear(&mut self) {
+        self.0 = None;
+    }
 }
