@@ -3,7 +3,6 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use futures_lite::future::or;
 use tokio::sync::watch;
 use urd_base::limits;
 use urd_client::Client;
@@ -50,7 +49,7 @@ pub fn serve(
         drop(accepting);
         draining.send_replace(true);
         connections.drain();
-        or(connections.drained(), runtime::sleep(limits::SHUTDOWN_TIMEOUT)).await;
+        runtime::within(limits::SHUTDOWN_TIMEOUT, connections.drained()).await;
     })?;
     manager.ready("serving clients");
     while !stop.is_set() {

@@ -14,6 +14,7 @@ use raft::eraftpb::Message;
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::MemberId;
 use urd_base::random;
+use urd_base::throttle::Throttle;
 use urd_client::tls::TlsIdentity;
 use urd_config::Config;
 use urd_member::admission::rejoin::RejoinRequest;
@@ -165,7 +166,10 @@ impl Session {
 
     async fn decide(&self, service: &Service) -> Result<Decision, RunError> {
         let begun = Instant::now();
-        let mut warnings = Warnings { at: begun + WARNING_DELAY, last: None };
+        let mut warnings = Warnings {
+            throttle: Throttle::starting_at(begun + WARNING_DELAY, WARNING_INTERVAL / 6),
+            last: None,
+        };
         let mut step = service.newcomer.borrow_mut().begin();
         // Why `--initial-cluster` does not fit the running cluster, and why peers did not respond.
         let mut misfit = None;
@@ -280,8 +284,8 @@ fn list(running: &RunningMember) -> MemberList {
 
 /// Paces the warnings of a newcomer that waits.
 struct Warnings {
-    /// The earliest time of the next warning.
-    at: Instant,
+    throttle: Throttle,
+    /// The time and the text of the last warning.
     last: Option<(Instant, String)>,
 }
 
@@ -290,10 +294,9 @@ impl Warnings {
         let now = Instant::now();
         let is_repeated =
             |(at, last): &(Instant, String)| last == text && now < *at + WARNING_INTERVAL;
-        if now < self.at || self.last.as_ref().is_some_and(is_repeated) {
+        if self.last.as_ref().is_some_and(is_repeated) || !self.throttle.admit() {
             return false;
         }
-        self.at = now + WARNING_INTERVAL / 6;
         self.last = Some((now, text.to_owned()));
         true
     }

@@ -4,7 +4,6 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use futures_lite::future::or;
 use urd_api::node::StateAccess;
 use urd_api::shard::ShardHost;
 use urd_base::limits;
@@ -76,13 +75,12 @@ impl Frontend {
             ToShard::Drain => {
                 let frontend = Rc::clone(self);
                 runtime::spawn_local(async move {
-                    let late = async {
-                        runtime::sleep(limits::SHUTDOWN_TIMEOUT).await;
-                        tracing::warn!("closing connections whose calls did not end in time");
-                    };
                     frontend.shard.drain();
                     frontend.connections.drain();
-                    or(frontend.connections.drained(), late).await;
+                    let drained = frontend.connections.drained();
+                    if runtime::within(limits::SHUTDOWN_TIMEOUT, drained).await.is_none() {
+                        tracing::warn!("closing connections whose calls did not end in time");
+                    }
                     frontend.shard.host().post(ShardRequest::Drained);
                 })
                 .detach();

@@ -4,10 +4,10 @@
 //! which is far below 2^24, so the fourth byte is zero. In an HTTP request that byte belongs to the method or is the space
 //! after it. With TLS, members ask for the protocol [`PROTOCOL`] by ALPN.
 
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use tokio::sync::Semaphore;
 use urd_base::limits;
 use urd_client::tls::TlsIdentity;
 use urd_net::accept;
@@ -30,7 +30,8 @@ struct PeerPort {
     transport: Rc<Transport>,
     /// Serves HTTP on this port. With `None`, HTTP is not served.
     frontend: Option<Rc<Frontend>>,
-    handshakes: Cell<usize>,
+    /// Each TLS handshake holds a permit.
+    handshakes: Semaphore,
 }
 
 /// Spawns a task for each peer listener, which accepts connections until it is cancelled.
@@ -42,7 +43,12 @@ pub fn accept_all(
     let accepting = listeners.into_iter().map(|(bound, options)| {
         let transport = Rc::clone(transport);
         let frontend = frontend.cloned();
-        let port = Rc::new(PeerPort { options, transport, frontend, handshakes: Cell::new(0) });
+        let port = Rc::new(PeerPort {
+            options,
+            transport,
+            frontend,
+            handshakes: Semaphore::new(PEER_HANDSHAKES_MAX),
+        });
         runtime::spawn_local(accept(bound.listen(), port.options.scope, move |accepted| {
             let port = Rc::clone(&port);
             let stream = accepted.bind_to_executor();
@@ -90,14 +96,13 @@ impl PeerPort {
     }
 
     async fn serve_encrypted(&self, stream: TcpStream, identity: &TlsIdentity) {
-        if self.handshakes.get() >= PEER_HANDSHAKES_MAX {
+        let Ok(permit) = self.handshakes.try_acquire() else {
             tracing::debug!(
                 "too many TLS handshakes on the peer port: closing the newest connection"
             );
             return;
-        }
+        };
         let address = stream.peer_addr().ok().map(|address| address.ip());
-        self.handshakes.set(self.handshakes.get() + 1);
         let handshake = async {
             let handshake = peer::accept_tls(stream, identity);
             match &self.frontend {
@@ -107,7 +112,7 @@ impl PeerPort {
         };
         // Box the TLS handshake's future, so that it does not enlarge the tasks of connections without TLS.
         let accepted = Box::pin(in_time(handshake)).await;
-        self.handshakes.set(self.handshakes.get() - 1);
+        drop(permit);
         let stream = match accepted {
             Some(Ok(stream)) => stream,
             Some(Err(error)) => return self.transport.log_tls_failure(address, &error),

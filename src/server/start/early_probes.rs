@@ -9,10 +9,10 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, TryRecvError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use futures_lite::future::{or, yield_now};
+use futures_lite::future::yield_now;
 use urd_api::http::starting::Starting;
 use urd_net::{self as net, accept_all};
-use urd_runtime::sleep;
+use urd_runtime::{sleep, within};
 use urd_system::executor::spawn;
 use urd_system::stop::POLL_INTERVAL;
 
@@ -81,9 +81,9 @@ async fn serve(
     // Let the task of the last accepted connection run, so that the connection counts as open.
     yield_now().await;
     // Let open probe connections finish first: `drain` would close those whose request has not been read yet.
-    or(connections.drained(), sleep(grace)).await;
+    within(grace, connections.drained()).await;
     connections.drain();
-    or(connections.drained(), sleep(POLL_INTERVAL)).await;
+    within(POLL_INTERVAL, connections.drained()).await;
 }
 
 fn warn(error: &dyn std::error::Error) {
