@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use urd_base::coverage::RarePath;
 use urd_base::error::{Error, Rejected, Unavailable};
 use urd_base::ids::{LeaseId, MemberId, Revision};
+use urd_base::race::after;
 use urd_base::traffic::PeerTraffic;
 use urd_member::defragmentation::DefragmentationStatus;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
@@ -281,12 +282,6 @@ pub fn ask_leader<N: LeaderAccess>(
 ) -> impl Future<Output = LeaseResponse> + use<N> {
     let response = node.request_lease(request);
     async { response.await.unwrap_or(Err(Unavailable::Stopped)) }
-}
-
-/// Waits for `event`, and returns `value`. With it, a timeout or a stop has the same output type as the work that it races with.
-pub async fn after<T>(event: impl Future<Output = ()>, value: T) -> T {
-    event.await;
-    value
 }
 
 /// Runs the `work` of a stream, which returns the stream's final status, or `None` if the client has gone. Ends with `Stopped`

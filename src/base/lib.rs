@@ -12,7 +12,7 @@
 //! | [`output`] | standard output and standard error, with a reader that may close its pipe |
 //! | [`pem`] | the blocks of PEM files, and the system's trusted CAs |
 //! | [`thread`], [`mutex`], [`queue`] | threads with names, a mutex without poisoning, the bounded queue for a thread that writes |
-//! | [`waker`], [`signal`] | the waker of one waiting task, and a flag that wakes it |
+//! | [`waker`], [`signal`], [`race`] | the waker of one waiting task, a flag that wakes it, and futures that race |
 //! | [`throttle`] | limits how often a warning is repeated |
 //! | [`coverage`] | marks on rare paths, which the simulator must reach |
 //! | [`durations`], [`traffic`], [`random`], [`scripts`] | histograms, peers' counters, random numbers, the scripts of tests |
@@ -43,6 +43,7 @@ pub mod output;
 pub mod ownership;
 pub mod pem;
 pub mod queue;
+pub mod race;
 pub mod random;
 pub mod rfc3339;
 pub mod scripts;

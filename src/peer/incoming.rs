@@ -9,6 +9,7 @@ use raft::eraftpb::MessageType;
 use tokio::sync::{Notify, watch};
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
+use urd_base::race::after;
 use urd_base::version::Feature;
 use urd_member::admission::{Card, Mismatch};
 use urd_member::raft::message;
@@ -352,7 +353,8 @@ impl Responses {
         self.pending.set(self.pending.get() + 1);
         let responses = Rc::clone(self);
         runtime::spawn_local(async move {
-            let response = or(async { Some(response.await) }, responses.closed()).await;
+            let closed = after(responses.connection.closed(), None);
+            let response = or(async { Some(response.await) }, closed).await;
             responses.pending.set(responses.pending.get() - 1);
             let (kind, body) = match response {
                 None => return,
@@ -364,11 +366,6 @@ impl Responses {
                 .put(PeerFrameKind::Response, |out| Numbered { number, kind, body }.encode(out));
         })
         .detach();
-    }
-
-    async fn closed<T>(&self) -> Option<T> {
-        self.connection.closed().await;
-        None
     }
 
     async fn write_to(&self, writer: &PeerFrameWriter) -> Result<(), BrokenConnection> {

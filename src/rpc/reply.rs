@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use tokio::sync::oneshot;
 use urd_base::error::Unavailable;
+use urd_base::race::after;
 use urd_store::auth::Caller;
 
 use super::encoded::{Encoded, Frames};
@@ -185,10 +186,7 @@ pub async fn unless_cancelled<T>(
     reply: &dyn Reply,
     work: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    let gone = async {
-        poll_fn(|context| reply.poll_cancelled(context)).await;
-        Err(CANCELLED)
-    };
+    let gone = after(poll_fn(|context| reply.poll_cancelled(context)), Err(CANCELLED));
     or(gone, work).await
 }
 

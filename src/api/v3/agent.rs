@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use futures_lite::future::or;
 use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
+use urd_base::race::after;
 use urd_base::waker::WakerSlot;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -25,7 +26,7 @@ use urd_store::auth::Caller;
 
 use super::access;
 use super::requests::decode;
-use crate::node::{ApiNode, after};
+use crate::node::ApiNode;
 
 /// Most bytes of a large response that a lock or an election takes at a time from a service that it has called.
 const PART_BYTES_MAX: usize = 256 * 1024;

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_lite::future::or;
 use urd_base::ids::{LeaseId, Revision};
+use urd_base::race::after;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::{
@@ -32,7 +33,7 @@ use super::queue::{
 };
 use super::requests::decode;
 use super::waits::end_without_leader;
-use crate::node::{ApiNode, after, until_stopped};
+use crate::node::{ApiNode, until_stopped};
 
 /// Serves the methods of locks, and those of elections except [`observe`].
 pub(super) fn call<N: ApiNode>(

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::future::or;
 use urd_base::error::Unavailable;
+use urd_base::race::after;
 use urd_proto::NEW_CLIENTS_SERVICE;
 use urd_proto::grpc_health_v1::health_check_response::ServingStatus;
 use urd_proto::grpc_health_v1::{
@@ -17,7 +18,7 @@ use urd_rpc::reply::Reply;
 use urd_rpc::status::{Code, Status};
 
 use super::requests::decode;
-use crate::node::{StateAccess, Tasks, after};
+use crate::node::{StateAccess, Tasks};
 use crate::required_auth;
 
 /// Interval at which a health watch checks whether authentication is enabled, on a member that requires it.

@@ -12,6 +12,7 @@ use futures_lite::FutureExt;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use urd_base::error::Unavailable;
 use urd_base::limits::SNAPSHOT_STALL_MAX;
+use urd_base::race::after;
 use urd_formats::etcd::export::{EtcdExport, ExportPlan, STORAGE_VERSION};
 use urd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use urd_rpc::encoded::Encoded;
@@ -23,7 +24,7 @@ use urd_store::mirror::Phase;
 
 use super::requests::decode;
 use super::waits::unless_stalled;
-use crate::node::{Tasks, Upkeep, after, intact, lend};
+use crate::node::{Tasks, Upkeep, intact, lend};
 
 /// Number of records that the export for `Maintenance.Snapshot` reads in one step. Its thread does other work between steps.
 const SNAPSHOT_STEP_RECORDS: usize = 20_000;

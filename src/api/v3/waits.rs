@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 use urd_base::error::Unavailable;
+use urd_base::race::after;
 use urd_base::version::Feature;
 use urd_rpc::status::{Code, Status};
 
-use crate::node::{LeaderAccess, Tasks, after, with_timeout};
+use crate::node::{LeaderAccess, Tasks, with_timeout};
 
 /// Interval at which a request that needs a newer cluster version checks whether the version was raised.
 const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);

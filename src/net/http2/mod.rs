@@ -36,6 +36,7 @@ use futures_lite::future::or;
 use http::request::Parts;
 use http::{Method as HttpMethod, Request, Response, StatusCode};
 use urd_base::error::Unavailable;
+use urd_base::race::after;
 use urd_proto::http2::frame::PREFACE;
 use urd_rpc::responses::plain;
 use urd_rpc::{APART, Body, Code, Method, Pieces, Scope, Service, Status};
@@ -405,10 +406,8 @@ impl<S: Service> Connection<'_, S> {
         runtime::spawn_local(async move {
             let response =
                 async { Some(served.respond(request, Rc::<Calls>::clone(&calls)).await) };
-            let cancelled = async {
-                poll_fn(|context| calls.session().poll_cancelled(key, context)).await;
-                None
-            };
+            let cancelled =
+                after(poll_fn(|context| calls.session().poll_cancelled(key, context)), None);
             let Some(response) = or(response, cancelled).await else {
                 calls.release(key);
                 return;
