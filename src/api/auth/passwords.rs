@@ -4,7 +4,7 @@
 //! password is remembered for a while by a keyed hash, until its user's bcrypt hash changes. If many clients log in as
 //! the same user at once, the password is compared once, and all wait for the result.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -26,7 +26,8 @@ pub struct Passwords {
     known: RefCell<HashMap<String, Known>>,
     /// The bcrypt comparisons in progress. Concurrent logins with the same user and password share one.
     attempts: RefCell<HashMap<Attempt, Weak<OnceCell<bool>>>>,
-    waiting: Rc<Cell<usize>>,
+    /// Each [`BcryptPermit`] holds a clone, so the reference count gives their number.
+    permits: Rc<()>,
 }
 
 /// A user, its bcrypt hash, and the digest of the password that is compared with it.
@@ -41,7 +42,7 @@ struct Known {
 /// Keeps the cached password hashes out of debug output.
 impl fmt::Debug for Passwords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Passwords").field("waiting", &self.waiting).finish_non_exhaustive()
+        f.debug_struct("Passwords").field("waiting", &self.waiting()).finish_non_exhaustive()
     }
 }
 
@@ -109,27 +110,27 @@ impl Passwords {
 
     /// A permit to use the bcrypt thread. `None` if too many passwords wait.
     pub fn enter(&self) -> Option<BcryptPermit> {
-        let waiting = self.waiting.get();
-        if waiting >= WAITING_MAX {
+        if self.waiting() >= WAITING_MAX {
             return None;
         }
-        self.waiting.set(waiting + 1);
-        Some(BcryptPermit(Rc::clone(&self.waiting)))
+        Some(BcryptPermit { _counted: Rc::clone(&self.permits) })
+    }
+
+    /// The number of permits in use.
+    fn waiting(&self) -> usize {
+        Rc::strong_count(&self.permits) - 1
     }
 }
 
 /// A slot in the bounded queue for the bcrypt thread. Dropping the permit frees the slot.
 #[derive(Debug)]
-pub struct BcryptPermit(Rc<Cell<usize>>);
-
-impl Drop for BcryptPermit {
-    fn drop(&mut self) {
-        self.0.set(self.0.get() - 1);
-    }
+pub struct BcryptPermit {
+    _counted: Rc<()>,
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
     use std::future::poll_fn;
     use std::task::Poll;
 
@@ -146,7 +147,7 @@ mod tests {
         assert!(!knows(b"h", b"wrong", 0));
         assert!(!knows(b"other", b"right", 0));
         assert!(!passwords.knows("b", b"h", b"right", 0));
-        assert_eq!(format!("{passwords:?}"), "Passwords { waiting: Cell { value: 0 }, .. }");
+        assert_eq!(format!("{passwords:?}"), "Passwords { waiting: 0, .. }");
     }
 
     #[test]
