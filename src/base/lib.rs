@@ -11,7 +11,7 @@
 //! | [`command_line`], [`manual`], [`ownership`] | cobra's command lines, manual pages, hints for "permission denied" |
 //! | [`output`] | standard output and standard error, with a reader that may close its pipe |
 //! | [`pem`] | the blocks of PEM files, and the system's trusted CAs |
-//! | [`thread`], [`mutex`], [`queue`] | threads with names, a mutex without poisoning, the bounded queue for a thread that writes |
+//! | [`thread`], [`mutex`], [`queue`] | named threads, a mutex without poisoning, the bounded queue for a thread that writes |
 //! | [`waker`], [`signal`], [`race`] | the waker of one waiting task, a flag that wakes it, and futures that race |
 //! | [`throttle`] | limits how often a warning is repeated |
 //! | [`coverage`] | marks on rare paths, which the simulator must reach |
