@@ -12,7 +12,9 @@
 //! | [`command_line`], [`manual`], [`ownership`] | cobra's command lines, manual pages, hints for "permission denied" |
 //! | [`output`] | standard output and standard error, with a reader that may close its pipe |
 //! | [`pem`] | the blocks of PEM files, and the system's trusted CAs |
-//! | [`thread`], [`queue`] | threads with names, and the bounded queue for a thread that writes |
+//! | [`thread`], [`mutex`], [`queue`] | named threads, a mutex without poisoning, the bounded queue for a thread that writes |
+//! | [`waker`], [`signal`], [`race`] | the waker of one waiting task, a flag that wakes it, and futures that race |
+//! | [`throttle`] | limits how often a warning is repeated |
 //! | [`coverage`] | marks on rare paths, which the simulator must reach |
 //! | [`durations`], [`traffic`], [`random`], [`scripts`] | histograms, peers' counters, random numbers, the scripts of tests |
 //!
@@ -37,19 +39,24 @@ pub mod identity;
 pub mod ids;
 pub mod limits;
 pub mod manual;
+pub mod mutex;
 pub mod numbers;
 pub mod output;
 pub mod ownership;
 pub mod pem;
 pub mod queue;
+pub mod race;
 pub mod random;
 pub mod rfc3339;
 pub mod scripts;
+pub mod signal;
 pub mod source;
 pub mod takeover;
 pub mod thread;
+pub mod throttle;
 pub mod tls;
 pub mod traffic;
 pub mod url;
 pub mod values;
 pub mod version;
+pub mod waker;

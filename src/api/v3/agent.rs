@@ -13,6 +13,8 @@ use bytes::{Bytes, BytesMut};
 use futures_lite::future::or;
 use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
+use urd_base::race::after;
+use urd_base::waker::WakerSlot;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use urd_rpc::call::{Call, Credentials};
@@ -20,12 +22,11 @@ use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
 use urd_rpc::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond, unless_cancelled};
 use urd_rpc::status::{Code, Status};
-use urd_rpc::waker::WakerSlot;
 use urd_store::auth::Caller;
 
 use super::access;
 use super::requests::decode;
-use crate::node::{ApiNode, after};
+use crate::node::ApiNode;
 
 /// Most bytes of a large response that a lock or an election takes at a time from a service that it has called.
 const PART_BYTES_MAX: usize = 256 * 1024;
