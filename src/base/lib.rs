@@ -10,6 +10,7 @@
 //! | [`takeover`] | the keys with which a cluster switches between etcd and Urd |
 //! | [`command_line`], [`manual`], [`ownership`] | cobra's command lines, manual pages, hints for "permission denied" |
 //! | [`output`] | standard output and standard error, with a reader that may close its pipe |
+//! | [`files`] | blocking steps on files: sync, replace, remove if present |
 //! | [`pem`] | the blocks of PEM files, and the system's trusted CAs |
 //! | [`thread`], [`queue`] | threads with names, and the bounded queue for a thread that writes |
 //! | [`coverage`] | marks on rare paths, which the simulator must reach |
@@ -30,6 +31,7 @@ pub mod coverage;
 pub mod credentials;
 pub mod durations;
 pub mod error;
+pub mod files;
 pub mod go;
 pub mod history;
 pub mod identity;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use thiserror::Error;
 use urd_base::coverage::RarePath;
+use urd_base::files::if_present;
 use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
@@ -145,12 +146,7 @@ pub(crate) async fn retire<D: Disk>(disk: &D, name: &str) -> Result<(), EngineEr
 }
 
 fn absent<D: Disk>(disk: &D, name: &str, removal: io::Result<()>) -> Result<(), EngineError> {
-    match removal {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(EngineError::of(disk, "remove", name)(error))
-        }
-        _ => Ok(()),
-    }
+    if_present(removal).map(drop).map_err(EngineError::of(disk, "remove", name))
 }
 
 /// Writes and syncs the file of `output`, but not its directory. Returns `output` and the opened file. An error removes the file.

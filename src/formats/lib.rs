@@ -13,4 +13,3 @@
 #[cfg_attr(not(feature = "buckets"), allow(dead_code, reason = "some items serve only buckets"))]
 pub mod archive;
 pub mod etcd;
-mod files;

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::io::{Errno, ioctl_fionbio};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
+use urd_base::files::{if_present, parent};
 
 /// Connects to a unix socket. Does not wait if the backlog is full.
 ///
@@ -53,21 +54,19 @@ fn device_and_inode(path: &Path) -> io::Result<(u64, u64)> {
 pub fn bind_unix(path: &Path) -> io::Result<(OwnedFd, SocketFile)> {
     // Two processes that start at the same time must not replace each other's socket. The lock for the socket's directory is an
     // abstract socket, and not `flock`, because a member already holds that lock of its data directory.
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let directory = fs::metadata(directory.unwrap_or(Path::new(".")))?;
+    let directory = fs::metadata(parent(path))?;
     let name = format!("urd/bind/{}/{}", directory.dev(), directory.ino());
     let _lock = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
-    match fs::symlink_metadata(path) {
-        Ok(file) if !file.file_type().is_socket() => {
+    match if_present(fs::symlink_metadata(path))? {
+        Some(file) if !file.file_type().is_socket() => {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        Ok(_) => match connect_unix(path).map_err(|error| Errno::from_io_error(&error)) {
+        Some(_) => match connect_unix(path).map_err(|error| Errno::from_io_error(&error)) {
             Ok(_) | Err(Some(Errno::AGAIN)) => return Err(io::ErrorKind::AddrInUse.into()),
             Err(Some(Errno::CONNREFUSED)) => fs::remove_file(path)?,
             Err(errno) => return Err(errno.unwrap_or(Errno::IO).into()),
         },
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
+        None => {}
     }
     let listener = UnixListener::bind(path)?;
     let file = SocketFile { path: path.to_owned(), device_and_inode: device_and_inode(path)? };

@@ -1,11 +1,10 @@
 //! Self-signed certificates, for `--auto-tls`.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use urd_base::files;
 use urd_client::tls::authority::self_signed;
 use urd_client::tls::{self, Flaw, OutOfDate, TlsFileCause, TlsIdentity, Warning};
 use urd_wal::disk::make_directory;
@@ -56,17 +55,14 @@ pub fn own_certificate(
 
 /// Replaces a file by one that only its owner can read.
 fn write_private(path: &Path, text: &str) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
+    files::remove_if_present(path)?;
+    files::write_and_sync(files::create_new_private(path)?, text.as_bytes())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

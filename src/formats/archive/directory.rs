@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+use urd_base::files;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::ownership;
 use urd_wal::disk::make_directory;
@@ -18,11 +19,9 @@ use super::output::DraftFile;
 use super::piece::{ArchiveFile, NOT_ENCRYPTED, SeriesId};
 use super::uploader::{ArchiveStorage, FileTransfer, ListingScope};
 use super::{last, output};
-use crate::files;
 
 const LOCK: &str = "archive.lock";
 const OWNER: &str = "owner.json";
-const OWNER_NEW: &str = "owner.json.new";
 const OWNER_FORMAT: u32 = 1;
 
 /// Why a member cannot archive to a directory.
@@ -108,9 +107,8 @@ impl ArchiveDirectory {
             let name = entry.file_name();
             let name = name.to_str().filter(|name| name.starts_with(&prefix) && **name > *bound);
             let Some(piece) = name.and_then(ArchiveFile::parse) else { continue };
-            match entry.metadata() {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                metadata => listed.push((piece, metadata?.len())),
+            if let Some(metadata) = files::if_present(entry.metadata())? {
+                listed.push((piece, metadata.len()));
             }
         }
         Ok(listed)
@@ -156,11 +154,8 @@ impl ArchiveStorage for ArchiveDirectory {
 
 fn read_owner(directory: &Path) -> Result<Option<ArchiveOwner>, Error> {
     let path = directory.join(OWNER);
-    let bytes = match fs::read(&path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(Error::io("read", &path)(source)),
-    };
+    let bytes = files::if_present(fs::read(&path)).map_err(Error::io("read", &path))?;
+    let Some(bytes) = bytes else { return Ok(None) };
     let record: Record =
         serde_json::from_slice(&bytes).map_err(|error| Error::damaged(&path, error))?;
     if record.format > OWNER_FORMAT {
@@ -175,10 +170,8 @@ fn write_owner(directory: &Path, owner: ArchiveOwner) -> io::Result<()> {
     let cluster_id = owner.cluster.0;
     let member_id = owner.member.0;
     let record = Record { format: OWNER_FORMAT, cluster_id, member_id };
-    let new = directory.join(OWNER_NEW);
-    files::write_and_sync(File::create(&new)?, &serde_json::to_vec_pretty(&record)?)?;
-    fs::rename(&new, directory.join(OWNER))?;
-    files::sync_directory(directory)
+    files::write_and_rename(directory, OWNER, &serde_json::to_vec_pretty(&record)?)?;
+    files::sync_path(directory)
 }
 
 #[cfg(test)]

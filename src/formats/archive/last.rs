@@ -7,8 +7,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+use urd_base::files;
+
 use super::piece::ArchiveFile;
-use crate::files;
 
 const LAST: &str = "last";
 
@@ -16,7 +17,7 @@ const LAST: &str = "last";
 pub(super) fn write(directory: &Path, piece: &ArchiveFile) -> io::Result<()> {
     let line = piece.name() + "\n";
     files::write_and_sync(File::create(directory.join(LAST))?, line.as_bytes())?;
-    files::sync_directory(directory)
+    files::sync_path(directory)
 }
 
 pub(super) fn remove(directory: &Path) -> io::Result<()> {

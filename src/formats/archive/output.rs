@@ -2,17 +2,16 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
+use urd_base::files::{create_private, remove_if_present, sync_path};
 use urd_base::limits::MIB;
 
 use super::file::Error;
 use super::piece::{ArchiveFile, ArchiveFileKind};
 use super::uploader::{FileTransfer, TransferProgress};
-use crate::files::{remove_if_present, sync_directory};
 
 /// The names of incomplete files.
 const LOG_DRAFT: &str = "log.new";
@@ -37,8 +36,7 @@ impl DraftFile {
         let name = if piece.kind == ArchiveFileKind::Base { BASE_DRAFT } else { LOG_DRAFT };
         let path = directory.join(name);
         // Only the file's owner may read it, because the archive contains password hashes.
-        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
-        let file = file.map_err(Error::io("create", &path))?;
+        let file = create_private(&path).map_err(Error::io("create", &path))?;
         let draft = Self {
             directory: directory.to_owned(),
             piece,
@@ -85,7 +83,7 @@ impl DraftFile {
         self.file.get_ref().sync_all().map_err(io("make durable"))?;
         fs::rename(&self.path, directory.join(self.piece.name())).map_err(io("rename"))?;
         self.is_named = true;
-        sync_directory(directory).map_err(Error::io("make durable the names in", directory))?;
+        sync_path(directory).map_err(Error::io("make durable the names in", directory))?;
         Ok(self.bytes)
     }
 }

@@ -3,12 +3,13 @@
 //! The files are those of an etcd that has just made a snapshot: the database, v2's keys in a `.snap` file, and a log that
 //! begins after both. Raft's index and term are the store's own.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
+use urd_base::files::{create_new_private, if_present, parent, sync_path, write_and_sync};
 use urd_base::ids::MemberId;
 use urd_store::View;
 use urd_store::v2::Node;
@@ -18,7 +19,6 @@ use super::snap::{self, Snapshot};
 use super::v2::{self, request::member_path};
 use super::wal::message::{ConfState, Entry, HardState, Owner, Position};
 use super::wal::write::{EtcdLogWriter, file_name};
-use crate::files::{sync_directory, write_and_sync};
 
 /// Length of the hash at the end of a snapshot. A member's database has none.
 const HASH_BYTES: u64 = 32;
@@ -69,13 +69,10 @@ pub fn write_with(
     let building = PathBuf::from(building);
     let failed = |source| Error::Io { path: directory.to_owned(), source };
     // Remove the `.incomplete` directory that an interrupted attempt to write this etcd data directory may have left.
-    match fs::remove_dir_all(&building) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
-        _ => {}
-    }
+    if_present(fs::remove_dir_all(&building)).map_err(failed)?;
     let written = files(view, raft, has_v2, &building)
         .and_then(|()| fs::rename(&building, directory))
-        .and_then(|()| sync_directory(parent(directory)));
+        .and_then(|()| sync_path(parent(directory)));
     if written.is_err() {
         fs::remove_dir_all(&building).ok();
     }
@@ -113,11 +110,11 @@ fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::R
     log.state(HardState { term: raft.term, vote: raft.vote, commit: position.index });
     create(&wal.join(file_name(0, 0)), &log.finish())?;
     let member = directory.join("member");
-    [&snap, &wal, &member, directory].into_iter().try_for_each(sync_directory)
+    [&snap, &wal, &member, directory].into_iter().try_for_each(sync_path)
 }
 
 fn database(view: &View, path: &Path) -> io::Result<()> {
-    let mut file = create_private(path)?;
+    let mut file = create_new_private(path)?;
     ExportPlan::new(view.clone())
         .without_own_buckets()
         .write_pieces(|piece| file.write_all(piece))?;
@@ -158,15 +155,7 @@ fn cluster(view: &View) -> Vec<Node> {
 }
 
 fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    write_and_sync(create_private(path)?, bytes)
-}
-
-fn create_private(path: &Path) -> io::Result<File> {
-    File::options().write(true).create_new(true).mode(0o600).open(path)
-}
-
-fn parent(path: &Path) -> &Path {
-    path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
+    write_and_sync(create_new_private(path)?, bytes)
 }
 
 #[cfg(test)]

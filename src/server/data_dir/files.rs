@@ -1,10 +1,10 @@
 //! Lists, creates and replaces the files of a data directory.
 
-use std::fs::{self, File};
-use std::io::{ErrorKind, Write};
+use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
+use urd_base::files::{if_present, sync_path, write_and_rename};
 use urd_wal::disk::make_directory;
 
 use super::error::{DataDirError, io_error};
@@ -42,10 +42,7 @@ pub fn set_member_aside(data_dir: &Path) -> Result<PathBuf, DataDirError> {
 
 /// The contents of a file. `None` if it does not exist.
 pub fn read_if_exists(path: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
-    match fs::read(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        read => read.map(Some).map_err(|source| io_error("read", path, source)),
-    }
+    if_present(fs::read(path)).map_err(|source| io_error("read", path, source))
 }
 
 /// The text of a file with two lines: `line`, and its CRC-32.
@@ -55,15 +52,8 @@ pub fn with_checksum(line: &str) -> String {
 
 /// Replaces a file atomically and durably: writes and syncs `NAME.new`, and renames it to `NAME`.
 pub fn replace(directory: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
-    let path = directory.join(name);
-    let new = directory.join(format!("{name}.new"));
-    let write = || {
-        let mut file = File::create(&new)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&new, &path)
-    };
-    write().map_err(|source| io_error("write", &path, source))?;
+    write_and_rename(directory, name, bytes)
+        .map_err(|source| io_error("write", &directory.join(name), source))?;
     sync(directory)
 }
 
@@ -84,12 +74,9 @@ pub fn link(target: &Path, path: &Path) -> Result<(), DataDirError> {
 
 /// Removes a directory or a link, if it exists.
 pub fn remove(path: &Path) -> Result<(), DataDirError> {
-    match fs::remove_dir_all(path) {
-        Err(source) if source.kind() != ErrorKind::NotFound => {
-            Err(io_error("remove", path, source))
-        }
-        _ => Ok(()),
-    }
+    if_present(fs::remove_dir_all(path))
+        .map(drop)
+        .map_err(|source| io_error("remove", path, source))
 }
 
 /// Whether both paths exist and lead to the same file or directory.
@@ -100,8 +87,7 @@ pub fn is_same(path: &Path, other: &Path) -> bool {
 
 /// Makes the names in a directory durable.
 pub fn sync(directory: &Path) -> Result<(), DataDirError> {
-    let synced = File::open(directory).and_then(|directory| directory.sync_all());
-    synced.map_err(|source| io_error("sync", directory, source))
+    sync_path(directory).map_err(|source| io_error("sync", directory, source))
 }
 
 /// Creates a directory and its parents, durably. Only the owner can enter it, as in etcd.

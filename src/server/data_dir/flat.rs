@@ -12,6 +12,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use urd_base::files::sync_path;
 use urd_config::{MEMBER, engine_dir};
 use urd_store::storage::CHECKPOINT_FILE;
 
@@ -174,11 +175,10 @@ pub(super) fn link(data_dir: &Path) -> io::Result<()> {
     if path.is_symlink() {
         return Ok(());
     }
-    let directory = fs::File::open(data_dir)?;
-    directory.sync_all()?;
+    sync_path(data_dir)?;
     // Remove the temporary `identity.json.new` that a killed process may have left.
     fs::remove_file(&new).ok();
     symlink(inward(IDENTITY), &new)?;
     fs::rename(new, path)?;
-    directory.sync_all()
+    sync_path(data_dir)
 }

@@ -8,6 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use urd_base::files::remove_if_present;
 use urd_wal::{KnownEnd, LogPosition, LostEnd, SegmentId};
 
 use super::error::{DataDirError, io_error};
@@ -91,12 +92,8 @@ pub(super) fn write_for_0_2(state_dir: &Path) -> Result<(), DataDirError> {
 /// Removes the file `log-end` durably. Call it before a new log is written.
 pub(crate) fn remove(state_dir: &Path) -> Result<(), DataDirError> {
     let path = state_dir.join(LOG_END);
-    match fs::remove_file(&path) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => {
-            Err(io_error("remove", &path, source))
-        }
-        _ => super::files::sync(state_dir),
-    }
+    remove_if_present(&path).map_err(|source| io_error("remove", &path, source))?;
+    super::files::sync(state_dir)
 }
 
 /// The error for a log that ends before the position recorded in the file `log-end`.

@@ -8,6 +8,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use urd_base::files::sync_path;
 use urd_config::{log_dir, state_dir};
 
 use super::error::{DataDirError, io_error};
@@ -63,8 +64,7 @@ fn copy(from: &Path, to: &Path) -> Result<(), DataDirError> {
     // The token goes first, so that a later start knows whose files an interrupted copy has left.
     for name in files(from).into_iter().rev() {
         let new = to.join(&name);
-        let copied =
-            fs::copy(from.join(&name), &new).and_then(|_| fs::File::open(&new)?.sync_all());
+        let copied = fs::copy(from.join(&name), &new).and_then(|_| sync_path(&new));
         copied.map_err(|source| io_error("copy the log to", &new, source))?;
     }
     sync(to)

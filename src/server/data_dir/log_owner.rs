@@ -15,6 +15,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use urd_base::files::sync_path;
 use urd_base::random;
 use urd_wal::{OWNER_PREFIX, OWNER_SUFFIX, is_owner_file};
 
@@ -85,7 +86,7 @@ pub(crate) fn renew(state: &Path, log: &Path, data_dir: &Path) -> Result<(), Dat
     if fs::read(&owner).is_ok_and(|found| found == contents) {
         return Ok(());
     }
-    let written = fs::write(&owner, contents).and_then(|()| fs::File::open(&owner)?.sync_all());
+    let written = fs::write(&owner, contents).and_then(|()| sync_path(&owner));
     written.map_err(|source| io_error("write", &owner, source))
 }
 

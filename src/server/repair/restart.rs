@@ -7,7 +7,7 @@
 use std::env;
 use std::ffi::c_int;
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicI32};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use urd_base::files::sync_path;
 use urd_member::repair::{RepairCause, RestartFacts, StartStage};
 use urd_store::Damage;
 use urd_system::process::{again, wait_for_last_lines};
@@ -113,8 +114,7 @@ impl Restarter {
         tracing::error!("this member's files need a repair: {reason}");
         let marker = self.facts().marker_for(cause);
         let path = self.directory.join(marker.file_name());
-        let created = File::create(&path).and_then(|mut file| file.flush());
-        if let Err(error) = created.and_then(|()| File::open(&self.directory)?.sync_all()) {
+        if let Err(error) = File::create(&path).and_then(|_| sync_path(&self.directory)) {
             tracing::warn!(%error, "cannot create {}", path.display());
         }
         found.get_or_insert_with(|| reason.to_owned());

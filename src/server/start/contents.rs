@@ -8,10 +8,10 @@
 //! checkpoint file before it serves: without one, an earlier start has failed, and there is nothing to find.
 
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use urd_base::command_line;
+use urd_base::files::if_present;
 use urd_config::{ClusterState, Config, MEMBER, engine_dir, log_dir, snap_dir, state_dir};
 use urd_member::repair::marker::Marker;
 
@@ -334,12 +334,7 @@ fn is_trace(name: &str) -> bool {
 
 /// Sorted names in a directory, without hidden files, `lost+found` and similar leftovers.
 fn entries(directory: &Path) -> Result<Vec<String>, DataDirError> {
-    match fs::read_dir(directory) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => {
-            return Err(io_error("list", directory, source));
-        }
-        _ => {}
-    }
+    if_present(fs::read_dir(directory)).map_err(|source| io_error("list", directory, source))?;
     let mut found: Vec<String> = names(directory).filter(|name| !is_trace(name)).collect();
     found.sort_unstable();
     Ok(found)

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use futures_lite::future::block_on;
 use raft::eraftpb::{Entry, HardState};
+use urd_base::files::parent;
 use urd_base::ids::Index;
 use urd_base::limits;
 use urd_base::random;
@@ -247,8 +248,7 @@ impl NewMember {
         etcd_paths::fill(&self.building)?;
         log_move::unpack(&self.building, None)?;
         rename(&self.building, place)?;
-        let parent = place.parent().filter(|parent| *parent != Path::new(""));
-        Ok(sync(parent.unwrap_or(Path::new(".")))?)
+        Ok(sync(parent(place))?)
     }
 }
 

@@ -11,6 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use urd_api::shard::Publication;
+use urd_base::files::if_present;
 use urd_config::Config;
 use urd_system::stop::Stop;
 
@@ -24,11 +25,8 @@ const LOOKS_WITHOUT_LEADER: u32 = 5;
 
 /// Whether the file names this member. `None` if it cannot be read.
 fn is_named(config: &Config) -> Option<bool> {
-    match fs::read_to_string(config.unattended.survivor_file.as_ref()?) {
-        Ok(text) => Some(text.trim() == config.name),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Some(false),
-        Err(_) => None,
-    }
+    let text = if_present(fs::read_to_string(config.unattended.survivor_file.as_ref()?)).ok()?;
+    Some(text.is_some_and(|text| text.trim() == config.name))
 }
 
 /// Whether a start must force a new cluster.

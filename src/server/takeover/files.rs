@@ -12,11 +12,12 @@
 //! A take-over is decided when `snap` becomes `etcd/snap`, and the way back when `snap/urd` becomes `urd.reverting`. All later
 //! steps can be repeated. The caller has locked the data directory.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
+use urd_base::files::sync_path;
 use urd_config::{Config, MEMBER, engine_dir, log_dir, snap_dir, state_dir};
 use urd_formats::etcd::wal::message::Owner;
 
@@ -236,8 +237,8 @@ fn move_log(from: &Path, to: &Path) -> Result<(), DataDirError> {
         let new = to.join(&name);
         let copy = || -> io::Result<()> {
             fs::copy(&old, &new)?;
-            File::open(&new)?.sync_all()?;
-            File::open(to)?.sync_all()?;
+            sync_path(&new)?;
+            sync_path(to)?;
             fs::remove_file(&old)
         };
         let moved = match fs::rename(&old, &new) {

@@ -10,6 +10,7 @@ use std::rc::Rc;
 
 use urd_api::migrate::{Migration, is_empty};
 use urd_api::v3;
+use urd_base::files::sync_path;
 use urd_client::Client;
 use urd_config::Config;
 use urd_runtime as runtime;
@@ -70,7 +71,7 @@ fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunE
             // A migration begins: create the marker file `migrated`. Without it, later starts refuse `--migrate-from`.
             let synced = fs::File::create(&mark)
                 .and_then(|file| file.sync_all())
-                .and_then(|()| fs::File::open(data_dir)?.sync_all());
+                .and_then(|()| sync_path(data_dir));
             return synced.map_err(|source| RunError::Mark { path: mark, source });
         }
         if !mark.exists() {

@@ -16,6 +16,7 @@ use std::time::{Duration, SystemTime};
 use chrono::{DateTime, Local, NaiveDateTime, Utc};
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use urd_base::files::parent;
 use urd_config::log::Rotation;
 
 /// Format of the time in the name of a rotated file.
@@ -181,9 +182,8 @@ fn rotated_name(path: &Path, now: SystemTime, is_local_time: bool) -> PathBuf {
 /// Lists the rotated files of `path` and the times in their names, newest first.
 fn rotated_files(path: &Path) -> io::Result<Vec<(NaiveDateTime, PathBuf)>> {
     let (begin, end) = affixes(path);
-    let directory = path.parent().filter(|directory| *directory != Path::new(""));
     let mut files = Vec::new();
-    for entry in fs::read_dir(directory.unwrap_or(Path::new(".")))? {
+    for entry in fs::read_dir(parent(path))? {
         let name = entry?.file_name();
         let name = name.to_string_lossy();
         let time = name.strip_suffix(COMPRESSED).unwrap_or(&name);

@@ -32,6 +32,8 @@ use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use urd_base::files;
+
 /// A file as a directory lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirectoryEntry {
@@ -136,10 +138,7 @@ pub trait File: 'static {
 /// Creates a directory with mode 0700, and its parents, unless they exist, and makes their names
 /// durable.
 pub fn make_directory(path: &Path) -> io::Result<()> {
-    let parent = match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    };
+    let parent = files::parent(path);
     if !path.is_dir() {
         make_directory(parent)?;
         match fs::DirBuilder::new().mode(0o700).create(path) {
@@ -149,7 +148,7 @@ pub fn make_directory(path: &Path) -> io::Result<()> {
         }
     }
     // Sync the parent even if the directory existed: its creator may have ended before it synced the name.
-    match fs::File::open(parent).and_then(|parent| parent.sync_all()) {
+    match files::sync_path(parent) {
         // Skip the sync if this user may not read the parent directory, and so cannot open it.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         synced => synced,

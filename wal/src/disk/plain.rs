@@ -76,7 +76,7 @@ impl Disk for PlainDisk {
     }
 
     async fn sync_directory(&self) -> io::Result<()> {
-        fs::File::open(&self.path)?.sync_all()
+        urd_base::files::sync_path(&self.path)
     }
 }
 

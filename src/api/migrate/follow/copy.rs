@@ -2,12 +2,11 @@
 //!
 //! The copy continues after the last copied revision. If etcd has compacted later changes, the store is cleared first.
 
-use std::fs::File;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use tokio::time::Instant;
+use urd_base::files::create_private;
 use urd_base::ids::Revision;
 use urd_base::version::Feature;
 use urd_formats::etcd::bolt::read::Database;
@@ -52,8 +51,7 @@ impl<M: MigratingMember> Follower<M> {
         let path = self.directory.join(FILE);
         let failed = |error| Interruption::File { path: path.clone(), error };
         let temporary = Temporary(path.clone());
-        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
-        let mut file = file.map_err(failed)?;
+        let mut file = create_private(&path).map_err(failed)?;
         let request = pb::SnapshotRequest {};
         let mut responses = self.client.server_streaming(Method::Snapshot.path(), request).await?;
         while let Some(response) = responses.next().await {
