@@ -75,8 +75,7 @@ impl Search {
         let own = place(own, settings.failover.priority, settings.member);
         let mut earlier = Vec::new();
         let mut round_trip = Duration::ZERO;
-        let voters = driver.members().voters().map(|voter| MemberId(voter.id));
-        for id in voters.filter(|id| *id != suspect) {
+        for id in driver.members().voter_ids().filter(|id| *id != suspect) {
             let Some(peer) = reached(world, settings, id) else { continue };
             round_trip = round_trip.max(peer.round_trip);
             if place(peer.condition.unwrap_or_default(), peer.priority, id) > own {
@@ -108,10 +107,8 @@ fn reaches_majority(
     settings: &MemberSettings,
     driver: &MemberDriver<impl Disk>,
 ) -> bool {
-    let voters = || driver.members().voters().map(|voter| MemberId(voter.id));
-    let is_reached =
-        |id: &MemberId| *id == settings.member || reached(world, settings, *id).is_some();
-    voters().filter(is_reached).count() > voters().count() / 2
+    let is_reached = |id: MemberId| id == settings.member || reached(world, settings, id).is_some();
+    driver.members().has_majority(is_reached)
 }
 
 impl Suspicion {

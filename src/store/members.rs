@@ -134,11 +134,20 @@ impl Members {
         self.list.iter().filter(|member| !member.is_learner)
     }
 
-    /// Raft's configuration: voters and learners.
-    pub fn conf(&self) -> (Vec<MemberId>, Vec<MemberId>) {
+    pub fn voter_ids(&self) -> impl Iterator<Item = MemberId> {
+        self.voters().map(|voter| MemberId(voter.id))
+    }
+
+    /// Whether `counts` is true for more than half of the voters.
+    pub fn has_majority(&self, counts: impl Fn(MemberId) -> bool) -> bool {
+        self.voter_ids().filter(|id| counts(*id)).count() > self.voters().count() / 2
+    }
+
+    /// Raft's configuration: the ids of the voters and of the learners, as raft's messages have them.
+    pub fn conf(&self) -> (Vec<u64>, Vec<u64>) {
         let ids = |is_learner: bool| {
             let chosen = self.list.iter().filter(move |member| member.is_learner == is_learner);
-            chosen.map(|member| MemberId(member.id)).collect()
+            chosen.map(|member| member.id).collect()
         };
         (ids(false), ids(true))
     }

@@ -64,9 +64,8 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
 fn majority<N: Upkeep>(node: &N) -> Value {
     let published = node.published();
     let traffic = node.upkeep().peer_traffic();
-    let voters = || published.view.members().iter().filter(|member| !member.is_learner);
-    let is_connected = |member: &&Member| {
-        let id = MemberId(member.id);
+    let voters = || published.view.members().voter_ids();
+    let is_connected = |&id: &MemberId| {
         id == node.state().identity.member
             || traffic.iter().any(|peer| peer.member == id && peer.is_active)
     };

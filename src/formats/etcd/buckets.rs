@@ -22,6 +22,7 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use serde::{Deserialize, Serialize};
 
 use urd_base::ids::Revision;
+use urd_proto::etcdserverpb;
 
 use super::{Error, hex};
 
@@ -197,7 +198,7 @@ pub fn member_id(key: &[u8]) -> Option<u64> {
     u64::from_str_radix(std::str::from_utf8(key).ok()?, 16).ok()
 }
 
-/// The value of a member in the bucket `members`.
+/// A member in etcd's JSON: a value of the bucket `members`, and an item of the peers' page `/members`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Member {
@@ -214,6 +215,18 @@ pub struct Member {
         deserialize_with = "list_or_null"
     )]
     pub client_urls: Vec<String>,
+}
+
+impl From<&etcdserverpb::Member> for Member {
+    fn from(member: &etcdserverpb::Member) -> Self {
+        Self {
+            id: member.id,
+            peer_urls: member.peer_ur_ls.clone(),
+            is_learner: member.is_learner,
+            name: member.name.clone(),
+            client_urls: member.client_ur_ls.clone(),
+        }
+    }
 }
 
 /// Reads a list of strings, and `null` as an empty one, which is how Go writes a nil slice.

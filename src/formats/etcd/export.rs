@@ -362,13 +362,7 @@ fn auth(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
 
 fn members(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     let members = view.members().iter().map(|member| {
-        let value = buckets::Member {
-            id: member.id,
-            peer_urls: member.peer_ur_ls.clone(),
-            is_learner: member.is_learner,
-            name: member.name.clone(),
-            client_urls: member.client_ur_ls.clone(),
-        };
+        let value = buckets::Member::from(member);
         let value = serde_json::to_vec(&value).expect("invariant: numbers and texts");
         (buckets::member_key(member.id).into(), value)
     });
@@ -384,11 +378,9 @@ fn removed_members(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
 fn meta(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     use buckets::meta;
     let (voters, learners) = view.members().conf();
-    let ids =
-        |members: &[urd_base::ids::MemberId]| members.iter().map(|id| id.0).collect::<Vec<_>>();
-    let mut conf = json!({ "voters": ids(&voters), "auto_leave": false });
+    let mut conf = json!({ "voters": voters, "auto_leave": false });
     if !learners.is_empty() {
-        conf["learners"] = json!(ids(&learners));
+        conf["learners"] = json!(learners);
     }
     let mut entries = vec![
         (meta::CONF_STATE.to_vec(), conf.to_string().into_bytes()),

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 use urd_base::files::{create_new_private, if_present, parent, sync_path, write_and_sync};
-use urd_base::ids::MemberId;
 use urd_store::View;
 use urd_store::v2::Node;
 
@@ -95,8 +94,7 @@ fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::R
 
     let position = Position { index: view.applied().0, term: view.term().0 };
     let (voters, learners) = view.members().conf();
-    let ids = |members: Vec<MemberId>| members.iter().map(|id| id.0).collect();
-    let conf_state = ConfState { voters: ids(voters), learners: ids(learners), auto_leave: false };
+    let conf_state = ConfState { voters, learners, auto_leave: false };
     let store = v2::write::store(view, &cluster(view), has_v2);
     let store = store.map_err(|damage| io::Error::other(damage.with_remedy()))?;
     let mut log = EtcdLogWriter::new(raft.owner);

@@ -120,15 +120,14 @@ impl RejoinLeader<'_> {
 
     fn check(&self, former: &Member, name: &str) -> Result<(), String> {
         let id = MemberId(former.id);
-        let voters = self.members.conf().0;
-        let is_up = |voter: &&MemberId| **voter == self.own || self.connected.contains(voter);
+        let is_up = |voter: MemberId| voter == self.own || self.connected.contains(&voter);
         if is_started(former) && former.name != name {
             return Err(format!("the member with these peer URLs has the name {}", former.name));
         }
         if id == self.own || self.connected.contains(&id) {
             return Err(format!("the former member {id} still answers"));
         }
-        if voters.iter().filter(is_up).count() <= voters.len() / 2 {
+        if !self.members.has_majority(is_up) {
             return Err("too few other members are connected".to_owned());
         }
         if !self.members.version().has(Feature::AutoPromotion) {

@@ -1,15 +1,13 @@
 //! Derives raft-rs' configuration from the store's table of members.
 
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, SnapshotMetadata};
-use urd_base::ids::MemberId;
 use urd_store::View;
 use urd_store::command::Command;
 use urd_store::members::Members;
 
 pub(super) fn of_members(members: &Members) -> ConfState {
     let (voters, learners) = members.conf();
-    let ids = |members: Vec<MemberId>| members.iter().map(|member| member.0).collect();
-    ConfState { voters: ids(voters), learners: ids(learners), ..ConfState::default() }
+    ConfState { voters, learners, ..ConfState::default() }
 }
 
 /// The index, term and members with which raft announces `view` as a snapshot.

@@ -120,7 +120,7 @@ impl ReconfigCheck<'_> {
             let connected = self.peer(id).and_then(|peer| peer.connected);
             id == self.own || connected.is_some_and(|since| since >= limits::HEALTH_INTERVAL)
         };
-        self.members.voters().filter(|voter| is_connected(MemberId(voter.id))).count()
+        self.members.voter_ids().filter(|id| is_connected(*id)).count()
     }
 
     fn peer(&self, id: MemberId) -> Option<&PeerStatus> {

@@ -97,7 +97,7 @@ pub fn replay_all<D: ReadDisk>(
     if follows(entries, store)? {
         let last = Index(entries.last());
         replay(entries, commit.min(last), store, apply)?;
-        if store.members().conf().0.iter().all(|voter| *voter == own) {
+        if store.members().voter_ids().all(|voter| voter == own) {
             replay(entries, last, store, apply)?;
         }
     }

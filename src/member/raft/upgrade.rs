@@ -38,9 +38,7 @@ impl Upgrade {
     ) -> Option<Version> {
         // An upgrade needs a quorum of connected voters: a voter that has never started may come with a release too old for the
         // new cluster version, and be refused.
-        let voters = members.conf().0;
-        let has_quorum =
-            2 * voters.iter().filter(|id| highest(**id).is_some()).count() > voters.len();
+        let has_quorum = members.has_majority(|id| highest(id).is_some());
         let all = members.iter().map(|member| {
             // Assume `PREVIOUS_RELEASE` for a voter that has never started (it has no client URLs), so that a new cluster need
             // not wait for it. New clusters have no learners, so an unconnected learner still prevents the upgrade.

@@ -90,7 +90,7 @@ impl DamagedMember<'_> {
         if !self.has_peers {
             return self.is_index_damaged;
         }
-        let (voters, _) = self.published.view.members().conf();
+        let voters: Vec<MemberId> = self.published.view.members().voter_ids().collect();
         let mut others = 0;
         for &voter in &voters {
             match is_damaged(voter).await {

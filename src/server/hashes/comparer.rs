@@ -92,7 +92,8 @@ impl Comparer {
                 hashes.push((member, hash));
             }
         }
-        let majority = majority_hash(&hashes, &view.members().conf().0);
+        let voters: Vec<MemberId> = view.members().voter_ids().collect();
+        let majority = majority_hash(&hashes, &voters);
         Some(HashPoll { own: own.history.hash, hashes, majority })
     }
 

@@ -89,7 +89,7 @@ pub async fn run(shard: &Rc<Shard>, comparer: &Comparer, opened: View) -> Result
         let tally = compare(comparer, &view).await;
         let compared = tally.same + tally.different.len();
         let has_majority =
-            tally.same.max(tally.different.len()) > view.members().conf().0.len() / 2;
+            tally.same.max(tally.different.len()) > view.members().voters().count() / 2;
         let is_tied = tally.same == tally.different.len();
         if (has_majority && !is_tied) || compared == members {
             if tally.different.len() > tally.same && comparer.is_outvoted(&view).await {
@@ -129,9 +129,8 @@ pub async fn run(shard: &Rc<Shard>, comparer: &Comparer, opened: View) -> Result
 /// its entries can arrive before both directions are connected, and only fully connected peers are asked for their hash.
 async fn await_majority(shard: &Shard, transport: &Transport, view: &View) {
     let own = shard.host().shared.identity.member;
-    let voters = view.members().conf().0;
     let is_connected = |id: MemberId| id == own || transport.connected_since(id).is_some();
-    while 2 * voters.iter().filter(|id| is_connected(**id)).count() <= voters.len()
+    while !view.members().has_majority(is_connected)
         && !shard.published().leader.is_some_and(is_connected)
     {
         sleep(POLL_INTERVAL).await;

@@ -279,7 +279,6 @@ async fn write_log(
 #[cfg(test)]
 mod tests {
     use urd_base::identity::InitialMember;
-    use urd_base::ids::MemberId;
     use urd_wal::disk::read_only::ReadOnlyDisk;
 
     use super::*;
@@ -313,7 +312,7 @@ mod tests {
         assert_eq!(stored, Some(target(data_dir).identity));
         let disk = ReadOnlyDisk::new(engine_dir(&state_dir(data_dir)));
         let store = Store::open(block_on(urd_engine::read(&disk)).unwrap()).unwrap();
-        assert_eq!((store.applied(), store.members().conf().0), (Index(1), vec![MemberId(7)]));
+        assert_eq!((store.applied(), store.members().conf().0), (Index(1), vec![7]));
         let log = block_on(urd_wal::Offline::open(ReadOnlyDisk::new(log))).unwrap();
         assert_eq!((log.entries().first(), log.entries().last()), (2, 1));
         assert!(log.hard_state().is_some());

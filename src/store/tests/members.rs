@@ -76,9 +76,7 @@ fn ids(members: &[Member]) -> Vec<u64> {
 }
 
 fn conf(store: &Store) -> (Vec<u64>, Vec<u64>) {
-    let (voters, learners) = store.members().conf();
-    let numbers = |ids: Vec<MemberId>| ids.iter().map(|id| id.0).collect();
-    (numbers(voters), numbers(learners))
+    store.members().conf()
 }
 
 #[test]

@@ -172,7 +172,7 @@ fn translated_entries_have_the_same_result_as_committed_ones() {
     let results: Vec<_> = results.collect();
     assert!(results.iter().all(|result| *result == results[0]), "{results:#?}");
     let (members, removed, revision, v2_index) = &results[0];
-    assert_eq!(members.conf(), (vec![MemberId(1), MemberId(2)], Vec::new()));
+    assert_eq!(members.conf(), (vec![1, 2], Vec::new()));
     assert_eq!((&removed[..], *revision, *v2_index), (&[MemberId(4)][..], Revision(2), 10));
 }
 
@@ -182,7 +182,7 @@ fn the_database_shows_which_learners_etcd_has_accepted() {
     let entries = [change(ConfChange::ADD, 1, ""), learner(2), learner(3), learner(4)];
     let log = log_of(&entries, HardState { term: 2, vote: 1, commit: 1 });
     let (store, continuation) = resume(&log, 4, &[1, 2, 4]);
-    assert_eq!(store.members().conf().1, [MemberId(2), MemberId(4)]);
+    assert_eq!(store.members().conf().1, [2, 4]);
     assert_eq!((continuation.state.commit, continuation.tail.len()), (4, 0));
 }
 

@@ -100,7 +100,7 @@ fn lose_disk(site: &mut DisasterSite, machine: usize) {
     let is_whole = |other: &usize| {
         let other = &site.machines[*other];
         let is_voter =
-            |view: &View| other.id().is_some_and(|id| view.members().conf().0.contains(&id));
+            |view: &View| other.id().is_some_and(|id| view.members().conf().0.contains(&id.0));
         let views = site.machines.iter().filter_map(|machine| Some(&machine.process()?.view));
         let founded = |id| site.manifest.founders.iter().any(|founder| founder.id == id);
         other.id().is_some_and(|id| founded(id.0))
