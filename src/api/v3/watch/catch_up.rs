@@ -146,7 +146,7 @@ impl WatchHub {
             }
             let events = events.encoded(&self.memory);
             let parts = match fragment {
-                true => events.parts(self.fragment_bytes),
+                true => events.parts(0, self.fragment_bytes),
                 false => vec![events.whole()],
             };
             for part in parts {

@@ -275,7 +275,7 @@ impl WatchHub {
             stream.outbox.push_events(events.whole(), revision, whole);
         }
         if !in_parts.is_empty() {
-            for part in events.parts(self.fragment_bytes) {
+            for part in events.parts(0, self.fragment_bytes) {
                 stream.outbox.push_events(part, revision, in_parts.clone());
             }
         }

@@ -63,19 +63,19 @@ impl Events {
 
 /// Encoded events that no longer change, so that the responses to several watchers can share them.
 #[derive(Debug)]
-pub(super) struct EncodedEvents {
-    bytes: Bytes,
+pub struct EncodedEvents {
+    pub bytes: Bytes,
     /// The offset in `bytes` at which each event ends.
-    ends: Vec<usize>,
+    pub ends: Vec<usize>,
 }
 
 /// The encoded events that go into one `WatchResponse`.
 #[derive(Clone, Debug)]
-pub(super) struct ResponseEvents {
-    pub(super) events: Bytes,
+pub struct ResponseEvents {
+    pub events: Bytes,
     pub(super) count: usize,
     /// The response is a fragment: more events follow in the next one.
-    pub(super) is_fragment: bool,
+    pub is_fragment: bool,
 }
 
 impl EncodedEvents {
@@ -88,19 +88,17 @@ impl EncodedEvents {
         ResponseEvents { events: self.bytes.clone(), count: self.ends.len(), is_fragment: false }
     }
 
-    /// Splits the events into response fragments of less than `bytes_max` each, unless a single event is larger.
-    pub(super) fn parts(&self, bytes_max: usize) -> Vec<ResponseEvents> {
+    /// Splits the events after the first `skipped` into fragments of less than `bytes_max` each, unless a single event is larger.
+    pub fn parts(&self, skipped: usize, bytes_max: usize) -> Vec<ResponseEvents> {
         let mut parts = Vec::new();
-        let mut begin = 0;
-        let mut ends = self.ends.iter().copied().peekable();
-        while let Some(mut end) = ends.next() {
-            let mut count = 1;
-            while let Some(further) = ends.next_if(|further| further - begin < bytes_max) {
-                end = further;
-                count += 1;
-            }
+        let mut begin = self.ends[..skipped].last().copied().unwrap_or(0);
+        let mut ends = &self.ends[skipped..];
+        while !ends.is_empty() {
+            let count = ends.partition_point(|end| end - begin < bytes_max).max(1);
+            let end = ends[count - 1];
+            ends = &ends[count..];
             let events = self.bytes.slice(begin..end);
-            parts.push(ResponseEvents { events, count, is_fragment: ends.peek().is_some() });
+            parts.push(ResponseEvents { events, count, is_fragment: !ends.is_empty() });
             begin = end;
         }
         parts

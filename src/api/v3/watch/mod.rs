@@ -35,12 +35,12 @@ use urd_rpc::status::{Code, Status};
 use urd_store::View;
 use urd_store::auth::Caller;
 
-pub use self::events::Outgoing;
+pub use self::events::{EncodedEvents, Outgoing, ResponseEvents};
 pub use self::hub::{WatchCounts, WatchHub, WatchOwner, check_create, watched_keys};
 use self::large::LargeRevision;
 pub use self::outbox::NO_WATCH_ID;
 use self::outbox::WatchOutput;
-pub use self::range::WatchedRange;
+pub use self::range::{EventOptions, WatchedRange};
 use self::stream::WatchStreamEnd;
 use super::access;
 use super::requests::decode;

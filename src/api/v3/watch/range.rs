@@ -74,18 +74,19 @@ fn is_prefix_end(key: &[u8], end: &[u8]) -> bool {
     }
 }
 
+/// The options of a watch that decide which events it gets, and what they contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct EventOptions {
-    pub(super) prev_kv: bool,
-    pub(super) no_put: bool,
-    pub(super) no_delete: bool,
+pub struct EventOptions {
+    pub prev_kv: bool,
+    pub no_put: bool,
+    pub no_delete: bool,
 }
 
 impl EventOptions {
     pub(super) const MOST: EventOptions =
         EventOptions { prev_kv: true, no_put: true, no_delete: true };
 
-    pub(super) fn new(request: &WatchCreateRequest) -> Self {
+    pub fn new(request: &WatchCreateRequest) -> Self {
         let has = |filter| request.filters.contains(&i32::from(filter));
         Self {
             prev_kv: request.prev_kv,

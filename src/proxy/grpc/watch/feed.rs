@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use prost::encoding::message;
+use urd_api::v3::watch::{EncodedEvents, EventOptions, ResponseEvents};
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchCreateRequest;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
@@ -27,9 +28,7 @@ const EVENTS_FIELD: u32 = 11;
 pub(super) struct Topic {
     pub(super) key: Bytes,
     pub(super) range_end: Bytes,
-    pub(super) prev_kv: bool,
-    pub(super) no_put: bool,
-    pub(super) no_delete: bool,
+    pub(super) options: EventOptions,
     /// The stream to the cluster of the user that the watch is for. Different users share no watch, because their permissions
     /// differ.
     pub(super) upstream: usize,
@@ -38,7 +37,8 @@ pub(super) struct Topic {
 impl Topic {
     /// The request that creates this watch at the cluster, from revision `start` on, or [`FROM_NOW`].
     pub(super) fn request(&self, start: Revision) -> WatchCreateRequest {
-        let filters = [(self.no_put, FilterType::Noput), (self.no_delete, FilterType::Nodelete)];
+        let EventOptions { prev_kv, no_put, no_delete } = self.options;
+        let filters = [(no_put, FilterType::Noput), (no_delete, FilterType::Nodelete)];
         WatchCreateRequest {
             key: self.key.clone(),
             range_end: self.range_end.clone(),
@@ -50,7 +50,7 @@ impl Topic {
                 .filter(|(is_on, _)| *is_on)
                 .map(|(_, it)| (*it).into())
                 .collect(),
-            prev_kv: self.prev_kv,
+            prev_kv,
             // Request fragmented responses, so that the proxy holds a large revision only once, and can drop an oversized one.
             fragment: true,
             ..WatchCreateRequest::default()
@@ -60,16 +60,17 @@ impl Topic {
 
 /// Events of one or more whole revisions, encoded as fields of a `WatchResponse`.
 pub(super) struct EventBatch {
-    bytes: Bytes,
-    /// For each event of the batch: its revision, and the offset in `bytes` at which it ends.
-    ends: Vec<(Revision, usize)>,
+    events: EncodedEvents,
+    /// The revision of each event.
+    revisions: Vec<Revision>,
 }
 
 /// Collects the events of a watch response from the cluster, until its last fragment has arrived.
 #[derive(Default)]
 pub(super) struct Arriving {
     bytes: BytesMut,
-    ends: Vec<(Revision, usize)>,
+    ends: Vec<usize>,
+    revisions: Vec<Revision>,
 }
 
 impl Arriving {
@@ -78,8 +79,8 @@ impl Arriving {
         for mut event in events {
             namespace.strip(event.kv.iter_mut().chain(&mut event.prev_kv));
             message::encode(EVENTS_FIELD, &event, &mut self.bytes);
-            let revision = Revision(event.kv.map_or(0, |pair| pair.mod_revision));
-            self.ends.push((revision, self.bytes.len()));
+            self.ends.push(self.bytes.len());
+            self.revisions.push(Revision(event.kv.map_or(0, |pair| pair.mod_revision)));
         }
     }
 
@@ -88,35 +89,25 @@ impl Arriving {
     }
 
     pub(super) fn finish(self) -> EventBatch {
-        EventBatch { bytes: self.bytes.freeze(), ends: self.ends }
+        let events = EncodedEvents { bytes: self.bytes.freeze(), ends: self.ends };
+        EventBatch { events, revisions: self.revisions }
     }
 }
 
 impl EventBatch {
     /// The first revision after this batch.
     pub(super) fn next(&self) -> Revision {
-        self.ends.last().map_or(Revision(0), |(revision, _)| revision.next())
+        self.revisions.last().map_or(Revision(0), |revision| revision.next())
     }
 
     pub(super) fn len(&self) -> usize {
-        self.bytes.len()
+        self.events.bytes.len()
     }
 
     /// The events from revision `start` on, in parts of less than `bytes_max`, unless a single event is larger.
-    pub(super) fn since(&self, start: Revision, bytes_max: usize) -> Vec<Bytes> {
-        let before = self.ends.partition_point(|(revision, _)| *revision < start);
-        let begin = before.checked_sub(1).and_then(|last| self.ends.get(last));
-        let mut parts = Vec::new();
-        let mut begin = begin.map_or(0, |(_, end)| *end);
-        let mut ends = &self.ends[before..];
-        while !ends.is_empty() {
-            let count = ends.partition_point(|(_, end)| end - begin < bytes_max).max(1);
-            let (_, end) = ends[count - 1];
-            parts.push(self.bytes.slice(begin..end));
-            begin = end;
-            ends = &ends[count..];
-        }
-        parts
+    pub(super) fn since(&self, start: Revision, bytes_max: usize) -> Vec<ResponseEvents> {
+        let earlier = self.revisions.partition_point(|revision| *revision < start);
+        self.events.parts(earlier, bytes_max)
     }
 }
 

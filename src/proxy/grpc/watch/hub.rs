@@ -15,9 +15,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 
 use slab::Slab;
-use urd_api::v3::watch::{NO_WATCH_ID, Outgoing, WatchedRange, check_create, watched_keys};
+use urd_api::v3::watch::{
+    EventOptions, NO_WATCH_ID, Outgoing, WatchedRange, check_create, watched_keys,
+};
 use urd_base::ids::Revision;
-use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{
     ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
@@ -209,13 +210,10 @@ impl ProxyWatchHub {
         };
         let (key, range_end) = watched_keys(request);
         let (key, range_end) = self.namespace.range(&key, &range_end);
-        let has = |filter: FilterType| request.filters.contains(&i32::from(filter));
         let topic = Topic {
             key,
             range_end,
-            prev_kv: request.prev_kv,
-            no_put: has(FilterType::Noput),
-            no_delete: has(FilterType::Nodelete),
+            options: EventOptions::new(request),
             upstream: self.streams[stream].upstream,
         };
         let watcher = self.watchers.insert(ProxyWatcher {
@@ -357,10 +355,12 @@ impl ProxyWatchHub {
             self.streams[stream].ready.push_back(key);
             let header = ResponseHeader { revision: batch.next().0 - 1, ..self.header };
             let head = WatchResponse { watch_id: id, header: Some(header), ..Default::default() };
-            let count = parts.len();
             let responses = &mut self.streams[stream].responses;
-            responses.extend(parts.into_iter().enumerate().map(|(nth, events)| {
-                Outgoing::new(&WatchResponse { fragment: nth + 1 < count, ..head.clone() }, events)
+            responses.extend(parts.into_iter().map(|part| {
+                Outgoing::new(
+                    &WatchResponse { fragment: part.is_fragment, ..head.clone() },
+                    part.events,
+                )
             }));
             return responses.pop_front();
         }
