@@ -18,6 +18,7 @@
 //! - `Debug` of the messages of the Auth service leaves out passwords, their hashes and tokens.
 
 pub mod http2;
+pub mod keys;
 mod secrets;
 pub mod txn;
 

@@ -14,6 +14,7 @@ use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::{
     PutRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest,
 };
+use urd_proto::keys::prefix_end;
 use urd_proto::mvccpb::event::EventType;
 use urd_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
@@ -27,9 +28,7 @@ use urd_rpc::status::{Code, Status};
 use super::agent::QueueAgent;
 use super::answers::respond_in_task;
 use super::lock::{lock, unlock};
-use super::queue::{
-    QueueKey, QueueLease, deletion, end_of, first_in, is_created_at, operation, prefix_of,
-};
+use super::queue::{QueueKey, QueueLease, deletion, first_in, is_created_at, operation, prefix_of};
 use super::requests::decode;
 use super::waits::end_without_leader;
 use crate::node::{ApiNode, after, until_stopped};
@@ -204,7 +203,7 @@ async fn next_leader<N: ApiNode>(
     }
     let mut watching = agent.watch(WatchCreateRequest {
         key: prefix.clone(),
-        range_end: end_of(prefix),
+        range_end: prefix_end(prefix),
         start_revision: found.header.map_or(0, |header| header.revision) + 1,
         filters: vec![FilterType::Nodelete.into()],
         ..WatchCreateRequest::default()

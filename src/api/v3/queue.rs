@@ -18,6 +18,7 @@ use urd_proto::etcdserverpb::{
     PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
     WatchCreateRequest,
 };
+use urd_proto::keys::prefix_end;
 use urd_proto::mvccpb::KeyValue;
 use urd_rpc::method::Method;
 use urd_rpc::reply::Reply;
@@ -214,18 +215,12 @@ pub(super) fn prefix_of(name: &[u8]) -> Bytes {
 pub(super) fn first_in(prefix: &Bytes) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),
-        range_end: end_of(prefix),
+        range_end: prefix_end(prefix),
         limit: 1,
         sort_order: SortOrder::Ascend.into(),
         sort_target: SortTarget::Create.into(),
         ..RangeRequest::default()
     }
-}
-
-/// The end of the range of keys that begin with `prefix`, which ends with a slash.
-pub(super) fn end_of(prefix: &[u8]) -> Bytes {
-    let name = prefix.strip_suffix(b"/").unwrap_or(prefix);
-    [name, b"0"].concat().into()
 }
 
 /// A transaction that deletes a key if it was created at `revision`.

@@ -12,6 +12,7 @@ use urd_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseTimeToLiveResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TxnRequest, TxnResponse,
 };
+use urd_proto::keys::prefix_end;
 use urd_proto::mvccpb::KeyValue;
 use urd_proto::txn;
 use urd_rpc::{Code, Method, Status};
@@ -45,22 +46,10 @@ impl Namespace {
             _ if self.is_empty() => range_end.clone(),
             [] => Bytes::new(),
             // A range end of `\0` means all later keys, so limit it to the end of the namespace.
-            [0] => self.end(),
+            [0] => prefix_end(&self.0),
             _ => self.key(range_end),
         };
         (self.key(key), range_end)
-    }
-
-    /// The first key after all keys of the namespace, or `\0` if there is none.
-    fn end(&self) -> Bytes {
-        let mut end = self.0.to_vec();
-        while let Some(last) = end.pop() {
-            if let Some(next) = last.checked_add(1) {
-                end.push(next);
-                return end.into();
-            }
-        }
-        Bytes::from_static(&[0])
     }
 
     /// Adds the prefix to the keys of a request.

@@ -16,7 +16,6 @@ pub mod certificates;
 pub mod flags;
 pub mod grpc;
 pub mod http;
-pub mod keys;
 pub mod lab;
 pub mod login;
 pub mod member;

@@ -21,12 +21,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use urd_proto::etcdserverpb::{PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use urd_proto::keys::prefix_end;
 use urd_tools::flags::duration;
 use urd_tools::grpc::channel::Channel;
 use urd_tools::grpc::connection::Keep;
 use urd_tools::grpc::dial::Dial;
 use urd_tools::grpc::unary::framed;
-use urd_tools::keys::prefix_end;
 use urd_tools::process::proc_number;
 use urd_tools::runtime::{self, Timer};
 

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use urd_proto::etcdserverpb::WatchCreateRequest;
-use urd_tools::keys::prefix_end;
+use urd_proto::keys::prefix_end;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WatchArgs {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use clap::Args;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use urd_tools::keys::prefix_end;
+use urd_proto::keys::prefix_end;
 
 use super::client::Client;
 use super::global::Global;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use clap::Args;
 use tokio::task::JoinSet;
 use urd_proto::etcdserverpb as pb;
-use urd_tools::keys::prefix_end;
+use urd_proto::keys::prefix_end;
 use urd_tools::progress::ProgressLine;
 
 use super::client::Client;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use clap::Subcommand;
 use urd_proto::authpb::{Permission, permission};
 use urd_proto::etcdserverpb as pb;
-use urd_tools::keys::prefix_end;
+use urd_proto::keys::prefix_end;
 
 use super::auth::{change, name_of};
 use super::client::Client;

@@ -24,11 +24,11 @@ use urd_proto::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
     watch_request::RequestUnion,
 };
+use urd_proto::keys::prefix_end;
 use urd_proto::mvccpb::{Event, KeyValue, event::EventType};
 use urd_tools::grpc::channel::{CallStream, Channel, StreamMessage};
 use urd_tools::grpc::status::CallError;
 use urd_tools::grpc::unary::framed;
-use urd_tools::keys::prefix_end;
 use urd_tools::runtime::Timer;
 
 /// A cached object, without its value.

@@ -7,10 +7,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use clap::Args;
 use urd_proto::etcdserverpb::RangeRequest;
+use urd_proto::keys::prefix_end;
 use urd_proto::mvccpb::KeyValue;
 use urd_tools::flags::duration;
 use urd_tools::grpc::channel::Channel;
-use urd_tools::keys::prefix_end;
 
 use super::values::Values;
 use crate::args::{Amount, CommonArgs};

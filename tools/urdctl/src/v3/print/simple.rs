@@ -2,8 +2,8 @@
 
 use urd_proto::authpb::{Permission, permission};
 use urd_proto::etcdserverpb as pb;
+use urd_proto::keys::prefix_end;
 use urd_proto::mvccpb::KeyValue;
-use urd_tools::keys::prefix_end;
 
 use super::endpoints::Health;
 use super::format::{Printer, hex_escaped};
