@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use futures_lite::future::block_on;
 use raft::eraftpb::{Entry, HardState};
+use urd_base::files::parent;
 use urd_base::ids::Index;
 use urd_base::limits;
 use urd_base::random;
@@ -247,8 +248,7 @@ impl NewMember {
         etcd_paths::fill(&self.building)?;
         log_move::unpack(&self.building, None)?;
         rename(&self.building, place)?;
-        let parent = place.parent().filter(|parent| *parent != Path::new(""));
-        Ok(sync(parent.unwrap_or(Path::new(".")))?)
+        Ok(sync(parent(place))?)
     }
 }
 
@@ -279,7 +279,6 @@ async fn write_log(
 #[cfg(test)]
 mod tests {
     use urd_base::identity::InitialMember;
-    use urd_base::ids::MemberId;
     use urd_wal::disk::read_only::ReadOnlyDisk;
 
     use super::*;
@@ -313,7 +312,7 @@ mod tests {
         assert_eq!(stored, Some(target(data_dir).identity));
         let disk = ReadOnlyDisk::new(engine_dir(&state_dir(data_dir)));
         let store = Store::open(block_on(urd_engine::read(&disk)).unwrap()).unwrap();
-        assert_eq!((store.applied(), store.members().conf().0), (Index(1), vec![MemberId(7)]));
+        assert_eq!((store.applied(), store.members().conf().0), (Index(1), vec![7]));
         let log = block_on(urd_wal::Offline::open(ReadOnlyDisk::new(log))).unwrap();
         assert_eq!((log.entries().first(), log.entries().last()), (2, 1));
         assert!(log.hard_state().is_some());
