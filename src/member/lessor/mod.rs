@@ -34,12 +34,10 @@
 //! After a migration, etcd may still renew a [held](urd_store::mirror::Hold) lease. Such a lease has no timer: it neither
 //! expires nor gets checkpoints, and it can be renewed after its time has run out.
 
-mod wheel;
-
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use urd_base::error::Unavailable;
@@ -50,7 +48,6 @@ use urd_store::command::{BatchBuilder, Command, LeaseCheckpoints, LeaseExpiry};
 use urd_store::lease::LeaseChange;
 use urd_store::{Checked, View};
 
-use self::wheel::{Timer, Wheel};
 use crate::lease_request::{LeaseRequest, LeaseResponse};
 
 /// Minimum time between two checkpoints of one lease's remaining TTL. A tenth of the TTL if that is longer.
@@ -59,7 +56,8 @@ const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 const LEASE_CHECKPOINTS_PER_SECOND: usize = 5000;
 /// Most lease timers that one pass of the member examines.
 const LEASE_TIMERS_PER_PASS: usize = 4096;
-/// Resolution of the timer wheel. A lease may expire this much too late, plus the time until the next pass; never too early.
+/// Timers fire at multiples of this time, so that their leases share an entry. A lease may expire this much too late, plus the
+/// time until the next pass; never too early.
 const TICK: Duration = Duration::from_millis(100);
 /// Pause before the lessor proposes again after a failed entry.
 const RETRY: Duration = Duration::from_secs(1);
@@ -80,9 +78,9 @@ struct Timed {
     ttl: Duration,
     expires: Instant,
     stored: Stored,
-    /// Fires when the lease expires, or its remaining TTL is due to be stored. `None` if the lease has expired, or was migrated
-    /// from an etcd that may still renew it.
-    timer: Option<Timer>,
+    /// The time at which the lease expires, or its remaining TTL is due to be stored. `None` if the lease has expired, or was
+    /// migrated from an etcd that may still renew it.
+    timer: Option<Instant>,
     is_held: bool,
 }
 
@@ -97,9 +95,10 @@ struct UnderWay {
 #[derive(Debug)]
 pub(crate) struct Lessor<A> {
     leads: bool,
-    /// The time of the timer wheel's tick 0.
+    /// The time from which ticks are counted.
     origin: Instant,
-    wheel: Wheel<LeaseId>,
+    /// The timers of all leases, the earliest first.
+    timers: BTreeSet<(Instant, LeaseId)>,
     leases: BTreeMap<LeaseId, Timed>,
     /// Expired leases, to be revoked.
     expired: VecDeque<LeaseId>,
@@ -122,7 +121,7 @@ impl<A> Lessor<A> {
         Self {
             leads: false,
             origin: now,
-            wheel: Wheel::new(0),
+            timers: BTreeSet::new(),
             leases: BTreeMap::new(),
             expired: VecDeque::new(),
             clear: VecDeque::new(),
@@ -184,7 +183,7 @@ impl<A> Lessor<A> {
             LeaseChange::Revoked { id, .. } => {
                 let lease = self.leases.remove(&id);
                 if let Some(timer) = lease.and_then(|lease| lease.timer) {
-                    self.wheel.remove(timer);
+                    self.timers.remove(&(timer, id));
                 }
                 self.respond_to_waiting(id, Ok(None));
             }
@@ -272,20 +271,21 @@ impl<A> Lessor<A> {
         let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_held) else { return };
         let interval = LEASE_CHECKPOINT_INTERVAL.max(lease.ttl / 10).max(spread);
         let at = lease.expires.min(now + interval);
-        if let Some(timer) = lease.timer.take() {
-            self.wheel.remove(timer);
+        if let Some(timer) = lease.timer.replace(at) {
+            self.timers.remove(&(timer, id));
         }
-        let tick = at.saturating_duration_since(self.origin).as_nanos().div_ceil(TICK.as_nanos());
-        lease.timer = Some(self.wheel.insert(u64::try_from(tick).unwrap_or(u64::MAX), id));
+        self.timers.insert((at, id));
     }
 
-    /// Queues a bounded number of leases that are due to expire or to have their remaining TTL stored. True if more are due.
+    /// Queues a bounded number of leases that are due to expire or to have their remaining TTL stored. True if more may be due.
     pub(crate) fn advance(&mut self, now: Instant) -> bool {
-        let tick = now.saturating_duration_since(self.origin).as_nanos() / TICK.as_nanos();
-        let tick = u64::try_from(tick).unwrap_or(u64::MAX);
-        let mut due = Vec::new();
-        let more = self.wheel.advance(tick, LEASE_TIMERS_PER_PASS, &mut due);
-        for id in due {
+        let since_tick = now.saturating_duration_since(self.origin).as_nanos() % TICK.as_nanos();
+        let last_tick = now - Duration::from_nanos(since_tick as u64);
+        for _ in 0..LEASE_TIMERS_PER_PASS {
+            let Some(&(_, id)) = self.timers.first().filter(|(at, _)| *at <= last_tick) else {
+                return false;
+            };
+            self.timers.pop_first();
             let lease = self.leases.get_mut(&id).expect("invariant: a timer goes with its lease");
             debug_assert!(!lease.is_held, "invariant: a held lease has no timer");
             lease.timer = None;
@@ -296,7 +296,7 @@ impl<A> Lessor<A> {
                 self.set_timer(id, now);
             }
         }
-        more
+        true
     }
 
     /// Queues the remaining TTLs of all leases for writing to the log, because this member is stopping.
