@@ -28,7 +28,6 @@ pub(super) fn config(
     let advertise_client_urls = advertise_client_urls(settings, warnings)?;
     features::warn(settings, warnings)?;
     Ok(Config {
-        config_file: None,
         data_dir: given_data_dir(settings).unwrap_or_else(|| default_data_dir(settings)),
         is_data_dir_given: given_data_dir(settings).is_some(),
         wal_dir: settings.path("wal-dir"),

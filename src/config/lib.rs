@@ -72,8 +72,6 @@ pub use self::tls::Tls;
 /// The configuration of a member. Each field is a flag or a group of flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// `--config-file`. If it is set, all other fields come from that file or from the defaults.
-    pub config_file: Option<PathBuf>,
     /// Name of this member in the initial cluster.
     pub name: String,
     /// Directory of all data.

@@ -66,8 +66,7 @@ impl Config {
         };
         let mut environment = Environment::read(environment)?;
         let mut warnings = Vec::new();
-        let config_file = config_file(&settings, &mut environment);
-        if let Some(path) = &config_file {
+        if let Some(path) = &config_file(&settings, &mut environment) {
             warnings.extend(ignored(path, &settings, &environment));
             settings = file::read(path, read_file, &mut warnings)?;
         } else {
@@ -76,7 +75,6 @@ impl Config {
         settings.retain(is_read);
         let config = Self::checked(&mut settings, &mut warnings)
             .map_err(|failure| settings.with_origins(failure))?;
-        let config = Config { config_file, ..config };
         Ok(LoadedCommand::Run { config: Box::new(config), warnings })
     }
 

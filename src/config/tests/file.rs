@@ -9,9 +9,7 @@ use crate::{Config, ConfigFailure};
 #[track_caller]
 fn load(text: impl AsRef<[u8]>) -> (Config, Vec<String>) {
     let (_directory, path) = file(text);
-    let (config, warnings) = run(&format!("--config-file {}", path.display()), &[]);
-    assert_eq!(config.config_file, Some(path));
-    (Config { config_file: None, ..config }, warnings)
+    run(&format!("--config-file {}", path.display()), &[])
 }
 
 /// Returns the error of a configuration file, with `FILE` instead of its path.

@@ -89,7 +89,6 @@ fn sample_files_are_valid() {
         let (config, warnings) = run(&format!("--config-file {}", path.display()), &[]);
 
         let mut expected = Config {
-            config_file: Some(path),
             snapshot_count: 10_000,
             strict_reconfig_check: false,
             is_v2_open: minor <= 5,
