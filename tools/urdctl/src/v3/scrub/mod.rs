@@ -70,7 +70,6 @@ async fn scrub_cluster(global: &Global, cluster: &Client) -> Result<bool, Failur
     let missing = list.members.len() - sound.len();
     if missing > 0 {
         eprintln!("{missing} of {} members are damaged or were not scrubbed", list.members.len());
-        eprintln!("a member that meets damage closes its connections until it has repaired it");
     }
     Ok(agree && missing == 0)
 }
@@ -124,6 +123,9 @@ async fn scrub(
         Ok(response) => response,
         Err(failure) => {
             eprintln!("cannot scrub {endpoint}: {failure}");
+            eprintln!(
+                "if the member has closed the connection, it may be under repair; see its log"
+            );
             return Ok(None);
         }
     };
