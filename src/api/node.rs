@@ -151,6 +151,7 @@ pub enum MeasuredRead {
 
 /// Maintenance of this member, and its metrics.
 pub trait Upkeep: Tasks {
+    /// The part that only a server has.
     fn upkeep(&self) -> &dyn HostUpkeep;
     /// Starts to defragment the member's store. Returns a number with which [`HostUpkeep::defragmentation_status`] polls.
     fn defragment(&self) -> u64;
@@ -176,11 +177,11 @@ pub trait HostUpkeep {
     fn defragmentation_status(&self, _number: u64) -> DefragmentationStatus {
         DefragmentationStatus::Done
     }
-    /// The source of [`StateAccess::is_starting`].
+    /// Whether the member does not accept clients yet.
     fn is_starting(&self) -> bool {
         false
     }
-    /// The source of [`StateAccess::longest_stop`].
+    /// The longest time for which one of the member's shards has not run.
     fn longest_stop(&self) -> Duration {
         Duration::ZERO
     }

@@ -425,8 +425,7 @@ mod tests {
         let highest = [UNDERSTOOD.highest.0, !UNDERSTOOD.highest.0];
         assert_eq!(Hello::decode(highest, &body), Ok(hello));
         assert!((0..HELLO_BYTES).all(|cut| Hello::decode(highest, &body[..cut]).is_err()));
-        for number in 0..10 {
-            let reason = RefusalReason::try_from(number).unwrap();
+        for reason in (0..=255).filter_map(|number| RefusalReason::try_from(number).ok()) {
             let mut body = Vec::new();
             put_refusal(&mut body, reason, "because");
             assert_eq!(refusal(&body), Ok((reason, "because".to_owned())));

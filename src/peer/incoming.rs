@@ -94,6 +94,7 @@ impl TransportState {
         };
         writer.frame(PeerFrameKind::Welcome, limits::PEER_HANDSHAKE_TIMEOUT, welcome).await?;
         let peer = peers.get(hello.from);
+        // While it lives, this connection counts against the limit for non-members.
         let _counted =
             if hello.from == MemberId(0) { Some(Rc::clone(&self.non_members)) } else { None };
         if let Some(peer) = &peer {
@@ -300,6 +301,7 @@ async fn respond(
         None => limits::UNKNOWN_PEER_REQUEST_BYTES_MAX,
     };
     let responses = Rc::new(Responses::default());
+    // Dropping it ends the tasks of the requests.
     let _open = responses.connection.subscribe();
     let received = async {
         loop {

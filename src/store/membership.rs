@@ -167,7 +167,8 @@ fn response(state: &StoreState, command: &Command) -> CommandResponse {
             header: crate::encoding::header(state.meta.revision),
             version: request.version.clone(),
         }),
-        _ => CommandResponse::ClusterVersion,
+        Command::ClusterVersion(_) | Command::Identify(_) => CommandResponse::ClusterVersion,
+        _ => unreachable!("invariant: the caller hands over requests about members"),
     }
 }
 

@@ -154,7 +154,7 @@ impl V2WatchHub {
         });
         match read {
             Ok(Ok(next)) => self.next = next,
-            // The history is bounded, and no longer has the event `self.next`.
+            // The history is bounded, and no longer has the event `self.next`. The watches must learn that index, and not the next.
             Ok(Err(_evicted)) => {
                 self.send_watches_to_history();
                 self.next = view.v2_index() + 1;
@@ -359,9 +359,12 @@ mod tests {
         assert_eq!((paths.len(), missed), (1, Some(MissedSince(first + 1))));
 
         let second = scene.enter("/k", false, true);
-        scene.hub.send_watches_to_history();
-        let next = scene.store.view().v2_index() + 1;
-        assert_eq!(scene.received(second), (Vec::new(), Some(MissedSince(next))));
+        let evicted = scene.store.view().v2_index() + 1;
+        while scene.store.view().v2_first_event() <= evicted {
+            scene.happens(Action::Set, "/k");
+        }
+        scene.deliver();
+        assert_eq!(scene.received(second), (Vec::new(), Some(MissedSince(evicted))));
     }
 
     #[test]

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 use urd_base::error::Unavailable;
-use urd_base::race::after;
 use urd_base::version::Feature;
 use urd_rpc::status::{Code, Status};
 
@@ -24,14 +23,23 @@ pub(super) async fn end_without_leader<N: LeaderAccess>(
     needs_leader: bool,
 ) -> Option<Status> {
     let migration = &node.state().migration;
-    let leaderless = after(only_if(needs_leader, node.leader_lost()), Unavailable::NoLeader);
-    let aborted = after(only_if(migration.is_on(), migration.aborted()), Unavailable::Incomplete);
+    let leaderless = async {
+        if needs_leader {
+            node.leader_lost().await
+        } else {
+            pending().await
+        }
+        Unavailable::NoLeader
+    };
+    let aborted = async {
+        if migration.is_on() {
+            migration.aborted().await
+        } else {
+            pending().await
+        }
+        Unavailable::Incomplete
+    };
     Some(or(leaderless, aborted).await.into())
-}
-
-/// Waits for `event` if `is_awaited`, and otherwise forever.
-async fn only_if(is_awaited: bool, event: impl Future<Output = ()>) {
-    if is_awaited { event.await } else { pending().await }
 }
 
 /// Waits until a client can take more data (`ready`). After `limit`, logs that the `what` ends, and returns `None`.

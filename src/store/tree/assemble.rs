@@ -327,7 +327,7 @@ impl IncomingTree {
     fn accept(&mut self, page: PageId, bytes: &[u8]) -> Result<(), Damage> {
         verify(page, bytes).map_err(|mismatch| mismatch.at(page))?;
         self.pages += (bytes.len() / PAGE_BYTES) as u64;
-        let end = FIRST_PAGE.0 + self.pages;
+        let end = self.build.next_page().0.max(FIRST_PAGE.0 + self.pages);
         let bound = PAGES_MAX - PAGES_RESERVED;
         ensure!(end <= bound, page, format!("a tree of up to {bound} pages"), end);
         Ok(())

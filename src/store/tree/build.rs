@@ -152,7 +152,7 @@ impl Build {
     }
 
     /// The id of the next page that is appended to `out`.
-    fn next_page(&self) -> PageId {
+    pub(super) fn next_page(&self) -> PageId {
         PageId((self.offset + self.out.len() as u64) / PAGE_BYTES as u64)
     }
 }

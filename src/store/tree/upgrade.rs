@@ -66,7 +66,8 @@ pub async fn read_checkpoint_file<D: ReadDisk>(
 /// Converts a tree into an engine, without writing a file.
 fn in_memory(tree: Tree) -> Result<Engine, EngineError> {
     let mut engine = Engine::new();
-    verified(tree)?.step(&mut engine, u64::MAX)?;
+    let is_copied = verified(tree)?.step(&mut engine, u64::MAX)?;
+    assert!(is_copied, "invariant: a step without a limit copies all");
     engine.publish();
     Ok(engine)
 }

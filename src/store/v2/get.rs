@@ -118,6 +118,7 @@ impl V2Listing {
             }
         }
         next.clone_from(end);
+        // This closes all directories, since `end` lies in none of them.
         close(open, end);
         let Some((_, node)) = open.pop() else { return Ok(None) };
         Ok(Some(V2Event { action: Action::Get, node, prev_node: None, index: view.v2_index() }))

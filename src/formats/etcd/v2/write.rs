@@ -10,7 +10,7 @@ use super::{Parts, nodes};
 
 /// Encodes `view` as the JSON of etcd's v2 store. `cluster` has the v2 nodes for members and cluster version, with full paths
 /// below [`CLUSTER`], parents first. Clients' keys, users and roles are included only if `has_keys`. Invalid UTF-8 in values is
-/// replaced, as in etcd's own files.
+/// replaced, as in etcd's own files. All nodes are in memory meanwhile, as they will be in etcd.
 pub fn store(view: &View, cluster: &[Node], has_keys: bool) -> Checked<Vec<u8>> {
     let mut root = nodes::Stored::directory("/");
     for key in [CLUSTER, CLIENTS] {

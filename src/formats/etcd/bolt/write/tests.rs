@@ -18,7 +18,7 @@ fn write(buckets: &[(&'static str, Vec<Entry>)], per_leaf: usize) -> Vec<u8> {
     let planned = buckets.iter().zip(&leaves).map(|((name, _), leaves)| Bucket { name, leaves });
     let Layout { head: mut file, bytes } = Layout::new(&planned.collect::<Vec<_>>());
     let mut page = (file.len() / PAGE_BYTES) as u64;
-    assert_eq!(file.len() as u64, page * PAGE_BYTES as u64);
+    assert!(file.len().is_multiple_of(PAGE_BYTES));
     let chunks = buckets.iter().flat_map(|(_, entries)| entries.chunks(per_leaf));
     for (entries, leaf) in chunks.zip(leaves.iter().flatten()) {
         let mut writing = LeafPage::begin(&mut file, page, leaf);
