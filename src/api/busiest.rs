@@ -64,10 +64,12 @@ impl Period {
     }
 }
 
+/// The `SHOWN` names with the most calls a second. Each of `tables` has one shard's counts, and the seconds that they cover.
 fn sum<'a>(tables: impl Iterator<Item = (f64, &'a Counts)>) -> Rates {
     let mut rates = BTreeMap::<&[u8], f64>::new();
     for (seconds, counts) in tables {
         for NameCount { name, count, inherited } in &counts.0 {
+            // Leave out the calls that a name has taken over from the name that it replaced in a full table.
             *rates.entry(name).or_default() += (count - inherited) as f64 / seconds;
         }
     }
@@ -91,6 +93,8 @@ struct NameCount {
 }
 
 impl Counts {
+    /// Counts `amount` calls for `name`. In a full table, a new name replaces the rarest one and inherits its count (the
+    /// Space-Saving algorithm), so that it is not the next to be replaced.
     fn add(&mut self, name: &[u8], amount: u64) {
         if let Some(known) = self.0.iter_mut().find(|known| known.name == name) {
             known.count += amount;
@@ -150,12 +154,14 @@ impl Sampler {
         )
     }
 
+    /// Counts a call for its key prefix and its client. It stands for `every` calls, since only one of that many is sampled.
     fn sample(&self, call: &Call, now: Instant) {
         let mut open = self.open.borrow_mut();
         if now.duration_since(open.begun) >= PERIOD {
             self.publish(&mut open, now);
         }
         open.samples += 1;
+        // Sample less often as the load grows, to bound the cost.
         if open.samples.is_multiple_of(SAMPLES_MAX) {
             open.every = open.every.saturating_mul(2);
         }
@@ -169,6 +175,7 @@ impl Sampler {
         self.left.set(open.every - 1);
     }
 
+    /// Ends the sampling period `open`, makes its counts visible to all shards, and begins the next period.
     fn publish(&self, open: &mut Open, now: Instant) {
         // After a period with few samples, the next period samples calls twice as often.
         let is_sparse = open.samples < SAMPLES_MAX / 2;
@@ -207,6 +214,7 @@ fn key(method: Method, message: &Bytes) -> Option<Bytes> {
     }
 }
 
+/// The key for which a transaction is counted: that of its first compare, or else of its first operation on success.
 fn key_of_txn(request: TxnRequest) -> Option<Bytes> {
     if let Some(compare) = request.compare.into_iter().next() {
         return Some(compare.key);

@@ -251,7 +251,7 @@ pub fn intact<N: StateAccess, T>(node: &N, read: Checked<T>) -> Result<T, Status
     })
 }
 
-/// As [`intact`], for a read that the store may also reject.
+/// Turns both failures of a read into the client's error: damage in the files, which it also reports, and a rejected request.
 #[inline]
 pub fn accepted<N: StateAccess, T>(
     node: &N,
@@ -302,7 +302,8 @@ pub fn lend<S, T>(mut state: S, work: impl FnOnce(&mut S) -> T) -> impl FnOnce()
     }
 }
 
-/// Runs one step of a long read through [`Tasks::aside`]. Returns `read` and the step's result, or fails like [`intact`].
+/// Runs one step of a long read, on another thread if reads may wait for the disk. Returns `read` and the step's result. If the
+/// step meets a damaged file, reports that and fails.
 pub async fn step_aside<N: Tasks, S: Send + 'static, T: Send + 'static>(
     node: &N,
     read: S,

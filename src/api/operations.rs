@@ -17,11 +17,13 @@ pub struct Operations {
 }
 
 impl Operations {
+    /// Counts the puts, deletions, transactions and ranges in the response to an applied request.
     pub fn add(&mut self, response: &CommandResponse) {
         match response {
             CommandResponse::Put(_) => self.puts += 1,
             CommandResponse::DeleteRange(_) => self.deletes += 1,
             CommandResponse::Txn(txn) => self.add_txn(txn),
+            // A draft is a response whose key-values are not read yet.
             CommandResponse::Draft(draft) => self.add_operation(draft.response()),
             CommandResponse::Compaction(_)
             | CommandResponse::LeaseGrant(_)

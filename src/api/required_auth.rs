@@ -18,7 +18,8 @@ pub(super) fn is_unmet<N: StateAccess>(node: &N) -> bool {
     node.state().limits.requires_auth && !node.is_auth_enabled()
 }
 
-/// Whether a closed member serves a method. These show no data, and let an operator see why a migration has not copied the users.
+/// Whether a member that requires authentication serves a method while authentication is disabled. These methods show no data,
+/// and let an operator see why a migration has not copied the users.
 pub(super) fn is_exempt(method: Method) -> bool {
     matches!(
         method,
@@ -30,7 +31,7 @@ pub(super) fn is_exempt(method: Method) -> bool {
     )
 }
 
-/// The error of a call to a closed member.
+/// The error of a call to a member that requires authentication, while that is disabled.
 pub(super) fn closed() -> Status {
     Status::new(Code::Unavailable, format!("urd: {REASON}"))
 }

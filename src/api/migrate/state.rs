@@ -147,8 +147,10 @@ impl Migration {
     /// Updates the migration's progress from a published view. Only needed if the view has a
     /// [`Mirror`](urd_store::mirror::Mirror), or while [`Migration::is_on`].
     pub fn update_progress(&self, view: &View) {
+        // With `--migrate-from`, an empty store counts as copying even before the first entry, so that no client writes to it.
         let begins = self.client.is_some() && is_empty(view);
         let copied = view.mirror().map(|mirror| mirror.cluster_id);
+        // After the migration, the hold on etcd's leases still names that cluster, which is asked when they expire.
         let cluster = copied.or(view.hold().map(|hold| hold.cluster_id));
         if let (Some(cluster), Some(client)) = (cluster, &self.client)
             && self.cluster.swap(cluster, Relaxed) != cluster

@@ -31,6 +31,7 @@ impl LeaseRequests {
         self.waiters.borrow().len()
     }
 
+    /// Queues a request for the next batch to the log shard. `waiter` gets the response, and the timeout counts from `now`.
     pub(super) fn add(
         &self,
         now: Instant,
@@ -46,6 +47,7 @@ impl LeaseRequests {
         self.open.take()
     }
 
+    /// Passes the log shard's responses to their callers. A caller that has timed out has had its error, and is skipped.
     pub(super) fn settle(&self, responses: Vec<(RequestKey, LeaseResponse)>) {
         let mut waiters = self.waiters.borrow_mut();
         for (key, response) in responses {

@@ -151,6 +151,8 @@ impl<H: ShardHost> Shard<H> {
         self.reads_of_etcd.take();
     }
 
+    /// Sends the queued lease requests, reads and writes to the log shard, which runs raft. Writes stay queued while too many
+    /// batches are in flight.
     fn send_requests(&self) {
         let requests = self.leases.next_batch();
         if !requests.is_empty() {
@@ -178,6 +180,7 @@ impl<H: ShardHost> Shard<H> {
         });
     }
 
+    /// Completes the calls that wait for a response of the log shard, the shard that runs raft and the store.
     pub fn receive(self: &Rc<Self>, response: ShardResponse) {
         match response {
             ShardResponse::Applied { key, outcomes, view, stages, slow } => {
@@ -245,8 +248,10 @@ impl<H: ShardHost> Shard<H> {
         self.flush.set();
     }
 
+    /// Takes the callers of the batch of writes `key`, whose outcome has arrived. `None` stands for one that has timed out.
     fn settle(&self, key: RequestKey) -> Vec<Option<WriteWaiter>> {
         let waiters = self.batches.borrow_mut().settle_writes(key);
+        // Only a few batches may be in flight, so the next one may have waited for this one.
         if self.batches.borrow().has_open() {
             self.flush.set();
         }

@@ -118,6 +118,7 @@ fn until_set(flag: &watch::Sender<bool>) -> impl Future<Output = ()> + use<> {
 }
 
 impl<H: ShardHost> Shard<H> {
+    /// Adds a request to the next batch of writes. With authentication its user goes along, for the store's permission check.
     fn append_call(&self, kind: CommandKind, message: &Bytes, waiter: WriteWaiter) {
         let caller = if self.is_auth_enabled() { waiter.caller().cloned() } else { None };
         self.append(message.len(), waiter, |batch| {
@@ -165,6 +166,7 @@ impl<H: ShardHost> LogAccess for Shard<H> {
             read,
             WaitingRead::Range(..) | WaitingRead::RangeStream(..) | WaitingRead::Txn(..)
         );
+        // During a migration etcd takes the writes, so a read of keys must wait for etcd's newest revision, too.
         let is_of_etcd = is_of_keys && self.state.migration.is_on();
         match is_of_etcd {
             true => self.reads_of_etcd.borrow_mut().push(read),

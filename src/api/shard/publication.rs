@@ -25,11 +25,13 @@ impl Default for Publication {
 }
 
 impl Publication {
+    /// Wraps the first published state, and copies the values that a put or a get reads without loading it.
     pub fn new(published: Published) -> Self {
         Self {
             is_auth_enabled: AtomicBool::new(published.view.auth().is_enabled()),
             bytes_in_use: AtomicU64::new(published.sizes.bytes_in_use),
             refuses_growth: AtomicBool::new(published.refuses_growth),
+            // While the disk stalls, reads run on another thread, so that they do not block a shard.
             reads_aside: AtomicBool::new(published.is_disk_stalled),
             newest: ArcSwap::from_pointee(published),
         }

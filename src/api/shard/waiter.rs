@@ -76,6 +76,7 @@ impl WriteWaiter {
         }
     }
 
+    /// Sends the error to the caller. For v2 it is dropped if the client has disconnected.
     pub(super) fn fail(self, unavailable: Unavailable) {
         match self {
             Self::Call(reply) => reply.fail(unavailable.into()),

@@ -138,12 +138,15 @@ pub(super) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) 
     });
 }
 
+/// Passes a call to `serve` if the user that its credentials prove meets the method's `need`, and fails it otherwise. The call's
+/// reply handle then carries the user, for the later checks of permissions.
 fn go_on<N: ApiNode>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof, serve: impl Serve<N>) {
     if need == Need::AnybodyEachTime {
         return serve(node, call);
     }
     let published = node.published();
     let auth = published.view.auth();
+    // A JWT names the auth revision at which it was signed, and is outdated once users or roles change.
     let is_at_revision = matches!(proof, Proof::UserAt(..));
     let caller = caller(proof, auth);
     if let Ok(Some(caller)) = &caller {
@@ -163,6 +166,7 @@ fn go_on<N: ApiNode>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof, ser
         _ => Ok(()),
     });
     let status = match checked {
+        // With `--initial-root-password-file`, authentication stays enabled. Only root is told that reason.
         Ok(()) if method == Method::AuthDisable && node.state().limits.requires_auth => {
             let denied = auth.check_root(call.reply.caller()).err();
             denied.map_or_else(required_auth::stays_enabled, Status::from)
@@ -187,6 +191,8 @@ fn is_costly(call: &Call) -> bool {
             || is_heavy(call.method, &call.message))
 }
 
+/// Finds the user of a token, or else of the client's certificate. `is_newest`: an unknown token is invalid. Without it, the
+/// token may be from a login that has not reached this shard yet, and gives `Proof::Unknown`.
 fn prove<N: Tasks>(node: &N, auth: &Auth, credentials: &Credentials, is_newest: bool) -> Proof {
     let now = Now { instant: Instant::now(), unix: node.unix_seconds() };
     let Credentials { token, client } = credentials;
@@ -196,6 +202,7 @@ fn prove<N: Tasks>(node: &N, auth: &Auth, credentials: &Credentials, is_newest: 
     node.state().authenticator.identify(token, common_name, now, is_newest, hash)
 }
 
+/// The user that `proof` names, with the auth revision at which it was authenticated. `None` without credentials.
 fn caller(proof: Proof, auth: &Auth) -> Result<Option<Caller>, Rejected> {
     match proof {
         Proof::Nothing => Ok(None),

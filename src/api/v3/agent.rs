@@ -64,6 +64,7 @@ impl<N: ApiNode> QueueAgent<N> {
     ) -> Result<A, Status> {
         let mut answers = self.start(self.routes.dispatch, method, request, None);
         let answer = answers.next().await.map_err(without_code)?;
+        // Remember the user while its token is valid, so that `remove` can clean up after the token has expired.
         if self.node.is_auth_enabled() && self.user.borrow().is_none() {
             let published = self.node.published();
             let user = access::identify(&*self.node, published.view.auth(), &self.credentials);
@@ -109,7 +110,8 @@ impl<N: ApiNode> QueueAgent<N> {
         unless_cancelled(reply, or(stopped, work)).await
     }
 
-    /// Starts a call through `route`, and returns the reader of its responses. `caller` is a user that is already authenticated.
+    /// Starts a call to another service of this member through `route`, and returns the reader of its responses. `caller` is a
+    /// user that is already authenticated.
     fn start(
         &self,
         route: fn(&Rc<N>, Call),
@@ -284,6 +286,7 @@ impl Reply for Answering {
 }
 
 impl ReplyStream for Answering {
+    /// Ready once the lock or election has read all earlier responses, so that they do not pile up.
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
         if !self.cancelled() && self.pipe.borrow().messages.is_empty() {
             return Poll::Ready(Ok(()));

@@ -64,6 +64,7 @@ enum Answer {
     Change(Bytes),
 }
 
+/// Serves a read of users or roles. For a change, returns the request to propose, with its password hashed.
 async fn answer<N: LogAccess>(
     node: &Rc<N>,
     method: Method,
@@ -89,6 +90,7 @@ async fn answer<N: LogAccess>(
     encode(node, &change).await.map(Answer::Change)
 }
 
+/// Serves the methods of the Auth service that change nothing, after a linearizable read.
 async fn read<N: LogAccess>(
     node: &Rc<N>,
     method: Method,
@@ -167,6 +169,7 @@ pub async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, St
         let text = format!("bcrypt: password length exceeds {} bytes", Passwords::BYTES_MAX);
         return Err(Status::new(Code::Unknown, text));
     }
+    // Hold a place in the bounded queue for bcrypt until the hash is done.
     let _place = authenticator.passwords.enter().ok_or(Unavailable::TooManyRequests)?;
     let cost = authenticator.bcrypt_cost;
     let hashed = node.compute(move || bcrypt::hash(password, cost)).await;
@@ -198,6 +201,8 @@ async fn hashed_change<N: Tasks>(
     Ok(request)
 }
 
+/// `Authenticate`: checks a password, and returns a token. Starts again if users or roles have changed meanwhile, since the
+/// password may be outdated then.
 async fn authenticate<N: LogAccess>(
     node: &Rc<N>,
     message: &Bytes,
@@ -219,7 +224,8 @@ async fn authenticate<N: LogAccess>(
     Err(Rejected::AuthOldRevision.into())
 }
 
-/// One attempt to log in.
+/// One attempt to log in: checks the password, and issues a token. Fails with `AuthOldRevision` if users or roles change between
+/// these two steps.
 async fn login<N: LogAccess>(
     node: &Rc<N>,
     name: &str,
@@ -257,6 +263,7 @@ async fn login<N: LogAccess>(
             let header = Some(node.header(&published));
             Ok(Encoded::new(&AuthenticateResponse { header, token }))
         }
+        // A simple token goes through the log, so that all members know it.
         Tokens::Simple { .. } => {
             let token = new_token(published.view.applied().0);
             let Secret(token) =

@@ -34,6 +34,7 @@ const NO_LEARNER: Status = Status {
     message: Cow::Borrowed("etcdserver: urdAutoPromote is for learners: set isLearner, too"),
 };
 
+/// `MemberAdd`. A learner that is to be promoted automatically first waits for a cluster version that supports this.
 pub fn member_add<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let checked = decode::<MemberAddRequest>(message).and_then(|request| {
         check_size(node, message)?;

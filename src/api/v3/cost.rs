@@ -35,6 +35,7 @@ const _: () = assert!(LIGHT_REQUEST_ITEMS_MAX <= txn::DEPTH_MAX);
 pub fn admit<N: StateAccess>(node: &N, mut call: Call) -> Option<Call> {
     let state = node.state();
     let items = match call.method {
+        // An item (an operation or a compare) takes two bytes or more, so a shorter transaction need not be counted.
         Method::Txn if call.message.len() > 2 * UNCOUNTED_ITEMS_MAX => {
             match Census::of_request(&call.message).map(|census| census.items) {
                 Some(..=UNCOUNTED_ITEMS_MAX) => return Some(call),
@@ -44,6 +45,7 @@ pub fn admit<N: StateAccess>(node: &N, mut call: Call) -> Option<Call> {
                 _ => count_txn(&call.message, state.limits.txn_ops),
             }
         }
+        // Besides transactions, only `MemberAdd` and `MemberUpdate` can have too many items: their URLs.
         method if is_heavy(method, &call.message) => Err(Rejected::MemberBadUrls.into()),
         _ => return Some(call),
     };
@@ -74,6 +76,8 @@ fn count_txn(message: &[u8], ops_max: usize) -> Result<usize, Status> {
     Ok(census.items)
 }
 
+/// Reserves memory for the decoded form of a transaction with `items` operations and compares. Fails with "too many requests" if
+/// the budget is used up for now, and with another error if the transaction can never fit.
 fn reserve(memory: &Arc<MemoryBudget>, items: usize) -> Result<Decoded, Status> {
     let items_max = memory.budget() / REQUEST_ITEM_BYTES;
     if items > items_max {

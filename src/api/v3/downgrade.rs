@@ -21,6 +21,7 @@ use super::requests::decode;
 use super::waits::await_feature;
 use crate::node::{LogAccess, linearizable};
 
+/// `Downgrade`: validates, enables or cancels a downgrade. It changes only the version of etcd that the cluster reports.
 pub fn downgrade<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let message = message.clone();
     node.spawn_with(|node| async move {

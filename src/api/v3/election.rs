@@ -105,6 +105,7 @@ fn named(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| failed("\"leader\" field must be provided"))
 }
 
+/// `Proclaim`: changes the value of the leader's key. A lease that was granted only for this call is revoked if that fails.
 async fn proclaim<N: ApiNode>(agent: &QueueAgent<N>, message: &Bytes) -> Result<Encoded, Status> {
     let ProclaimRequest { leader, value } = decode(message)?;
     let leader = named(leader)?;

@@ -40,6 +40,7 @@ fn response(is_refusing: bool) -> HealthCheckResponse {
 pub fn check<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     let is_refusing = match decode::<HealthCheckRequest>(message)?.service.as_str() {
         "" => refuses_reads(node),
+        // Urd's own service name: it is not serving while this member sends its clients to other members.
         NEW_CLIENTS_SERVICE => node.published().sheds_clients,
         _ => return Err(Status::new(Code::NotFound, "unknown service")),
     };
@@ -66,6 +67,7 @@ pub fn watch<N: Tasks>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     node.spawn_with(|node| async move {
         loop {
             let changed = async {
+                // Nothing signals a change of authentication, so poll for it. An unknown service never changes.
                 if node.state().limits.requires_auth {
                     while !is_known || refuses_reads(&*node) == is_refusing {
                         node.sleep(AUTH_INTERVAL).await;

@@ -33,6 +33,7 @@ use crate::required_auth;
 /// Keep-alives that a stream handles before other tasks run.
 const KEEP_ALIVES_PER_PASS: usize = 256;
 
+/// Serves a `LeaseKeepAlive` stream in a new task. With `needs_leader`, the stream ends when the leader is lost.
 pub fn keep_alive<N: LeaderAccess>(
     node: &Rc<N>,
     needs_leader: bool,
@@ -85,6 +86,7 @@ impl<N: LeaderAccess> KeepAlives<N> {
                 Err(status) => return Poll::Ready(Some(status.clone())),
             };
             match ready!(Pin::new(answer).poll(context)).unwrap_or(Err(Unavailable::Stopped)) {
+                // As in etcd, a lease that does not exist gets TTL 0.
                 Ok(ttl) => response.ttl = ttl.unwrap_or(0),
                 Err(unavailable) => return Poll::Ready(Some(unavailable.into())),
             }
@@ -110,6 +112,8 @@ impl<N: LeaderAccess> KeepAlives<N> {
         None
     }
 
+    /// Starts to renew a lease, and queues the response, whose TTL is filled in later. A denied renewal ends the stream, after
+    /// the responses before it.
     fn renew(&mut self, id: LeaseId) {
         let published = self.node.published();
         let permitted = self.permit(&published.view, id);
@@ -125,6 +129,7 @@ impl<N: LeaderAccess> KeepAlives<N> {
         let auth = view.auth();
         if !auth.is_enabled() {
             if self.node.state().limits.requires_auth {
+                // With `--initial-root-password-file`, the member serves no client while authentication is disabled.
                 return Err(required_auth::closed());
             }
             return Ok(());

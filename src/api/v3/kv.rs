@@ -74,6 +74,7 @@ fn permit_range(view: &View, reply: &dyn Reply, request: &RangeRequest) -> Resul
     auth.check_range(reader.as_ref(), &request.key, &request.range_end)
 }
 
+/// `Put`: checks the request and the quota, and proposes it, with its value compressed if that is long.
 pub fn put<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let checked = decode_valid(message, validate::put)
         .and_then(|request| check_size(node, message).map(|()| request));
@@ -265,7 +266,8 @@ impl<N: Upkeep> CallObserver for LargeRange<N> {
     }
 }
 
-/// Waits for a turn, and scans one more slice of a range. Responds at once if that completes the range, or else in parts.
+/// Scans one more slice of a range, once it has its turn among the shard's large reads. Responds at once if that completes the
+/// range, or else in parts.
 fn read_on_in_turn<N: Tasks>(
     node: &Rc<N>,
     published: Arc<Published>,
@@ -279,6 +281,7 @@ fn read_on_in_turn<N: Tasks>(
         return reply.fail(Unavailable::TooManyRequests.into());
     }
     let memory = node.state().turns.memory();
+    // Under memory pressure, drop the key-values that are encoded so far, rather than hold them during the wait.
     if memory.level() != MemoryPressure::Plenty {
         return read_in_parts(node, &published, request, None, reply);
     }
@@ -341,6 +344,7 @@ pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<
             Err(status) => return reply.fail(status),
         };
         let mut stream = reply.stream();
+        // Large reads take turns on the shard. `credit` is the unused rest of this one's turn.
         let mut credit = Credit::default();
         while poll_fn(|context| stream.poll_ready(context)).await.is_ok() {
             let slice = limits::RANGE_SLICE_BYTES;
@@ -349,6 +353,7 @@ pub fn answer_stream<N: Upkeep>(node: &Rc<N>, request: RangeRequest, reply: Box<
             (scan, piece, step) = node
                 .aside(move || {
                     let mut piece = BytesMut::with_capacity(PIECE_BYTES);
+                    // Leave space for the tag and the length, which `Encoded::of_field` fills in.
                     piece.put_bytes(0, Encoded::FIELD_HEAD_BYTES);
                     let step = scan.step(limits::RANGE_SLICE_BYTES, &mut piece);
                     (scan, piece, step)

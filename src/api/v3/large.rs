@@ -44,6 +44,8 @@ enum Unsent {
 }
 
 impl Unsent {
+    /// The error for a large response that is not sent. For a write that exceeds a limit, it says that the write was applied at
+    /// `revision`, so that the client does not repeat it.
     fn status(self, origin: ResponseOrigin, revision: Revision) -> Status {
         let max = limits::RESPONSE_BYTES_MAX;
         let text = match (self, origin) {
@@ -104,6 +106,7 @@ pub(super) fn answer<N: Tasks>(
             Ok(message) => message,
             Err(status) => return stream.finish(status),
         };
+        // The client has gone, or has stopped reading.
         if message.left() > 0 {
             drop(stream);
             return discard(&*node, message, held_bytes).await;

@@ -36,6 +36,7 @@ const LEASES_PER_SLICE: usize = 16 * 1024;
 /// Leases for whose keys `LeaseLeases` checks the read permission before the shard does other work.
 const LEASES_PER_CHECK: usize = 1024;
 
+/// `LeaseGrant`. As in etcd, a TTL below the minimum is raised to it, and the member chooses the id if the request has none.
 pub fn grant<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let mut request = match decode_valid(message, validate::lease_grant) {
         Ok(request) => request,
@@ -71,6 +72,7 @@ pub fn revoke<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Rep
         Ok(request) => LeaseId(request.id),
         Err(status) => return reply.fail(status),
     };
+    // A held lease was copied from etcd by a migration, and its client may still renew it there.
     match intact(&**node, node.published().view.is_held(id)) {
         Ok(true) => hold::revoke(node, id, message.clone(), reply),
         Ok(false) => node.propose(CommandKind::LeaseRevoke, message, reply),
@@ -78,6 +80,7 @@ pub fn revoke<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Rep
     }
 }
 
+/// `LeaseTimeToLive`. Only the leader knows the time that a lease has left.
 pub fn time_to_live<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let request = match decode::<LeaseTimeToLiveRequest>(message) {
         Ok(request) => request,
@@ -102,6 +105,7 @@ async fn describe<N: LeaderAccess>(
     if node.published().leader != Some(node.state().identity.member) {
         linearizable(node).await?;
     }
+    // A lease that a migration has copied may have more time left at etcd.
     let remaining = hold::remaining(&**node, id, remaining).await?;
     let published = node.published();
     // Look the lease up locally: if it has ended since the leader reported its TTL, the response has TTL -1.
@@ -166,6 +170,7 @@ pub(super) async fn permit_list<N: Tasks>(
     match auth.check_root(reader.as_ref()) {
         Ok(()) => return Ok(()),
         Err(Rejected::UserNameEmpty) => return Err(Rejected::UserNameEmpty.into()),
+        // Any other user needs the permissions, which are checked lease by lease.
         Err(_) => {}
     }
     let mut place = Some(LeaseId(i64::MIN));

@@ -54,6 +54,8 @@ pub(super) fn call<N: ApiNode>(
     });
 }
 
+/// `Status`, from this member's own state. Besides etcd's alarms and "no leader", `errors` lists an incomplete copy of etcd, and
+/// a full or slow disk.
 pub fn status<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Status> {
     let StatusRequest {} = decode(message)?;
     let published = node.published();
@@ -91,6 +93,7 @@ pub fn status<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Stat
             target_version: members.downgrade().unwrap_or_default().to_owned(),
         }),
         urd_cluster_version: members.version().0.into(),
+        // A cluster that follows this one uses these two fields to notice that its source was restored or replaced.
         urd_history: members.history().map(ClusterHistory::encode).unwrap_or_default().into(),
         urd_is_standby: node.state().migration.is_on(),
     }))
@@ -105,6 +108,7 @@ fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
+/// `Alarm`. Raising or disarming an alarm goes through the log, and listing the alarms is a linearizable read.
 pub fn alarm<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let request = match decode::<AlarmRequest>(message) {
         Ok(request) => request,

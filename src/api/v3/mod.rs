@@ -41,7 +41,8 @@ use super::node::{ApiNode, Upkeep};
 use super::read::WaitingRead;
 use super::required_auth;
 
-/// Starts a call. The response goes to `call.reply`, now or later.
+/// Checks that this member may serve a call, finds its user, and passes it to its service. The response goes to `call.reply`, now
+/// or later.
 pub fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call) {
     if let Some(sampler) = &node.state().sampler {
         sampler.count_call(&call);
@@ -57,15 +58,18 @@ pub fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call) {
     if call.needs_leader && node.is_leaderless() {
         return call.reply.fail(Unavailable::NoLeader.into());
     }
+    // With `--initial-root-password-file`, the member serves no data while authentication is disabled.
     if required_auth::is_unmet(&**node) && !required_auth::is_exempt(call.method) {
         return call.reply.fail(required_auth::closed());
     }
+    // Until a migration has copied etcd's users, only etcd can check the caller.
     if migration::is_closed(&**node) {
         return migration::admit(node, call, serve);
     }
     if node.is_auth_enabled() {
         access::admit(node, call, serve);
     } else if node.state().migration.is_on() {
+        // The etcd that this cluster follows may have enabled authentication just now.
         migration::admit_guest(node, call, serve);
     } else {
         serve_here(node, call);
@@ -168,6 +172,8 @@ fn deep_txn<N: ApiNode>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dyn Repl
     });
 }
 
+/// Whether this member's role lets it serve a call. An arbiter (a voter that serves no clients) refuses most calls, and so does a
+/// learner without `--learner-serves-clients`.
 fn is_allowed_in_role(node: &impl ApiNode, call: &Call) -> bool {
     let roles = node.state().limits.roles;
     if roles.is_arbiter {

@@ -177,6 +177,8 @@ impl QueueKey {
         if is_there { Ok(own.header) } else { Ok(None) }
     }
 
+    /// Removes the caller's key from the queue of the lock or election. If the lease was granted only for this call (`is_new`),
+    /// revokes it, which deletes the key, too.
     pub(super) async fn leave<N: ApiNode>(&self, agent: &QueueAgent<N>) {
         if self.lease.is_new {
             self.lease.revoke_if_new(agent).await;

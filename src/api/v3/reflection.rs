@@ -38,6 +38,7 @@ struct Index {
 }
 
 impl Index {
+    /// Indexes the API's protobuf descriptors by the names for which gRPC reflection can ask.
     fn new() -> Self {
         let pool = DescriptorPool::decode(urd_proto::FILE_DESCRIPTOR_SET)
             .expect("invariant: the build has written the descriptors");
@@ -137,6 +138,7 @@ async fn converse(stream: &mut dyn ReplyStream) -> Option<Status> {
     }
 }
 
+/// Answers one reflection request. An unknown name is reported inside the response, while an error ends the stream.
 fn respond(message: &Bytes) -> Result<ServerReflectionResponse, Status> {
     if message.len() > REQUEST_BYTES_MAX {
         let text = format!("a reflection request may have at most {REQUEST_BYTES_MAX} bytes");

@@ -33,6 +33,8 @@ const BLOB_FIELD: u32 = 3;
 /// Bytes reserved for the fields of a `SnapshotResponse` besides `blob`.
 const HEAD_BYTES: usize = 64;
 
+/// `Snapshot`: streams this member's data as a database file of etcd. It measures the file first, since each response says how
+/// many bytes remain.
 pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     if let Err(status) = decode::<SnapshotRequest>(message) {
         return reply.fail(status);
@@ -56,6 +58,7 @@ pub(super) fn snapshot<N: Upkeep>(node: &Rc<N>, message: &Bytes, reply: Box<dyn 
         match send(node, export, &mut *stream, &share).await {
             Ok(()) => stream.finish(Status::OK),
             Err(Some(status)) => stream.finish(status),
+            // The client has gone.
             Err(None) => {}
         }
     });
@@ -108,6 +111,7 @@ async fn send<N: Tasks>(
     loop {
         let (export, message) = next.await;
         let Some(message) = intact(node, message)? else { return Ok(()) };
+        // Another thread encodes the next message while this one waits for the client, and for its turn among the large reads.
         next = Box::pin(make_next(export));
         wait_for_capacity(node, stream).await?;
         node.state().turns.next(share).await;

@@ -31,6 +31,7 @@ pub fn answer_write<N: Tasks>(
     outcome: CommandOutcome,
 ) {
     match outcome {
+        // A draft is a response that still lacks its key-values. This shard reads them from `view`.
         Ok(CommandResponse::Draft(draft)) => {
             answer_draft(
                 node,
@@ -60,6 +61,7 @@ pub fn answer_read<N: Upkeep>(node: &Rc<N>, request: TxnRequest, reply: Box<dyn 
     let read = TxnRead::new(view, request);
     read_then(node, lend(read, |read| read.step(RANGE_SLICE_BYTES)), |node, (read, draft)| {
         let Ok(draft) = intact(&**node, draft) else { return reply.fail(DAMAGED) };
+        // The draft is the response without its key-values. If one step was not enough to make it, a task does the rest.
         if let Poll::Ready(draft) = draft {
             return answer_drafted(node, read, draft, reply);
         }
@@ -95,6 +97,7 @@ async fn draft_in_turns<N: Tasks>(
     Err(CANCELLED)
 }
 
+/// Counts the ranges of a read-only transaction in the metrics, and responds. `draft` is the response without its key-values.
 fn answer_drafted<N: Upkeep>(
     node: &Rc<N>,
     read: TxnRead,
@@ -141,6 +144,8 @@ fn answer_draft<N: Tasks>(
                     ResponseOrigin::Write => answer(),
                 }
             }
+            // The key-values are too many to be read at once, so the response becomes a large read. Only a read may be refused
+            // for overload: a write is applied already.
             Err(_)
                 if origin == ResponseOrigin::Read && node.state().turns.refuses(&reply.share()) =>
             {

@@ -96,6 +96,7 @@ impl<M: MigratingMember> Follower<M> {
         }
         let after = self.mirror()?.revision;
         let mut proposals = Proposals::new(&self.member);
+        // `Snapshot` and `Copied` mark the beginning and the end of the copy. Changes up to `after` are here already.
         proposals.add(Step::Snapshot(snapshot)).await?;
         let leases = leases(database)?;
         proposals.add_all(lease_steps(&leases, &[])).await?;
@@ -124,9 +125,11 @@ impl<M: MigratingMember> Follower<M> {
         let (is_enabled, revision) = restore::auth(database)?;
         let users = Users {
             is_enabled,
+            // Auth revisions begin at 1. The store rejects 0, which stands for a snapshot without one.
             revision: revision.max(1),
             users: restore::messages(database, buckets::AUTH_USERS)?,
             roles: restore::messages(database, buckets::AUTH_ROLES)?,
+            // The store records that it has etcd's users only if all members can read that record.
             is_marked: self.member.view().members().version().has(Feature::MigrationHold),
         };
         self.propose_all([Step::Users(users)]).await
@@ -142,6 +145,7 @@ impl<M: MigratingMember> Follower<M> {
         let mut proposals = Proposals::new(&self.member);
         let mut next = Revision(1);
         while next <= view.revision() {
+            // The walk only finds `up_to`, which members of earlier releases need: they clear the data in several steps.
             let budget = CLEARED_PER_ENTRY * CHANGE_COST_BYTES;
             next =
                 self.intact(for_each_change(&view, next..view.revision().next(), budget, |_| {
@@ -170,6 +174,7 @@ fn change(key: &[u8], value: &[u8]) -> Result<Option<Change>, Error> {
     }))
 }
 
+/// The leases in a snapshot of etcd, each with its whole TTL left (`remaining` is 0). The store rejects a TTL below 1.
 fn leases(database: &Database) -> Result<Vec<Lease>, Error> {
     let leases = restore::messages::<buckets::Lease>(database, buckets::LEASE)?;
     let copy = |lease: buckets::Lease| Lease { id: lease.id, ttl: lease.ttl.max(1), remaining: 0 };

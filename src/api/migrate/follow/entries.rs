@@ -57,6 +57,7 @@ impl ChangeEntries {
             }
             self.whole = (self.changes.len(), self.bytes);
         }
+        // If the entry is full, end it after its last whole revision. The changes of the newest revision begin the next one.
         let (whole, whole_bytes) = self.whole;
         if self.bytes + bytes > ENTRY_BYTES && whole > 0 {
             let rest = self.changes.split_off(whole);
@@ -65,6 +66,7 @@ impl ChangeEntries {
             self.changes = rest;
             self.bytes = rest_bytes;
         }
+        // A revision that is too large by itself continues in another entry.
         if self.bytes + bytes > PART_BYTES && !self.changes.is_empty() {
             self.make(true);
         }
@@ -76,6 +78,7 @@ impl ChangeEntries {
         self.changes.push(change);
     }
 
+    /// Encodes a change that is too large for one raft entry, and spreads the bytes over several. The store joins them again.
     fn add_pieces(&mut self, change: Change) {
         let whole = Changes { changes: vec![change], ..Changes::default() };
         let mut rest = Bytes::from(whole.encode_to_vec());
@@ -95,6 +98,7 @@ impl ChangeEntries {
         }
     }
 
+    /// Moves the buffered changes into a finished raft entry. With `has_more`, their revision continues in the next entry.
     fn make(&mut self, has_more: bool) {
         let changes = std::mem::take(&mut self.changes);
         self.bytes = 0;

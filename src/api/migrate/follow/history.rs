@@ -11,7 +11,8 @@ use urd_store::mirror::{Source, Step};
 use super::{Follower, Interruption, MigratingMember, Position};
 
 impl<M: MigratingMember> Follower<M> {
-    /// Asks the source for its history, and records that. Fails if it does not have all changes that were copied.
+    /// Records the history of a source that is Urd: the random ids that tell its data from those of a restored or replaced
+    /// cluster. Fails if the source does not have all changes that were copied.
     pub(super) async fn update_history(&self) -> Result<(), Interruption> {
         if !self.member.view().members().version().has(Feature::Histories) {
             return Ok(());
@@ -21,6 +22,7 @@ impl<M: MigratingMember> Follower<M> {
         if status.urd_is_standby {
             return Ok(());
         }
+        // An etcd reports no history.
         let Some(found) = ClusterHistory::decode(&status.urd_history) else { return Ok(()) };
         let view = self.member.view();
         let copied = Revision(view.mirror().ok_or(Interruption::Phase)?.revision);
@@ -46,7 +48,9 @@ impl<M: MigratingMember> Follower<M> {
         self.propose_all([Step::Source(Source::new(&found, index))]).await
     }
 
-    /// The index of `newest` or of an earlier position, if the `copied` revision includes it. Otherwise 0.
+    /// An index in the source's log up to which all changes are copied, or 0 if this call finds none. `newest` is the source's
+    /// present position. The copy of a busy source is always behind that, so an earlier position is kept in `uncopied` until the
+    /// `copied` revision reaches it.
     fn copied_index(&self, newest: Position, copied: Revision) -> Index {
         let earlier = self.uncopied.take().filter(|earlier| earlier.timeline == newest.timeline);
         if newest.revision <= copied {
@@ -62,7 +66,8 @@ impl<M: MigratingMember> Follower<M> {
     }
 }
 
-/// Whether data with the history `found` have all changes of `recorded` up to `revision`.
+/// Whether data with the history `found` have all changes of `recorded` up to `revision`. A restore branches off to a new
+/// timeline, so they do if they are on the same timeline, or if no branch since then begins before `revision`.
 fn continues(found: &ClusterHistory, recorded: &ClusterHistory, revision: Revision) -> bool {
     if found.origin != recorded.origin {
         return false;

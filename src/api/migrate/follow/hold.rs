@@ -48,6 +48,8 @@ impl<M: MigratingMember> Follower<M> {
         }
     }
 
+    /// Polls etcd for the held leases, and lets those expire here that have expired there. A lease is held if it was copied from
+    /// etcd, where its client may still renew it. Never returns.
     async fn release_held_leases(&self) {
         // For each lease, the earliest time at which it can have expired at etcd.
         let mut expiries = BTreeMap::new();
@@ -114,6 +116,7 @@ impl<M: MigratingMember> Follower<M> {
         Ok(self.range(NEWEST).await?.header.map_or(0, |header| header.raft_term))
     }
 
+    /// After the switch to this cluster, regularly counts and warns of the watchers that are still at etcd. Never returns.
     async fn report_watchers(&self) {
         let mut warnings = Throttle::new(WARNING_INTERVAL);
         loop {

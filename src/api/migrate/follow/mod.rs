@@ -155,6 +155,7 @@ pub async fn run(member: impl MigratingMember, client: Client, directory: PathBu
             Interruption::Ended => return,
             Interruption::NotLeading | Interruption::Phase => {}
             _ => {
+                // After a long attempt the error counts as a new one: it gets a warning and the shortest pause.
                 if begun.elapsed() > 2 * PAUSE_MAX {
                     pause = PAUSE_MIN;
                     failures = 0;
@@ -210,6 +211,7 @@ impl<M: MigratingMember> Follower<M> {
     }
 
     /// Depending on the migration's phase, begins the migration, copies etcd's snapshot, or follows etcd's changes.
+    /// `Interruption::Phase` is no failure: it makes the caller call again for the next phase.
     async fn work(&self) -> Endless {
         let view = self.member.view();
         let Some(mirror) = view.mirror() else {
@@ -238,6 +240,8 @@ impl<M: MigratingMember> Follower<M> {
         }
     }
 
+    /// Proposes the migration's first entry, which names etcd's cluster. While the cluster version is too low for that, it only
+    /// pauses, and the caller tries again.
     async fn begin(&self, view: &View) -> Result<(), Interruption> {
         if !view.members().version().has(Feature::Migration) {
             // Wait for the cluster version to rise, which happens some seconds after all members have started.
@@ -303,6 +307,7 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
         }
         if let Step::Changes(request) = &mut step {
             let version = self.member.view().members().version();
+            // A piece is a part of a change that is too large for one entry. Older releases cannot apply it.
             if !request.piece.is_empty() && !version.has(Feature::MigrationHold) {
                 return Err(Interruption::TooLarge { after: Revision(request.after) });
             }

@@ -41,8 +41,8 @@ const TTLS_COMPARED: usize = 64;
 const TTLS_COMPARED_LAST: usize = 512;
 
 impl<M: MigratingMember> Follower<M> {
-    /// Regularly compares compactions, leases and users with etcd's, and copies the differences. The last comparison is made
-    /// after etcd's writes are stopped.
+    /// Copies what a watch does not report: regularly compares compactions, leases and users with etcd's. The last comparison is
+    /// made after etcd's writes are stopped, and proposes `Settled`, for which the switch to this cluster waits.
     pub(super) async fn copy_rest(&self) -> Endless {
         let mut due = Instant::now();
         // The last copied revision, and the time of the last progress, to detect a watch that has gone silent.
@@ -72,6 +72,7 @@ impl<M: MigratingMember> Follower<M> {
             if copied >= newest || copied > progress.0 {
                 progress = (copied, Instant::now());
             } else if progress.1.elapsed() > SILENCE_MAX {
+                // Try the other setting of `fragment`: etcd is slow to split a huge revision, and sends at most 2 GiB unsplit.
                 self.fragments.set(!self.fragments.get());
                 return Err(Interruption::Silent);
             }
@@ -92,6 +93,8 @@ impl<M: MigratingMember> Follower<M> {
         view.mirror().filter(|mirror| !mirror.is_settled).map(|mirror| mirror.switches)
     }
 
+    /// Compacts this cluster at etcd's compacted revision, unless that is after `copied`, the last copied revision. etcd does not
+    /// report the revision, but refuses to read those before it.
     async fn copy_compactions(&self, copied: Revision) -> Result<(), Interruption> {
         let known = self.member.view().compacted();
         // Binary search for etcd's compacted revision: `gone` is compacted, `readable` and all later revisions are not.
@@ -114,18 +117,21 @@ impl<M: MigratingMember> Follower<M> {
         self.propose_all([Step::Compaction(Compaction { revision: readable.0 })]).await
     }
 
-    /// Compares this cluster's leases with etcd's, and copies the differences. False if a lease that etcd lacks is still here.
+    /// Compares this cluster's leases with etcd's, and copies the differences. `is_last`: etcd's writes are stopped for the
+    /// switch. False if a lease that etcd lacks is still here, since the store keeps a lease while it has keys.
     async fn update_leases(&self, is_last: bool) -> Result<bool, Interruption> {
         let known = self.intact(ttls(&self.member.view()))?;
         let listed: pb::LeaseLeasesResponse =
             self.client.unary(Method::LeaseLeases.path(), pb::LeaseLeasesRequest {}).await?;
         let listed: BTreeSet<LeaseId> =
             listed.leases.iter().map(|lease| LeaseId(lease.id)).collect();
+        // A lease that a copied key has created has the placeholder `LEASE_TTL_MAX` until its TTL is fetched.
         let is_known = |id: &&LeaseId| known.get(id).is_some_and(|&ttl| ttl != LEASE_TTL_MAX);
         let new = listed.iter().filter(|id| !is_known(id));
         // Ask etcd again about the leases that its list lacks: the list comes from one member, which may lag.
         let missing = known.keys().filter(|id| !listed.contains(id));
         let mut checked: BTreeSet<LeaseId> = new.chain(missing).copied().collect();
+        // Also check some known leases: one may have been granted again with the same id and another TTL.
         let after = (Bound::Excluded(self.checked_lease.get()), Bound::Unbounded);
         let mut in_turn = known.range(after).map(|(&id, _)| id);
         let compared = if is_last { TTLS_COMPARED_LAST } else { TTLS_COMPARED };
@@ -152,6 +158,8 @@ impl<M: MigratingMember> Follower<M> {
         Ok(gone.iter().all(|&id| !now.contains_key(&LeaseId(id))))
     }
 
+    /// Copies etcd's users and roles if they have changed. That takes a snapshot, since only it has the hashes of passwords.
+    /// `is_last`: etcd's writes are stopped for the switch to this cluster.
     async fn update_users(&self, is_last: bool) -> Result<(), Interruption> {
         let view = self.member.view();
         let request = pb::AuthStatusRequest {};
@@ -162,6 +170,8 @@ impl<M: MigratingMember> Follower<M> {
                 let own = (view.auth().is_enabled(), view.auth().revision());
                 own == (status.enabled, status.auth_revision)
             }
+            // etcd 3.4 has no `AuthStatus`, so a changed password does not show. The last comparison takes a snapshot in any
+            // case, if the database is small.
             Err(status) if status.code() == Code::Unimplemented => {
                 !(is_last && self.can_compare_passwords(&view).await?)
                     && self.has_users_of(&view).await?

@@ -32,6 +32,7 @@ impl<M: MigratingMember> Follower<M> {
         or(self.copy_changes(), self.copy_rest()).await
     }
 
+    /// Watches all keys at etcd from the last copied revision on, and proposes their changes to this cluster.
     async fn copy_changes(&self) -> Endless {
         let last = self.phase()?.1;
         self.update_history().await?;
@@ -59,11 +60,13 @@ impl<M: MigratingMember> Follower<M> {
                     continue;
                 }
                 response = responses.next() => Some(response.ok_or(Interruption::Closed)?),
+                // End an idle watch, too, if this member has lost leadership or the migration has left these phases.
                 _ = look.tick() => {
                     self.phase()?;
                     continue;
                 }
             };
+            // Add the responses that have arrived already, so that they share raft entries.
             while let Some(response) = next.take() {
                 gathering.take(response?)?;
                 if gathering.bytes < GATHERED_BYTES {
@@ -73,6 +76,7 @@ impl<M: MigratingMember> Follower<M> {
             if !gathering.has_whole_revisions() {
                 continue;
             }
+            // etcd serves a lagging watch from its database, where a compaction may have removed a part of a revision.
             if gathering.may_lack_changes {
                 self.check_readable(gathering.proposed).await?;
             }
@@ -162,6 +166,7 @@ struct Gathering {
 }
 
 impl Gathering {
+    /// Begins to collect the changes of a watch that starts after revision `last`.
     fn new(last: Revision) -> Self {
         Self {
             proposed: last,
@@ -169,12 +174,14 @@ impl Gathering {
             is_fragment: false,
             source: last,
             revisions: 0,
+            // A new watch may lag, and a compaction at etcd may remove changes before it reads them.
             may_lack_changes: true,
             bytes: 0,
             entries: ChangeEntries::new(last),
         }
     }
 
+    /// Collects the changes in one of etcd's watch responses. Fails if etcd has ended the watch, or has compacted its events.
     fn take(&mut self, response: WatchResponse) -> Result<(), Interruption> {
         let revision = Revision(response.header.map_or(0, |header| header.revision));
         if response.compact_revision != 0 {
@@ -190,12 +197,14 @@ impl Gathering {
         for event in response.events {
             self.add(event)?;
         }
+        // Several revisions in one response show a lagging watch, from which a compaction may have taken changes.
         self.may_lack_changes |= self.revisions > 1;
         self.entries.raise_source_revision(revision);
         self.source = revision;
         Ok(())
     }
 
+    /// Collects an event as a change. Events have no sub-revision, but come in that order, so counting gives it.
     fn add(&mut self, event: Event) -> Result<(), Interruption> {
         let is_deletion = event.r#type() == EventType::Delete;
         let Some(kv) = event.kv else { return Ok(()) };
@@ -203,6 +212,7 @@ impl Gathering {
         self.last = match kv.mod_revision - revision.0 {
             0 => (revision, sub + 1),
             1 => (revision.next(), 0),
+            // Every revision has a change, so one that the watch skips was compacted.
             _ => return Err(Interruption::Compacted),
         };
         if self.last.1 == 0 {
@@ -217,6 +227,7 @@ impl Gathering {
             create_revision: if is_deletion { 0 } else { kv.create_revision },
             version: if is_deletion { 0 } else { kv.version },
             lease: if is_deletion { 0 } else { kv.lease },
+            // The value is not compressed.
             form: 0,
         });
         Ok(())

@@ -69,6 +69,8 @@ pub(in crate::v3) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Ser
 /// The outcome of a request to etcd. The inner error is etcd's refusal, and the outer one says why etcd did not respond.
 type Verdict<T> = Result<Result<T, Status>, String>;
 
+/// Asks etcd whether the caller is root, while this cluster has no copy of the users. Without a token, the caller passes only if
+/// etcd has authentication disabled. The inner error is a refusal, and the outer one says why etcd did not respond.
 async fn check_root<N: Tasks>(node: &N, token: Option<Secret<Bytes>>) -> Verdict<()> {
     // Forward the caller's token only if it is a valid, non-blank header value. Otherwise etcd would see no token, and take the
     // user from this member's client certificate.
@@ -80,12 +82,14 @@ async fn check_root<N: Tasks>(node: &N, token: Option<Secret<Bytes>>) -> Verdict
         // Check that the caller is root by sending `UserList` to etcd with the caller's token: only root may list users.
         return Ok(ask(node, Method::AuthUserList, Some(token), Bytes::new()).await?.map(drop));
     }
+    // A login without a name shows whether authentication is enabled.
     let nobody = AuthenticateRequest::default().encode_to_vec().into();
     let is_open = ask(node, Method::Authenticate, None, nobody).await? == Err(AUTH_NOT_ENABLED);
     Ok(if is_open { Ok(()) } else { Err(Rejected::UserNameEmpty.into()) })
 }
 
-/// Sends a request to etcd with `token`, instead of the token of `--migrate-from-user`.
+/// Sends a request to etcd with `token`, instead of the token of `--migrate-from-user`. The inner error is etcd's refusal, and
+/// the outer one says why etcd did not respond.
 async fn ask<N: Tasks>(
     node: &N,
     method: Method,

@@ -51,6 +51,8 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
     }
 }
 
+/// Undoes a switch from etcd whose member has not finished it in time, so that etcd takes writes again. If etcd does not respond,
+/// the next call tries again.
 async fn undo_abandoned<N: LogAccess>(node: &Rc<N>, client: &Client, phase: Phase) {
     let Ok(mut raised) = alarms::own_ids(client).await else { return };
     let count = raised.len();

@@ -16,6 +16,8 @@ use super::common::{ASK_TIMEOUT, NO_CLIENT, why_incomplete, within};
 use super::switch::{newest, refused, take_over};
 use crate::node::{LogAccess, intact, linearizable};
 
+/// Ends the migration although its source is unreachable, so that this cluster takes writes. Clients may have seen revisions that
+/// were not copied, so the revision is raised by `bump_revision` and compacted: they then read their keys again.
 pub(super) async fn finish<N: LogAccess>(
     node: &Rc<N>,
     request: FinishRequest,
@@ -23,10 +25,12 @@ pub(super) async fn finish<N: LogAccess>(
     let bump = Some(request.bump_revision).filter(|bump| *bump > 0);
     let invalid = || Status::new(Code::InvalidArgument, "urd: --bump-revision is out of range");
     let bump = bump.ok_or_else(invalid)?;
+    // Fail early, before the wait for the source. The copy may advance meanwhile, so the revision is read again after it.
     copied_revision(node).await?;
     let text = ask_source(node).await?;
     let checks = vec![Check { name: "the source does not respond".to_owned(), passed: true, text }];
     let Revision(revision) = copied_revision(node).await?;
+    // Stay well below the bound of revisions: members accept no higher ones from each other.
     let raised =
         revision.checked_add(bump).filter(|raised| raised.cast_unsigned() <= NUMBER_MAX / 2);
     let raised = raised.ok_or_else(invalid)?;

@@ -102,6 +102,7 @@ async fn status<N: LeaderAccess>(node: &N, message: &Bytes) -> Result<Encoded, S
     Ok(Encoded::new(&status::status(node).await?))
 }
 
+/// `urdctl migrate finish`. The response also counts the held leases: those that do not expire here while etcd may renew them.
 async fn finish<N: LogAccess + Upkeep>(node: &Rc<N>, message: &Bytes) -> Result<Encoded, Status> {
     let request: urdpb::FinishRequest = decode(message)?;
     let answer = match request.source_lost {

@@ -150,6 +150,7 @@ async fn carry_out<N: Tasks>(
             Ok(Raw(answer)) => return answered(node, answer).await.map(Some),
             Err(status) => Status::from(status),
         };
+        // A switch to this cluster stops etcd's writes before this member sees the new phase. So retry such a write for a while.
         if pauses == STOPPED_PAUSES_MAX || !is_stopped(client, &status).await {
             return Err(status);
         }

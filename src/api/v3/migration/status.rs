@@ -15,6 +15,8 @@ use super::{alarms, hold};
 use crate::migrate::watchers;
 use crate::node::{LeaderAccess, StateAccess};
 
+/// The progress of the migration, compared with etcd's newest revision. After the switch, while etcd's leases are held (kept from
+/// expiring here), it reports the clients that remain at etcd. An unreachable etcd is reported in `problem`.
 pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, Status> {
     let migration = &node.state().migration;
     let is_holding = node.published().view.hold().is_some();
@@ -64,6 +66,7 @@ async fn etcd_state(client: &Client) -> Result<(Revision, String), Status> {
     Ok((revision, version))
 }
 
+/// Finds the clients that remain at etcd after the switch, by their leases and watchers, and whether etcd takes writes again.
 async fn remains<N: LeaderAccess>(node: &N, client: &Client) -> Result<Remains, Status> {
     let mut remains = Remains::default();
     // Ignore errors from etcd here: the status response reports an unreachable etcd, and unchecked leases, in other fields.

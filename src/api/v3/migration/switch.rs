@@ -56,6 +56,8 @@ const HASH_PAUSE_MAX: Duration = Duration::from_millis(300);
 /// Pause before another attempt to undo a failed switch from etcd to this cluster, or to compare their `HashKV`.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// `urdctl migrate finish`: runs the checks, and then switches the writes from etcd to this cluster. A switch that fails is
+/// undone, so that etcd takes writes again.
 pub(super) async fn finish<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     is_dry_run: bool,
@@ -79,6 +81,7 @@ pub(super) async fn finish<N: LogAccess + Upkeep>(
     let alarm = alarms::new_id(&**node);
     let late = || Err(refused(&format!("it was not over within {SWITCH_TIMEOUT:?}")));
     let begun = Instant::now();
+    // Writes are blocked during the switch, so a slow comparison of the hashes is left until after it.
     let is_hashed_before = hash_time <= HASH_PAUSE_MAX;
     let switching = switch(node, &client, alarm, is_hashed_before);
     let switched = with_timeout(&**node, SWITCH_TIMEOUT, switching, late).await;
@@ -137,6 +140,8 @@ async fn compare_after<N: Upkeep>(
     (hash, Check { name: "HashKV after the switch".to_owned(), passed, text })
 }
 
+/// Stops etcd's writes, waits until the copy is complete, and ends the migration. `alarm` is the made-up member id of the alarms
+/// that stop etcd. With `is_hashed`, `HashKV` must agree first. After an error the caller has to undo the switch.
 async fn switch<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     client: &Client,
@@ -144,6 +149,7 @@ async fn switch<N: LogAccess + Upkeep>(
     is_hashed: bool,
 ) -> Result<FinishResponse, Status> {
     let begun = Instant::now();
+    // To hold etcd's leases is to keep them from expiring here while etcd may still renew them.
     let holds_leases = can_hold(&**node);
     alarms::raise(client, alarm, holds_leases).await?;
     let (switching, last) =
@@ -152,6 +158,7 @@ async fn switch<N: LogAccess + Upkeep>(
     let revision = last?;
     let migration = &node.state().migration;
     let is_over = |phase| phase != Some(Phase::Switching);
+    // The copy is settled once its compactions, leases and users have been compared with etcd's a last time.
     let settling = migration.wait_for(|progress| {
         is_over(progress.phase) || progress.is_settled && progress.revision >= revision
     });
@@ -167,6 +174,7 @@ async fn switch<N: LogAccess + Upkeep>(
     // Verify that etcd's alarms still block its writes: a write after the last copied revision would be missing in this cluster.
     let (raised, takes_writes) = zip(alarms::own(client), alarms::takes_writes(client)).await;
     let raised = raised?.iter().filter(|raised| raised.member_id == alarm).count();
+    // `raise` has raised `CORRUPT`, and with `holds_leases` also `NOSPACE`.
     let expected = if holds_leases { 2 } else { 1 };
     if raised != expected {
         return Err(refused("somebody has disarmed the alarm that stops etcd"));
@@ -223,7 +231,8 @@ pub(super) async fn set_phase<N: LogAccess>(node: &Rc<N>, phase: Phase) -> Resul
     propose(node, Step::SetPhase(SetPhase { phase: phase.into() })).await
 }
 
-/// Ends the migration. The same entry begins a new timeline, if the cluster version has histories.
+/// Ends the migration, so that this cluster takes writes. If the cluster version allows it, the same entry begins a new timeline:
+/// a random id that tells this cluster's later entries from those of its source.
 pub(super) async fn take_over<N: LogAccess>(node: &Rc<N>, end: End) -> Result<(), Status> {
     if !node.published().view.members().version().has(Feature::Histories) {
         return propose(node, end.into()).await;
@@ -347,6 +356,7 @@ async fn checks<N: Upkeep>(node: &Rc<N>, client: &Client) -> (Vec<Check>, Durati
     (checks, hash_time)
 }
 
+/// The check of etcd's endpoints before a switch. It passes if one of them can be used. The text describes each.
 async fn members_of_etcd(client: &Client) -> Result<String, String> {
     let mut found = Vec::new();
     let mut lost = Vec::new();
@@ -375,6 +385,8 @@ fn needs_upgrade(finding: &str) -> String {
     format!("{finding}, which is only safe with cluster version {version}: upgrade all members")
 }
 
+/// The check of etcd's alarms before a switch. `NOSPACE` passes only if this cluster raises its own, too (`can_hold`): etcd 3.4
+/// and 3.5 forget `CORRUPT`, which stops their writes, when the last `NOSPACE` is disarmed.
 async fn alarms_of_etcd(client: &Client, can_hold: bool) -> Result<String, String> {
     let alarms = alarms::all(client).await.map_err(|status| status.message.into_owned())?;
     if alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
@@ -387,6 +399,8 @@ async fn alarms_of_etcd(client: &Client, can_hold: bool) -> Result<String, Strin
     }
 }
 
+/// The check of etcd's clients before a switch. Watchers are only reported. Leases fail it, unless this cluster can keep them
+/// from expiring while etcd still renews them.
 async fn clients_of_etcd<N: StateAccess>(node: &N, client: &Client) -> Result<String, String> {
     if !can_hold(node) && has_leases(node).map_err(|status| status.message.into_owned())? {
         return Err(needs_upgrade("etcd has leases, and goes on renewing them after the switch"));
@@ -407,6 +421,7 @@ fn has_leases<N: StateAccess>(node: &N) -> Result<bool, Status> {
     Ok(intact(node, first)?.is_some())
 }
 
+/// The check of this cluster before a switch from etcd: it needs a leader, and a connection to each member.
 fn own_members<N: Upkeep>(node: &N) -> Result<String, String> {
     let published = node.published();
     let members = published.view.members().iter().count();
@@ -430,6 +445,7 @@ fn quota_left<N: StateAccess>(node: &Rc<N>) -> Result<String, String> {
     if quota::exceeds(quota, used, 1) { Err(text) } else { Ok(text) }
 }
 
+/// The check of the copy before a switch: etcd's `revision` must arrive here within `LAG_TIMEOUT`.
 async fn lag<N: Tasks>(node: &N, revision: Revision) -> Result<String, String> {
     let begun = Instant::now();
     let arrived = node.state().migration.wait_for(|progress| progress.revision >= revision);

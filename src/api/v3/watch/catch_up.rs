@@ -120,12 +120,14 @@ impl WatchHub {
                 ..self.response(Revision(0))
             };
             self.remove(member);
+            // As in etcd, the id stays reserved until the client cancels the watcher.
             self.streams[stream].retire(id);
             self.streams[stream].outbox.push(&response);
             return Ok(true);
         }
         let Some(group) = self.groups.get(watcher.group) else { return Ok(true) };
         let (events, mut read) = read(view, next..self.next, &group.range, group.options, sizes)?;
+        // The read has made no progress, so revision `next` is too large to be encoded at once. It is sent in parts.
         if read == next && next < self.next.min(view.revision().next()) {
             // Queue a large revision only in an empty outbox: it pins a view of the store while it waits to be sent.
             if !self.streams[stream].outbox.is_empty() {

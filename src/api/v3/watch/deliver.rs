@@ -103,6 +103,7 @@ impl Reading {
                     work += bytes;
                     self.space = self.space.saturating_sub(bytes);
                 }
+                // The events are too large to buffer. The group's watchers will read them from the history.
                 None => **events = Events { has_overflowed: true, ..Events::default() },
             }
         }
@@ -126,6 +127,8 @@ impl WatchHub {
         })
     }
 
+    /// Ends the watchers that have lost their permission, and does one step of reading and queuing new events. True once all
+    /// events of `view` are queued. Only then are the waiting progress requests answered.
     fn advance(&mut self, view: &View) -> Checked<bool> {
         self.end_forbidden(view);
         if self.delivery.is_none() {
@@ -145,6 +148,7 @@ impl WatchHub {
         if self.watchers == 0 {
             self.next = view.revision().next();
         }
+        // A compaction waits for the hub, so unread events are missing only after the member has installed a snapshot.
         if self.next < view.started_compaction() {
             self.skip(view.started_compaction());
             self.end_waits();
@@ -183,6 +187,8 @@ impl WatchHub {
         Ok(())
     }
 
+    /// Takes the events that `reading` has encoded, with the id of each group of watchers. `None` stands for events that were too
+    /// large to buffer: the group's watchers read them from the history.
     fn take_events(&mut self, reading: Reading) -> VecDeque<(u32, Option<EncodedEvents>)> {
         let events = |key: u32| {
             let events = self.groups.get_mut(key)?.events.take()?;

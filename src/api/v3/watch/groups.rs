@@ -119,6 +119,7 @@ impl WatcherGroups {
         OfKey { hash: self.hasher.hash_one(key) as u32, group }
     }
 
+    /// The id of the group whose watchers have exactly this range and these options.
     fn find(&self, range: &WatchedRange, options: EventOptions) -> Option<u32> {
         let mut found = Vec::new();
         match &range.end {
@@ -131,6 +132,7 @@ impl WatcherGroups {
         found.into_iter().find(|group| self.slab[*group as usize].options == options)
     }
 
+    /// Creates a group without watchers, enters it in the table for its kind of range, and returns its id.
     fn add(&mut self, range: WatchedRange, options: EventOptions) -> u32 {
         let group = WatcherGroup {
             range: range.clone(),
@@ -163,6 +165,7 @@ impl WatcherGroups {
             self.find_prefixes(key, found);
         }
         if !self.others.is_empty() {
+            // Other ranges are sorted by their first key. `last` sorts after all that begin at or before `key`.
             let last =
                 (WatchedRange { key: key.into(), end: WatchedRangeEnd::None }, EventOptions::MOST);
             let begun = self.others.range(..=last);
@@ -182,6 +185,7 @@ impl WatcherGroups {
         found[begin..].sort_unstable();
     }
 
+    /// Appends the ids of the watcher groups that watch a prefix of `key`.
     fn find_prefixes(&self, key: &[u8], found: &mut Vec<u32>) {
         // The search goes from long prefixes of `key` to short ones. `longest` is the longest one not ruled out yet.
         let mut longest = key;

@@ -118,6 +118,7 @@ impl WatchHub {
         self.memory = memory;
     }
 
+    /// The limits for encoding and queuing events, which are lower under memory pressure.
     pub(super) fn sizes(&self) -> WatchSizes {
         if self.memory.level() == MemoryPressure::Plenty {
             WatchSizes::PLENTY
@@ -130,6 +131,7 @@ impl WatchHub {
         self.watchers == 0
     }
 
+    /// Counts this shard's streams, watchers and events, for the metrics.
     pub fn watched(&self) -> WatchCounts {
         let streams = self.streams.iter().map(|(_, stream)| stream);
         WatchCounts {
@@ -220,6 +222,7 @@ impl WatchHub {
         view: &View,
         user: Result<Option<WatchOwner>, Rejected>,
     ) {
+        // A hub without watchers does not follow the store, so it skips to the present.
         if self.watchers == 0 {
             self.next = view.revision().next();
             self.delivery = None;
@@ -322,6 +325,7 @@ impl WatchHub {
                 {
                     continue;
                 }
+                // Each interval resets a watcher to `Quiet`. If it still is, it has had no events since.
                 if std::mem::replace(&mut watcher.progress, ProgressNotification::Quiet)
                     == ProgressNotification::Quiet
                 {

@@ -49,6 +49,8 @@ pub struct LargeRevision {
 }
 
 impl LargeRevision {
+    /// Prepares to send one watcher the events of a revision that is too large to be encoded at once. `head` is its response
+    /// without events. `fragment_bytes` is `None` unless the watcher accepts fragments.
     pub(super) fn new(
         view: &View,
         revision: Revision,
@@ -136,6 +138,8 @@ impl LargeRevision {
         Ok(part)
     }
 
+    /// Encodes the revision's next events, up to `bytes_max` bytes. The last event may be cut: its rest is kept for the next
+    /// part, or under memory pressure encoded again then. `sent` counts the bytes to skip in that case.
     fn encode(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Checked<Bytes> {
         let view = self.view.clone();
         let (from, mut sent) = self.next;

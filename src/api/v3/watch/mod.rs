@@ -52,6 +52,8 @@ const REQUESTS_PER_PASS: usize = 64;
 /// A large watch request counts as several against the limit `REQUESTS_PER_PASS`: one more for each multiple of this size.
 const REQUEST_BYTES: usize = 16 * 1024;
 
+/// Serves a `Watch` stream in a new task, and removes its watchers from the shard's hub when it ends. With `needs_leader`, the
+/// stream ends when the leader is lost.
 pub fn watch<N: LeaderAccess + WatchAccess>(
     node: &Rc<N>,
     needs_leader: bool,
@@ -164,7 +166,8 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
         Ok(false)
     }
 
-    /// Lets the lagging watchers read some history, once they have a turn and it is prefetched. True if some still lag.
+    /// Lets the lagging watchers read some history, once the stream has its turn among the shard's large reads. If reads may wait
+    /// for the disk, another thread prefetches it first. True if some still lag after the read, false also while they wait.
     fn catch_up(&mut self, context: &mut Context<'_>) -> Result<bool, Status> {
         let published = self.node.published();
         let mut hub = self.node.state().watchers.borrow_mut();
@@ -218,7 +221,8 @@ pub fn deliver_events<N: WatchAccess>(node: &N) -> bool {
     !is_current
 }
 
-/// Sends a response. An error ends the stream.
+/// Sends a watch response. Long events follow its head as a separate part, so that watchers share them without a copy. An error
+/// ends the stream.
 pub fn send(stream: &mut dyn ReplyStream, message: Outgoing) -> Result<(), Status> {
     if message.events.is_empty() {
         stream.send(message.head);
@@ -234,6 +238,7 @@ pub fn send(stream: &mut dyn ReplyStream, message: Outgoing) -> Result<(), Statu
     Ok(())
 }
 
+/// Handles one request of the watch stream `key`: creates a watcher, cancels one, or reports progress.
 fn take<N: Tasks + WatchAccess>(
     node: &Rc<N>,
     key: usize,
@@ -275,6 +280,7 @@ fn watcher<N: Tasks>(
     let auth = view.auth();
     if !auth.is_enabled() {
         if node.state().limits.requires_auth {
+            // With `--initial-root-password-file`, the member serves no client while authentication is disabled.
             return Err(Rejected::PermissionDenied);
         }
         // Record the client certificate's common name as the user, so that the watch can go on if auth is enabled later.
@@ -287,6 +293,7 @@ fn watcher<N: Tasks>(
     let caller = caller.ok().flatten();
     match permitted {
         Ok(()) => Ok(caller.map(|Caller { user, .. }| {
+            // Keep the password's hash if a token has proved the user, so that a new password ends the watch.
             let has_token = credentials.token.is_some();
             let proven = if has_token { auth.user(&user) } else { None };
             WatchOwner { password_hash: proven.map(|user| user.password_hash().clone()), user }

@@ -153,6 +153,7 @@ impl Outbox {
         self.add(Queued::response(response, true));
     }
 
+    /// Queues events once for several watchers of the stream. Each gets its own response, which is encoded when it is sent.
     pub(super) fn push_events(
         &mut self,
         part: ResponseEvents,
@@ -201,6 +202,7 @@ impl Outbox {
                     frames.push(|buffer| buffer.put_slice(message.payload()));
                 }
                 Queued::Events(batch) => {
+                    // Short responses are copied together into `frames`. A long one is sent alone, and shares its events.
                     let is_long = batch.part.events.len() >= SHARED_BYTES_MIN;
                     if is_long && !frames.is_empty() {
                         break;

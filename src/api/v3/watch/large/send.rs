@@ -25,6 +25,7 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
 ) -> Result<(), WatchStreamEnd> {
     let state = node.state();
     let mut credit = Credit::default();
+    // Each round sends one response. A gRPC message begins with its length, so the events are measured first.
     while large.unmeasured.is_some() {
         let mut is_measured = false;
         while !is_measured && large.left <= limits::RESPONSE_BYTES_MAX {
