@@ -26,6 +26,7 @@ fn main() -> ExitCode {
     if manual::is_subcommand(&arguments) {
         return manual::run(command(), &arguments);
     }
+    // A member that carries etcd (runs it as a child process) starts this binary again, which then becomes that etcd.
     if let Err(error) = carrier::become_etcd_if_child() {
         output::complain(format_args!("urd: {error}"));
         return ExitCode::FAILURE;
@@ -57,6 +58,8 @@ fn command() -> clap::Command {
     manual::ManualCommand::add_to(urd_config::command().subcommands(proxy::commands()))
 }
 
+/// Sets up the log, and runs the member until it ends. With a `carrier`, the member runs etcd as a child process until the
+/// cluster switches to Urd. `warnings` are those of the configuration.
 fn run(config: &Config, warnings: &[String], carrier: Option<Carrier>) -> ExitCode {
     // The guard lives until this function returns: dropping it writes the queued log lines.
     let _log = match logging::init(&config.log) {

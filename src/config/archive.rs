@@ -55,6 +55,7 @@ pub struct Restore {
     pub target: RestoreTarget,
 }
 
+/// Reads `--restore-from` and its options: the backup from which a new cluster takes its data. `None` without that flag.
 pub(super) fn restore(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -79,6 +80,7 @@ pub(super) fn restore(
     Ok(place.map(|place| Restore { place, identity, timeline, target }))
 }
 
+/// Parses `--restore-to`: a positive revision, or else a time.
 fn target(text: &str) -> Result<RestoreTarget, String> {
     if let Ok(revision @ 1..) = text.parse() {
         return Ok(RestoreTarget::Revision(Revision(revision)));
@@ -87,6 +89,8 @@ fn target(text: &str) -> Result<RestoreTarget, String> {
     time.map_err(|_| "write a revision, or a time like 2026-03-01T12:00:00Z".to_owned())
 }
 
+/// Reads the flags of the archive for point-in-time restores. `None` without `--archive-dir` and `--archive-url`. Recipients are
+/// the public keys for which an archive in a bucket is encrypted.
 pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,

@@ -20,6 +20,7 @@ use super::{
 use crate::auth::{self, TokenOptions};
 use crate::{takeover, unattended};
 
+/// Builds the configuration from the values of the flags and their defaults. `Config::validate` checks it as a whole afterwards.
 pub(super) fn config(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -101,7 +102,8 @@ fn not_negative(text: &str) -> Result<u64, String> {
     u64::try_from(values::integer(text)?).map_err(|_| "must not be negative".to_owned())
 }
 
-/// `--leader-priority`. That of an arbiter is 0.
+/// Reads `--leader-priority`: the healthy member with the highest number leads. An arbiter, which serves no clients, has 0, and
+/// so leads only until another member can.
 fn leader_priority(settings: &FlagValues) -> Result<u32, ConfigFailure> {
     let is_arbiter = settings.read("arbiter", values::boolean)?;
     if is_arbiter && !settings.is_set("leader-priority") {
@@ -306,6 +308,7 @@ fn advertise_client_urls(
     Ok(urls)
 }
 
+/// Reads `--initial-cluster`. Without it, the cluster has only this member, at `peer_urls`.
 fn initial_cluster(settings: &FlagValues, peer_urls: &[Url]) -> InitialCluster {
     match settings.text("initial-cluster") {
         "" => InitialCluster {
@@ -317,7 +320,7 @@ fn initial_cluster(settings: &FlagValues, peer_urls: &[Url]) -> InitialCluster {
 }
 
 impl InitialCluster {
-    /// Parses `NAME=URL,...`.
+    /// Parses `NAME=URL,...`. An error is kept in `malformed` and not returned, because only a first start fails with it.
     pub fn parse(text: &str) -> InitialCluster {
         let mut cluster = InitialCluster::default();
         for part in text.split(',').filter(|part| !part.trim().is_empty()) {

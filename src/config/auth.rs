@@ -115,6 +115,7 @@ impl TokenOptions {
 }
 
 impl JwtOptions {
+    /// Reads the `name=value` settings of `--auth-token=jwt,...`. Unknown names are kept for a warning.
     fn parse(settings: &[(&str, &str)]) -> Result<Self, String> {
         // As in etcd, a setting of `--auth-token` with an empty value, such as `ttl=`, counts as missing.
         let value = |name: &str| {

@@ -60,6 +60,8 @@ pub struct Registry {
     pub request_timeout: Duration,
 }
 
+/// Reads how a first start finds the other members: by SRV records in DNS, or at a running cluster where they register. `None` if
+/// neither is configured.
 pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -118,6 +120,8 @@ fn text(settings: &FlagValues, name: &'static str) -> String {
     settings.text(name).trim().to_owned()
 }
 
+/// Reads the settings for the discovery cluster, a running cluster at which new members register and find each other. An endpoint
+/// without a scheme gets TLS if a TLS flag is set, or with `--discovery-insecure-transport=false`.
 fn registry(settings: &FlagValues, endpoints: &[String]) -> Result<Registry, ConfigFailure> {
     let mut tls = client_tls::read(settings, [CERT, KEY, CA])?;
     tls.skip_server_verification = settings.read(SKIP_VERIFY, values::boolean)?;

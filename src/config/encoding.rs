@@ -2,7 +2,8 @@
 //!
 //! A byte-order mark tells the encoding. Without it, a zero byte next to the first character means UTF-16.
 
-/// Decodes a configuration file from UTF-8 or UTF-16, and drops its byte-order mark.
+/// Decodes a configuration file from UTF-8 or UTF-16, and drops its byte-order mark. Without such a mark, zero bytes around the
+/// first character reveal UTF-16 or UTF-32.
 ///
 /// # Errors
 /// The line number of the first invalid bytes, and a text with advice.
@@ -32,6 +33,7 @@ fn utf8(bytes: &[u8]) -> Result<String, (usize, String)> {
     }
 }
 
+/// Decodes UTF-16 in the byte order of `unit`. The error has the line number of the first invalid bytes, and advice.
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, (usize, String)> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let units = pairs.iter().map(|pair| unit(*pair));

@@ -103,6 +103,8 @@ fn without_flag(after: Option<&str>, word: &str) -> String {
     format!("; a boolean takes its value after an equals sign: --{name}={value}")
 }
 
+/// The error text for an invalid value of the flag `name`, worded for the place where it was set. For the command line it is the
+/// text of Go's flag package, which differs for a `boolean` flag.
 fn invalid_value(
     name: &str,
     boolean: &bool,

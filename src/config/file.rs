@@ -74,6 +74,7 @@ const SECTIONS: &[(&str, &str)] = &[
 /// Substrings that mark a configuration key as relevant to security. An unknown key with one is an error, not a warning.
 const SECURITY: &[&str] = &["tls", "cert", "auth", "security", "key-file", "ca-file"];
 
+/// Reads the YAML of `--config-file` with `read_file`, and returns the values that it gives to flags.
 pub(super) fn read(
     path: &Path,
     read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
@@ -140,7 +141,8 @@ impl Reader<'_> {
         self.warnings.push(format!("configuration file {path}, line {line}: {}", text.as_ref()));
     }
 
-    /// Reads the top level of the file (with an empty prefix) or a section.
+    /// Reads the top level of the file (with an empty prefix) or a section. A key sets the flag that `SECTIONS` names for it, or
+    /// at the top level the flag of its own name. Any other key begins a section, or is unknown.
     fn section(&mut self, prefix: &str, entries: Vec<YamlEntry>) -> Result<(), ConfigFailure> {
         let keys: Vec<String> =
             entries.iter().map(|entry| entry.key.to_ascii_lowercase()).collect();
@@ -174,6 +176,7 @@ impl Reader<'_> {
         Ok(())
     }
 
+    /// Sets `flag` to the YAML value of `key`, which is at `line` of the file. As in etcd, an empty value is ignored.
     fn set(
         &mut self,
         flag: &'static Flag,
@@ -219,6 +222,7 @@ impl Reader<'_> {
     }
 }
 
+/// Whether a YAML value asks for anything: it is neither empty nor false, or contains such a value.
 fn has_value(value: &YamlValue) -> bool {
     match value {
         YamlValue::Null => false,
@@ -254,6 +258,8 @@ fn whole_number(text: &str) -> Option<i64> {
     values::integer(text).ok().or_else(|| hints::whole(&text.replace('_', "")))
 }
 
+/// The known key that is most similar to an unknown one, for "did you mean". A key with a dot is inside a section. Similarity
+/// runs from 0 to 1, and a key below the threshold is not suggested.
 fn nearest(key: &str) -> Option<&'static str> {
     if !key.contains('.') {
         return names::nearest(key);

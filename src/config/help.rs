@@ -31,6 +31,7 @@ pub(super) fn version() -> String {
     )
 }
 
+/// The text of `--help`: the flags that Urd uses, by section, and then etcd's refused, ignored and renamed flags.
 pub(super) fn help() -> String {
     let mut text = USAGE.to_owned();
     for group in HelpSection::ALL {
@@ -74,6 +75,8 @@ pub(super) fn help() -> String {
     text
 }
 
+/// The default of a flag as `--help` shows it after the name. An empty default is shown as `''`, except for booleans, whole
+/// numbers and feature gates.
 fn shown_default(flag: &Flag) -> String {
     match (flag.kind, flag.default) {
         (FlagKind::Bool | FlagKind::Unsigned | FlagKind::Integer | FlagKind::Gates, "") => {

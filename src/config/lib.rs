@@ -294,7 +294,8 @@ impl Config {
         MemberIdentity { member, cluster: identity::cluster_id(&ids) }
     }
 
-    /// The rank, by peer port, of this member among the initial members with the same peer host. `None` if it is the only one.
+    /// The rank, by peer port, of this member among the initial members with the same peer host. `None` if it is the only one. By
+    /// this rank, members on one host choose different CPUs.
     pub fn index_on_host(&self) -> Option<usize> {
         let (_, own_host, own_port) =
             self.initial_cluster.members.get(&self.name)?.first()?.normalized();

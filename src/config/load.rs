@@ -41,7 +41,8 @@ impl Config {
         Self::load_some(arguments, environment, read_file, |_| true)
     }
 
-    /// Reads only the flags that a member needs to run its carried etcd, and to report why Urd refuses the others.
+    /// Reads only the flags that a member needs to run etcd as its child process, and to report why Urd refuses the others. That
+    /// etcd may accept them. `None` if even these flags are invalid.
     pub fn load_essential(
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -53,6 +54,8 @@ impl Config {
         }
     }
 
+    /// Loads the configuration from the flags whose names `is_read` accepts; the others keep their defaults. As in etcd, a
+    /// configuration file replaces the command line and the environment.
     fn load_some(
         arguments: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -78,6 +81,7 @@ impl Config {
         Ok(LoadedCommand::Run { config: Box::new(config), warnings })
     }
 
+    /// Builds the configuration from the values of the flags, and runs all checks on it.
     fn checked(
         settings: &mut FlagValues,
         warnings: &mut Vec<String>,
@@ -99,6 +103,8 @@ impl Default for Config {
     }
 }
 
+/// The path of `--config-file`, or else of its variable. The variable is taken out of `environment` in both cases, so that it is
+/// not reported as ignored.
 fn config_file(settings: &FlagValues, environment: &mut Environment) -> Option<PathBuf> {
     let flag = names::find("config-file").expect("invariant: the table has config-file");
     let variable = environment.take(flag);

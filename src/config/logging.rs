@@ -13,6 +13,7 @@ const ENABLE_ROTATION: &str = "enable-log-rotation";
 const ROTATION: &str = "log-rotation-config-json";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
+/// Reads the flags of the process's log: level, format, outputs and rotation.
 pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -111,6 +112,7 @@ fn parse_rotation(text: &str) -> Result<Rotation, String> {
     Ok(rotation)
 }
 
+/// Reads a number of the log rotation's settings. `None` for zero or less, which means the default.
 fn positive(name: &str, value: &Value) -> Result<Option<u64>, String> {
     match value.as_i64() {
         Some(number) => Ok(u64::try_from(number).ok().filter(|number| *number > 0)),

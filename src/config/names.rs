@@ -19,6 +19,7 @@ pub(super) fn nearest(name: &str) -> Option<&'static str> {
         .iter()
         .filter(|flag| !flag.is_former())
         .map(|flag| (strsim::jaro_winkler(flag.name, name), flag.name))
+        // Jaro-Winkler similarity runs from 0 to 1, where 1 means equal.
         .filter(|(likeness, _)| *likeness > 0.8)
         .max_by(|a, b| a.0.total_cmp(&b.0))
         .map(|(_, name)| name)

@@ -26,6 +26,7 @@ pub struct PeerTimeouts {
     pub write: Option<Duration>,
 }
 
+/// Reads the flags of the network. A timeout of zero means the default, and `*` among the hosts allows all.
 pub(super) fn build(settings: &FlagValues) -> Result<NetworkConfig, ConfigFailure> {
     let timeout = |name| {
         let timeout = settings.read(name, values::duration_or_off)?;

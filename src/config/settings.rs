@@ -207,7 +207,8 @@ impl FlagValues {
         gates::parse(self.text("feature-gates")).is_ok_and(|gates| gates.contains_key(gate))
     }
 
-    /// Why ignoring the removed flag `name` does not reduce security. `None` if it might.
+    /// Why ignoring the refused flag `name` does not reduce security, so that a warning is enough. `None` if it might. Only
+    /// etcd's removed `--ca-file` and `--peer-ca-file` can have such a reason.
     fn why_needless(&self, name: &str) -> Option<String> {
         let (trusted, certificate, auto) = match name {
             "ca-file" => ("trusted-ca-file", "cert-file", "auto-tls"),
@@ -229,6 +230,7 @@ impl FlagValues {
     /// Appends to the text of `failure` where each flag that it names was set, such as in an environment variable.
     pub(super) fn with_origins(&self, failure: ConfigFailure) -> ConfigFailure {
         let ConfigFailure::Invalid(text) = failure else { return failure };
+        // Match whole names only: `--discovery` is not named by `--discovery-srv`.
         let is_named = |name: &str| {
             text.split("--").skip(1).any(|rest| {
                 let after = rest.strip_prefix(name).map(|rest| rest.chars().next());
@@ -259,6 +261,7 @@ impl FlagValues {
                 (Support::Refused { .. }, Some(why)) => removed(&why),
                 (Support::Refused { why }, None) => {
                     let (flags, first) = refused.get_or_insert_with(|| (Vec::new(), why));
+                    // The error has one reason, so it lists only the flags that share the first one.
                     if *first == why {
                         flags.push((name, setting.origin.clone()));
                     }

@@ -39,6 +39,7 @@ pub struct Takeover {
     pub login: ClientCredentials,
 }
 
+/// Reads the flags of a member that carries etcd: it runs etcd as a child process, until all members take over its data at once.
 pub(super) fn build(settings: &FlagValues) -> Result<Takeover, ConfigFailure> {
     let flags = login::LoginFlagNames {
         user: "takeover-user",
@@ -64,7 +65,8 @@ pub fn own_variables() -> impl Iterator<Item = String> {
     OURS.split_whitespace().filter_map(names::find).map(Flag::variable)
 }
 
-/// Removes Urd's own flags from a valid command line.
+/// Removes Urd's own flags from a valid command line, for the etcd that this member runs as a child process. Flags that restrict
+/// access stay, so that etcd fails instead of admitting more clients.
 pub fn arguments_of_etcd(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut arguments = arguments.into_iter();
     let mut kept = Vec::new();

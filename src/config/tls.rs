@@ -67,6 +67,7 @@ const PEER: Flags = Flags {
     auto: "peer-auto-tls",
 };
 
+/// Reads the TLS flags for clients and for peers.
 pub(super) fn build(
     settings: &FlagValues,
     warnings: &mut Vec<String>,

@@ -28,6 +28,8 @@ pub(super) fn build(
     })
 }
 
+/// Reads `--reset-when-removed`: whether a removed member moves its data aside, so that it can be added again. Only `--data-dir`
+/// is cleared that way, so the flag is ignored with `--wal-dir`.
 fn resets_when_removed(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -46,6 +48,7 @@ fn resets_when_removed(
     Ok(resets)
 }
 
+/// Reads `--require-empty-archive`: whether a cluster refuses to begin without data while its archive has a backup.
 fn requires_empty_archive(settings: &FlagValues) -> Result<bool, ConfigFailure> {
     let has_archive =
         ["archive-url", "archive-dir"].iter().any(|name| !settings.text(name).is_empty());

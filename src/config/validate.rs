@@ -133,6 +133,7 @@ impl Config {
         Ok(())
     }
 
+    /// Checks the heartbeat interval and the election timeout, with etcd's bounds and error texts.
     fn validate_timing(&self) -> Result<(), ConfigFailure> {
         let heartbeat = self.heartbeat_interval.as_millis();
         let election = self.election_timeout.as_millis();
@@ -157,6 +158,7 @@ impl Config {
         Ok(())
     }
 
+    /// Checks the remaining flags for contradictions and bounds: the member's role, the request size, the archive and the shards.
     fn validate_limits(&self) -> Result<(), ConfigFailure> {
         if self.is_arbiter && self.learner_serves_clients {
             return invalid(

@@ -111,6 +111,7 @@ impl<'a> Tree<'a> {
         Ok(node)
     }
 
+    /// Counts `nodes` more nodes, and fails beyond the limit. Without it, a few nested aliases could use gigabytes of memory.
     fn count(&mut self, line: usize, nodes: usize) -> Result<(), MalformedYaml> {
         self.nodes += nodes;
         if self.nodes > NODES_MAX {
@@ -119,6 +120,7 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
+    /// A copy of the node that has the anchor `id`. An anchor is stored only when its node is complete.
     fn alias(&mut self, id: usize, line: usize) -> Result<YamlNode, MalformedYaml> {
         let Some((node, nodes)) = self.anchors.get(&id).cloned() else {
             return Err(malformed(line, "an alias must not be inside its own anchor".to_owned()));
@@ -137,6 +139,7 @@ impl<'a> Tree<'a> {
         }
     }
 
+    /// Parses the entries of a YAML map up to its end, and resolves the merge key `<<`.
     fn map(&mut self) -> Result<Vec<YamlEntry>, MalformedYaml> {
         let mut entries = Vec::new();
         let mut merged = Vec::new();
@@ -180,6 +183,7 @@ fn merge(node: YamlNode, merged: &mut Vec<YamlEntry>) -> Result<(), MalformedYam
     }
 }
 
+/// The value of a YAML scalar: null if it is spelled so without quotes or a tag, and else its text. The flag decides its type.
 fn scalar(text: String, style: ScalarStyle, tag: Option<&Tag>) -> YamlValue {
     let plain = style == ScalarStyle::Plain && tag.is_none();
     if plain && matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL") {

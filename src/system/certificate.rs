@@ -11,8 +11,8 @@ use urd_wal::disk::make_directory;
 
 use super::error::{FileError, SystemError};
 
-/// A self-signed certificate for `hosts`, and its key, in `directory`. The first start that needs one makes it, and a later start
-/// replaces an expired one.
+/// A self-signed certificate for `hosts`, and its key, in `directory`. The first start that needs one makes it, valid for
+/// `years`, and a later start replaces an expired one. `purpose` is only for the log.
 pub fn own_certificate(
     directory: &Path,
     purpose: &str,

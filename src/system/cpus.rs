@@ -20,6 +20,7 @@ pub struct CpuError(String);
 pub fn of(config: &Config) -> Result<Vec<usize>, CpuError> {
     let allowed = allowed()?;
     let places: Vec<_> = config.listen_client_urls.iter().map(ListenUrl::address).collect();
+    // Members on one host start at different CPUs: by the order of their peer ports, or else by a hash.
     let first = config.index_on_host().map_or_else(|| hash(&(&config.name, places)), |n| n as u64);
     let Some(chosen) = &config.cpus else {
         let limited = || within_memory(quota()?, memory_limit::of(config.memory_limit));
@@ -49,7 +50,8 @@ fn quota() -> Option<NonZeroUsize> {
     std::thread::available_parallelism().ok()
 }
 
-/// Reduces `shards` until they need at most a third of `memory` bytes, but not below one. Never returns `None`.
+/// Reduces `shards` until they need at most a third of `memory` bytes, but not below one. The rest stays for data and requests.
+/// Never returns `None`.
 fn within_memory(shards: NonZeroUsize, memory: u64) -> Option<NonZeroUsize> {
     let fitting = memory / (3 * BYTES_PER_SHARD);
     NonZeroUsize::new(usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, shards.get()))

@@ -96,6 +96,9 @@ impl Pressure {
         self.looked.is_none_or(|at| now.saturating_duration_since(at) >= LOOK_INTERVAL)
     }
 
+    /// Updates both decisions with a new sample of the kernel's counters. Memory pressure (`read`) begins with several major page
+    /// faults in one window, and lasts while the disk is read. Prefetching (`read_often`) begins under pressure if applying
+    /// writes often reads the disk, and lasts while it does. Each ends after `QUIET` without its cause.
     fn look(&mut self, look: Look) {
         self.looked = Some(look.at);
         let window = look.since(*self.window.get_or_insert(look));
@@ -134,6 +137,7 @@ pub struct Prefetcher {
 impl Prefetcher {
     /// Creates the thread pool for prefetching. `cpus` has the CPU of each shard, the log shard's first.
     pub fn new(cpus: &[usize]) -> Self {
+        // If the log shard is the bottleneck for writes, keep these threads off its CPU.
         let others = if limits::is_log_shard_dedicated(cpus.len()) { &cpus[1..] } else { cpus };
         Self {
             pressure: Cell::default(),

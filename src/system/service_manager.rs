@@ -31,6 +31,8 @@ impl ServiceManager {
         Self::new(|name| env::var_os(name))
     }
 
+    /// Reads systemd's settings through `variable`, which looks up an environment variable. The watchdog counts only if there is
+    /// a socket to ping it at, and `WATCHDOG_PID` names no other process.
     fn new(variable: impl Fn(&str) -> Option<OsString>) -> Self {
         let socket = variable("NOTIFY_SOCKET").and_then(|name| match address(&name) {
             Ok(address) => Some(address),
@@ -91,6 +93,7 @@ impl ServiceManager {
         }
     }
 
+    /// Sends a notification as `sd_notify(3)` does, if there is a service manager. The timeout bounds a shard's wait.
     fn send(&self, state: &str) {
         let Some(address) = &self.socket else { return };
         let sent = UnixDatagram::unbound().and_then(|socket| {

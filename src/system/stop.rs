@@ -46,6 +46,7 @@ impl Stop {
             flag::register(signal, Arc::clone(&stop.is_signalled))?;
             flag::register(signal, Arc::clone(&stop.is_set))?;
         }
+        // After the first signal and a pause, let any further signal end the process.
         let arm = move || {
             signals.forever().next();
             std::thread::sleep(REPEAT_TIME);

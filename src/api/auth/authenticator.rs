@@ -78,8 +78,9 @@ impl Authenticator {
         }
     }
 
-    /// Finds the user of a token, or else of a certificate with this common name. `password_hash` returns a user's
-    /// present bcrypt hash. `is_newest`: this shard knows all tokens that were assigned before the request.
+    /// Finds the user of a token, or else of a certificate with this common name. `password_hash` returns a user's present bcrypt
+    /// hash. `is_newest`: this shard knows all tokens that were assigned before the request. Otherwise a well-formed simple token
+    /// that it rejects is `Unknown`, not `Invalid`, since its login may not have reached this shard yet.
     pub fn identify<'a>(
         &self,
         token: Option<&[u8]>,

@@ -231,6 +231,7 @@ enum Scheme {
     Ed25519,
 }
 
+/// For an asymmetric JWT algorithm: how to sign, how to verify, and the kind of key that it needs, as a text for errors.
 fn scheme(algorithm: Algorithm) -> (Scheme, &'static dyn VerificationAlgorithm, &'static str) {
     const RSA: &str = "an RSA key of at least 2048 bits";
     let rsa = |encoding, verifying: &'static RsaParameters| {
@@ -305,6 +306,7 @@ fn key_pair(
     let signing = signing.ok_or_else(|| invalid("priv-key", path))?;
     let own = ParsedPublicKey::new(verifying, signing.public_key());
     let own = own.map_err(|_| invalid("priv-key", path))?;
+    // Sign a sample, so that `pub-key` can be checked against `priv-key`.
     let signature = signing.sign(PROBE).ok_or_else(|| invalid("priv-key", path))?;
     match public {
         Some((public, key)) if key.verify_sig(PROBE, &signature).is_err() => {
@@ -325,6 +327,7 @@ fn public_key(
     ParsedPublicKey::new(algorithm, der).ok()
 }
 
+/// Parses a private key in DER. `None` if it does not suit `scheme`. An RSA key may be in PKCS #8 or PKCS #1.
 fn private_key(scheme: Scheme, der: &[u8]) -> Option<Signing> {
     match scheme {
         Scheme::Rsa(encoding) => {

@@ -69,6 +69,7 @@ impl Passwords {
         }
         let attempt = self.attempt((user.to_owned(), hash.clone(), self.digest(password)));
         let compared = attempt.get_or_try_init(|| async {
+            // Hold a slot in the bcrypt thread's queue during the comparison.
             let _place = self.enter().ok_or(())?;
             let is_right = compare().await;
             if is_right {
@@ -97,7 +98,7 @@ impl Passwords {
         })
     }
 
-    /// Caches the digest of a password that bcrypt has verified.
+    /// Caches the digest of a password that bcrypt has verified against `hash`. A full cache is emptied first.
     fn learn(&self, user: &str, hash: Bytes, password: &[u8], now: u64) {
         let mut known = self.known.borrow_mut();
         if known.len() >= KNOWN_MAX {

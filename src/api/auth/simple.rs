@@ -65,7 +65,7 @@ impl SimpleToken {
         &self.user
     }
 
-    /// Whether a text has the form of a token.
+    /// Whether a text has the form of a token: 16 letters, a dot, and a number of at most 20 digits, as a `u64` has.
     pub fn is_valid(text: &[u8]) -> bool {
         let dot = text.iter().position(|byte| *byte == b'.');
         let (letters, number) = text.split_at(dot.unwrap_or(text.len()));
@@ -105,6 +105,8 @@ impl SimpleTokens {
         Self { ttl, known: HashMap::new(), search_at: SEARCH_MIN }
     }
 
+    /// Adds a token. Expired tokens are removed only when the map has doubled, which keeps the average cost constant. A map that
+    /// is still full then loses its least recently used half.
     pub fn insert(&mut self, token: Arc<SimpleToken>, now: Instant) {
         if self.known.len() >= self.search_at {
             self.known.retain(|_, token| token.unused(now) < self.ttl);
@@ -122,6 +124,7 @@ impl SimpleTokens {
             self.known.values().map(|token| token.unused(now)).collect();
         let middle = unused.len() / 2;
         let (_, &mut median, _) = unused.select_nth_unstable(middle);
+        // Many tokens may have the median's age, so also count those that stay.
         let mut left = middle;
         self.known.retain(|_, token| {
             let stays = token.unused(now) <= median && left > 0;

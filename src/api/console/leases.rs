@@ -33,6 +33,8 @@ const LISTED_BYTES_MAX: usize = 32 * 1024;
 /// Most bytes of a key that the console shows. Longer keys are truncated.
 const KEY_BYTES_MAX: usize = 1024;
 
+/// Answers `/console/leases`: a page of the leases from the id `from` on, or the first keys of the lease `id`. Only root may ask,
+/// since the keys belong to all users.
 pub(super) async fn serve<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> Response<Bytes> {
     // The lease pages list keys, which plain HTTP must not expose while the JSON gateway is disabled. So respond with 404.
     if !node.state().limits.gateway {

@@ -114,6 +114,7 @@ fn to_page() -> Response<Bytes> {
     response
 }
 
+/// Adds the headers that restrict what a browser may do with a response of the console.
 fn secure(mut response: Response<Bytes>) -> Response<Bytes> {
     let fields = [
         (header::CONTENT_SECURITY_POLICY, POLICY),

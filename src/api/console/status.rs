@@ -25,6 +25,9 @@ use crate::samples::LoadSample;
 use crate::v2;
 use crate::v3::migration;
 
+/// Answers `/console/status`: the JSON from which the console draws its overview. The caller's rank decides its fields: members
+/// and alarms need a user, and the busiest prefixes need root. `?samples=TIME` adds the samples of the cluster's load that were
+/// taken after that time, in milliseconds of Unix time.
 pub(super) async fn serve<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -93,6 +96,7 @@ fn sample(sample: &LoadSample, rank: CallerRank) -> Value {
     json!([sample.time, rounded(calls), rounded(sample.writes), stages])
 }
 
+/// The members as JSON for the console, each with the newest report of its own state, and with this member's connection to it.
 fn members<N: Upkeep>(node: &N) -> Value {
     let published = node.published();
     let reports = node.upkeep().member_reports();
@@ -117,6 +121,7 @@ fn members<N: Upkeep>(node: &N) -> Value {
     published.view.members().iter().map(entry).collect()
 }
 
+/// A member's report of its own state, as JSON for the console. `time` and `started` become seconds of Unix time.
 fn report(report: &MemberReport) -> Value {
     json!({
         "committed": report.committed,
@@ -137,6 +142,8 @@ fn report(report: &MemberReport) -> Value {
     })
 }
 
+/// The state of a member's background work, as JSON for the console: scrubs (checks of its files for damage), repairs, the backup
+/// archive, and the time up to which a migration has `caught_up` with etcd.
 fn upkeep(report: &UpkeepReport) -> Value {
     json!({
         "scrubbing": report.is_scrubbing,

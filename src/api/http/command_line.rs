@@ -6,6 +6,7 @@ pub(super) fn arguments() -> Vec<String> {
     hide_passwords(std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()))
 }
 
+/// Replaces the discovery cluster's login in a command line by `***`, for pages that need no authentication.
 fn hide_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
     let mut is_value_next = false;
     let hide = |argument: String| {

@@ -18,7 +18,8 @@ const REASON: &str =
 static LAST: Mutex<Option<Instant>> = Mutex::new(None);
 static WARNINGS: Mutex<Throttle> = Mutex::new(Throttle::new(WARNING_INTERVAL));
 
-/// Records a request to the peer port, if it is a raft stream of etcd.
+/// Records a request to the peer port, if it is a raft stream of etcd, and warns that its sender still runs etcd. Urd does not
+/// speak that protocol, so the sender does not count for a majority.
 pub(super) fn record(request: &Request<Bytes>) {
     if !request.uri().path().starts_with("/raft") {
         return;

@@ -55,6 +55,8 @@ impl Check {
         }
     }
 
+    /// Runs one health check. The error is the reason that the probe's response shows. `longest_stop` is the longest time for
+    /// which a shard has not run, and `unless` fails with the given reason, if there is one.
     async fn run<N: LogAccess>(self, node: &Rc<N>) -> Result<(), String> {
         let roles = node.state().limits.roles;
         match self {
@@ -74,7 +76,8 @@ impl Check {
                 unless(Some(STOPPED))
             }
             Self::DiskSpace | Self::NonLearner | Self::Responsive => Ok(()),
-            // A starting member is exempt: `/health?serializable=true` is a liveness probe in some manifests.
+            // With `--initial-root-password-file`, a member refuses clients while authentication is disabled. A starting member
+            // is exempt: `/health?serializable=true` is a liveness probe in some manifests.
             Self::SerializableRead | Self::LinearizableRead
                 if required_auth::is_unmet(&**node) && !node.is_starting() =>
             {
@@ -115,6 +118,7 @@ pub(super) struct HealthChecks {
 }
 
 impl HealthChecks {
+    /// The checks that a path selects: all of `/livez` or `/readyz`, or one, as in `/readyz/disk_space`. Otherwise `None`.
     pub(super) fn parse(path: &str) -> Option<Self> {
         let (endpoint, checks, rest) =
             match (path.strip_prefix("/livez"), path.strip_prefix("/readyz")) {
@@ -145,6 +149,7 @@ impl HealthChecks {
             }
             let outcome = check.run(node).await;
             node.upkeep().count_check(endpoint, check.name(), outcome.is_ok());
+            // A member with a full disk still serves reads, so it stays ready. That check fails only its own path.
             let is_hint = check == Check::DiskSpace && !is_one;
             match outcome {
                 Ok(()) if is_hint => {}

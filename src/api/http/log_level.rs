@@ -17,6 +17,7 @@ use crate::{required_auth, v2, v3};
 
 pub(super) const PATH: &str = "/config/local/log";
 
+/// Answers `PUT /config/local/log`, with which root changes the log level until the process ends.
 pub(super) async fn serve<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -43,7 +44,9 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
     }
 }
 
+/// Whether a request has root's rights: by a v3 token, or by v2's rules if v3's authentication is disabled.
 async fn is_root<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> Result<bool, Status> {
+    // Nobody is root while authentication is still to come: from a migration, or from `--initial-root-password-file`.
     if v3::migration::is_closed(&**node) || required_auth::is_unmet(&**node) {
         return Ok(false);
     }

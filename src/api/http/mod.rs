@@ -49,7 +49,8 @@ pub async fn serve<N: ApiNode>(
     }
 }
 
-/// Shows an operator why the member is not ready, and serves none of its data.
+/// Serves a client address while the member is not ready and may never be. The console, metrics and health checks show an
+/// operator why. None of the member's data are served.
 async fn serve_apart<N: ApiNode>(node: &Rc<N>, request: &Request<Bytes>) -> Response<Bytes> {
     let path = request.uri().path();
     let mut response = if node.state().limits.console && console::is_ours(path) {
@@ -59,13 +60,14 @@ async fn serve_apart<N: ApiNode>(node: &Rc<N>, request: &Request<Bytes>) -> Resp
     } else {
         text(StatusCode::SERVICE_UNAVAILABLE, format!("{APART}\n"))
     };
-    // The next connection may find the member ready.
+    // Close the connection, since the next one may find the member ready.
     if request.version() < Version::HTTP_2 {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     response
 }
 
+/// Routes a plain HTTP request at a client address, and adds the CORS headers to its response.
 async fn serve_clients<N: ApiNode>(
     node: &Rc<N>,
     client: &Rc<ClientInfo>,
@@ -77,6 +79,8 @@ async fn serve_clients<N: ApiNode>(
         // Any `OPTIONS` request gets an empty body: a browser's CORS preflight needs only the headers.
         Response::new(Body::Whole(Bytes::new()))
     } else if limits.v2 && v2::is_ours(path) {
+        // The v2 API is unavailable on an arbiter, which only votes, and while authentication is still to come: from
+        // `--initial-root-password-file`, or from a migration's copy of etcd's users.
         if limits.roles.is_arbiter {
             unavailable(&Status::new(Code::Unavailable, health::ARBITER))
         } else if required_auth::is_unmet(&**node) {

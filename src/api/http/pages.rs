@@ -37,6 +37,7 @@ pub(super) fn is_monitoring(path: &str) -> bool {
     path == "/metrics" || matches!(Page::parse(path), Some(Page::Health | Page::Checks(_)))
 }
 
+/// Answers the paths that need no credentials: `/metrics`, the health checks, `/version` and `/debug/vars`.
 pub(super) async fn serve<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -65,6 +66,7 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
     }
 }
 
+/// Answers `/version`: etcd's fields with the versions of its API, then Urd's release and its cluster version.
 fn version<N: StateAccess>(node: &N) -> Response<Bytes> {
     // The JSON of `/version` is formatted by hand, to keep etcd's order of fields. No field needs escaping.
     let published = node.published();

@@ -11,6 +11,7 @@ use super::pages;
 use super::paths::redirect;
 use crate::node::{LogAccess, StateAccess, Upkeep};
 
+/// Answers a plain HTTP request at the peer port. Also notices if the sender is a member that still runs etcd.
 pub(super) async fn serve<N: LogAccess + Upkeep>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -24,6 +25,7 @@ pub(super) async fn serve<N: LogAccess + Upkeep>(
     }
 }
 
+/// Answers `/members` at the peer port: a JSON list of all members, for scripts.
 fn members(node: &impl StateAccess) -> Response<Bytes> {
     let published = node.published();
     let entries: Vec<Member> = published.view.members().iter().map(Member::from).collect();

@@ -24,6 +24,7 @@ pub(super) fn is_ours(path: &str) -> bool {
     below(path, ROOT).is_some()
 }
 
+/// Answers a request for `/debug/pprof` or a path below it, with the routes of Go's `net/http/pprof`.
 pub(super) async fn serve(request: &Request<Bytes>) -> Response<Bytes> {
     let name = request.uri().path().strip_prefix(ROOT).unwrap_or_default();
     match name.trim_start_matches('/') {
@@ -37,6 +38,7 @@ pub(super) async fn serve(request: &Request<Bytes>) -> Response<Bytes> {
     }
 }
 
+/// Records a CPU profile for the `seconds` of the query, and responds with it as a file for `go tool pprof`.
 async fn record(query: &str) -> Response<Bytes> {
     let seconds = seconds(query);
     if seconds > SECONDS_MAX {

@@ -49,11 +49,14 @@ impl Service for Starting {
     }
 }
 
+/// Answers a probe or `/metrics` before the member has opened its data. It counts as alive, since a restart would only repeat the
+/// wait, but as not ready, for `reason`.
 fn respond(request: &Request<Bytes>, reason: &str) -> Response<Bytes> {
     let mut parameters = request.uri().query().unwrap_or_default().split('&');
     match request.uri().path() {
         path if !is_monitoring(path) => not_found(),
         "/metrics" => {
+            // `METRICS` ends with the name `urd_damaged`, whose value is appended here.
             let page = format!("{METRICS}{}\n", u8::from(reason == REPAIRING));
             with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", page)
         }

@@ -64,7 +64,8 @@ pub(crate) enum CallerRank {
     Root,
 }
 
-/// The access level of the user whose token is in the request's `Authorization` header.
+/// The access level of the user whose token is in the request's `Authorization` header. Everybody is `Root` while authentication
+/// is disabled, unless it is still to come: from a migration's copy of etcd's users, or from `--initial-root-password-file`.
 pub(crate) async fn rank_of<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> CallerRank {
     if v3::migration::is_closed(&**node) || required_auth::is_unmet(&**node) {
         return CallerRank::Nobody;

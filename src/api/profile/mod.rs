@@ -79,6 +79,7 @@ fn record_here(wait: impl FnOnce() -> bool) -> Result<Vec<u8>, ProfileError> {
     encode(&report).map_err(|error| ProfileError::Read(error.to_string()))
 }
 
+/// Resolves the sampled stacks to functions, and encodes them as a gzip-compressed profile for `go tool pprof`.
 fn encode(report: &UnresolvedReport) -> io::Result<Vec<u8>> {
     let mut tables = Tables::default();
     // The pprof format requires the empty string as the first entry of the string table.
@@ -177,6 +178,8 @@ impl Tables {
         stack
     }
 
+    /// Resolves a frame's address to source lines, several if functions are inlined there, and adds them to the profile's table
+    /// of locations. The result is cached by address.
     fn location(&mut self, frame: &backtrace::Frame) -> Resolved {
         let address = frame.ip() as usize;
         if let Some(known) = self.locations.get(&address) {

@@ -36,6 +36,7 @@ impl Form {
         fields.try_for_each(|field| self.read_field(field))
     }
 
+    /// Adds one `name=value` of a form, unescaped, with `+` as a space. As in Go, a semicolon is an error.
     fn read_field(&mut self, field: &[u8]) -> Result<(), String> {
         if field.contains(&b';') {
             return Err("invalid semicolon separator in query".to_owned());
@@ -64,6 +65,7 @@ pub(super) fn media_type(header: &str) -> Result<String, String> {
     validity.map(|()| kind).map_err(|text| format!("mime: {text}"))
 }
 
+/// Checks the syntax of a media type such as `text/plain`; the subtype is optional. Errors have the texts of Go's `mime` package.
 fn checked_type(kind: &str) -> Result<(), &'static str> {
     if !kind.starts_with(is_token) {
         return Err("no media type");

@@ -82,7 +82,9 @@ pub(super) enum EndpointGroup {
     Other,
 }
 
-/// Checks that a v2 request has a v3 user with the role `root`, if authentication is enabled for v3 but not for v2.
+/// Checks that a v2 request has a v3 user with the role `root`, if authentication is enabled for v3 but not for v2. An explicit
+/// `--enable-v2=true` turns the check off. This member may not have applied `auth enable` yet, so writes and `/v2/auth` are
+/// checked again after a linearizable read.
 pub(super) async fn admit<N: LogAccess>(
     node: &Rc<N>,
     client: &Rc<ClientInfo>,
@@ -98,6 +100,7 @@ pub(super) async fn admit<N: LogAccess>(
     if !is_write && part != EndpointGroup::Auth {
         return Ok(admission);
     }
+    // A write of a key without a user needs no such read if all members know the flag `is_guest`: the store then does the check.
     let has_marks = node.published().view.members().version().has(Feature::GuestsOfV2);
     if part == EndpointGroup::Keys && admission.user.is_none() && has_marks {
         return Ok(Admission { user: None, is_guest: true });
@@ -106,7 +109,7 @@ pub(super) async fn admit<N: LogAccess>(
     check(node, client, request).await
 }
 
-/// Checks a request's user against this member's local state, which may lag.
+/// Checks that a v2 request has a v3 user with the role `root`, if it needs one. Uses this member's local state, which may lag.
 async fn check<N: LogAccess>(
     node: &Rc<N>,
     client: &Rc<ClientInfo>,

@@ -80,6 +80,7 @@ impl V2WatchHub {
     }
 
     /// Registers a watch for events from index `since` on, and returns its id. The watch has read the history up to `seen`.
+    /// Unless it `is_stream`, it ends with its first event, so its queue holds only one.
     pub(super) fn enter(
         &mut self,
         interest: Interest,
@@ -87,6 +88,7 @@ impl V2WatchHub {
         seen: u64,
         is_stream: bool,
     ) -> usize {
+        // A hub without watches reads no events, so its position is out of date.
         if self.watches.is_empty() {
             self.next = seen + 1;
         }
@@ -103,6 +105,7 @@ impl V2WatchHub {
         key
     }
 
+    /// Removes the watch with the id `key`, which `enter` has returned.
     pub(super) fn leave(&mut self, key: usize) {
         let watch = self.watches.remove(key);
         let path = watch.interest.path.as_str();
@@ -118,7 +121,8 @@ impl V2WatchHub {
         );
     }
 
-    /// Takes the next queued event of the watch with the id `key`: its v2 index and its JSON.
+    /// Takes the next queued event of the watch with the id `key`: its v2 index and its JSON. After the queued events,
+    /// `MissedSince` names the index from which the watch must read the history itself, for example because its queue was full.
     pub(super) fn poll(
         &mut self,
         key: usize,
@@ -224,6 +228,8 @@ impl V2WatchHub {
 }
 
 impl Watch {
+    /// Queues the JSON of the event at v2 index `index`, and wakes the watch. A full queue takes no more events: the watch later
+    /// reads them from the history, from `missed` on. So a slow client costs bounded memory.
     fn add(&mut self, index: u64, bytes: &Bytes) {
         if index < self.since || self.missed.is_some() {
             return;

@@ -46,6 +46,7 @@ fn field<'a>(text: &'a mut String, name: &str) -> &'a mut String {
     text
 }
 
+/// Appends a v2 key or directory as JSON, with the nodes below it. As in etcd, empty and zero fields are left out.
 fn node(text: &mut String, node: &Node) {
     text.push('{');
     // As in etcd, the JSON of the root directory has no field `key`.

@@ -33,6 +33,7 @@ const V2_NODES_PER_SLICE: usize = 256;
 const NANOSECONDS: i64 = 1_000_000_000;
 
 /// Answers a request to `/v2/keys`. Permissions are checked against `named`: the key as in the URL, with any trailing slash.
+/// `admitted` is the result of checking the request's v3 user, which v2 needs while only v3 has authentication.
 pub(super) async fn serve<N: LogAccess + WatchAccess>(
     node: &Rc<N>,
     connection: u64,
@@ -50,7 +51,8 @@ pub(super) async fn serve<N: LogAccess + WatchAccess>(
     response
 }
 
-/// Checks a request's parameters and permissions, and then waits, reads or writes.
+/// Checks a request's parameters and permissions, and then waits, reads or writes. `named` is the key as in the URL. `admitted`
+/// is the result of checking the request's v3 user, which v2 needs while only v3 has authentication.
 async fn respond<N: LogAccess + WatchAccess>(
     node: &Rc<N>,
     connection: u64,
@@ -81,6 +83,8 @@ async fn respond<N: LogAccess + WatchAccess>(
     }
 }
 
+/// Answers a read of a v2 key or directory. `share` names the connection to which the fair scheduler charges the work.
+/// `admission`, the earlier check of the request's v3 user, is repeated on the state that is read.
 async fn read<N: LogAccess>(
     node: &Rc<N>,
     path: V2Path,
@@ -106,7 +110,8 @@ async fn read<N: LogAccess>(
     Ok(with_indexes(Body::Whole(json.into()), &published, index))
 }
 
-/// Reads a v2 key or directory in steps, between which the shard does other work. Returns the result and its size in bytes.
+/// Reads a v2 key or directory in steps, between which the shard does other work. Returns the result and its size in bytes. Each
+/// further step waits for a turn of the connection in `share`, and `held` charges the nodes so far to the memory budget.
 async fn list<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
@@ -134,6 +139,8 @@ async fn list<N: Tasks>(
     }
 }
 
+/// Answers `wait=true`: the headers are sent at once, and the body follows with the events. The watch ends if `admission`, the
+/// check of the request's v3 user, no longer holds.
 fn wait<N: Tasks + WatchAccess>(
     node: &Rc<N>,
     path: V2Path,
@@ -146,6 +153,8 @@ fn wait<N: Tasks + WatchAccess>(
     Ok(with_indexes(Body::Pieces(Box::new(watch)), &published, published.view.v2_index()))
 }
 
+/// Proposes a write of a v2 key, and responds with its event. `admission` says whether the client is a guest: it has no v3 user,
+/// so the store rejects the write if authentication requires one by the time it is applied.
 async fn write<N: LogAccess>(
     node: &Rc<N>,
     action: Action,
@@ -172,6 +181,7 @@ async fn write<N: LogAccess>(
         return Err(internal(REQUEST_TOO_LARGE));
     }
     if !action.deletes() && quota::is_exceeded(node, quota::v2_cost(&change)) {
+        // Wait until the NOSPACE alarm is raised, if it is due. The reply is always an error, and is not needed.
         response_to(|reply| quota::refuse(node, reply)).await.ok();
         return Err(internal(quota::refusal(node)));
     }
@@ -179,6 +189,7 @@ async fn write<N: LogAccess>(
     // If the proposal was dropped without an outcome, it may still have been applied. `TimedOut` leaves that open.
     let outcome = outcome.unwrap_or(Err(Unavailable::TimedOut.into()));
     let done = outcome.map_err(|error| match Status::from(error) {
+        // The store has rejected a guest's write.
         status if status == Rejected::UserNameEmpty.into() => denial(Denied::NotRoot),
         status => internal(status),
     })??;
@@ -191,6 +202,7 @@ fn expiration(now: i64, ttl: u64) -> Option<i64> {
     now.checked_add(i64::try_from(ttl).ok()?.checked_mul(NANOSECONDS)?)
 }
 
+/// The response with an event as JSON, and status 201 if it has created a node. With `bare`, the JSON has only the action.
 fn event(published: &Published, event: &V2Event, bare: bool) -> Response<Body> {
     let mut response =
         with_indexes(Body::Whole(json::event(event, bare).into()), published, event.index);

@@ -24,7 +24,7 @@ use super::{form, json};
 use crate::member_changes;
 use crate::node::{LogAccess, StateAccess};
 
-/// Answers a request to `/v2/members`. `rest` is the path after that prefix.
+/// Answers a request to `/v2/members`. `rest` is the path after that prefix, and `admission` has the request's v3 user, if any.
 pub(super) async fn serve<N: LogAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -66,6 +66,7 @@ pub(super) fn machines<N: StateAccess>(node: &N, method: &Method) -> Response<By
     responses::with_type(StatusCode::OK, responses::TEXT, urls.join(", "))
 }
 
+/// Answers `GET /v2/members` and `GET /v2/members/leader`. `rest` is the path after `/v2/members`.
 fn get<N: StateAccess>(node: &N, rest: &str) -> V2Result {
     let published = node.published();
     let text = match rest {
@@ -82,6 +83,7 @@ fn get<N: StateAccess>(node: &N, rest: &str) -> V2Result {
     Ok(responses::json(StatusCode::OK, text + "\n"))
 }
 
+/// Answers `POST /v2/members`: adds a voter with the body's peer URLs. `admission` has the request's v3 user, if any.
 async fn add<N: LogAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -96,6 +98,7 @@ async fn add<N: LogAccess>(
     Ok(responses::json(StatusCode::CREATED, member(&added) + "\n"))
 }
 
+/// Answers `DELETE /v2/members/ID`. `rest` has the id, and `admission` the request's v3 user, if any.
 async fn remove<N: LogAccess>(node: &Rc<N>, rest: &str, admission: &Admission) -> V2Result {
     let (id, text) = named(rest)?;
     check_permission(&**node, admission)?;
@@ -105,6 +108,7 @@ async fn remove<N: LogAccess>(node: &Rc<N>, rest: &str, admission: &Admission) -
     Ok(responses::with_status(StatusCode::NO_CONTENT))
 }
 
+/// Answers `PUT /v2/members/ID`: replaces a member's peer URLs. `rest` has the id, and `admission` the request's v3 user, if any.
 async fn update<N: LogAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
@@ -135,6 +139,7 @@ fn check_permission<N: StateAccess>(node: &N, admission: &Admission) -> Result<(
 /// Parses the member id in `rest`, the path after `/v2/members`. Also returns the id's text, for error messages.
 fn named(rest: &str) -> Result<(MemberId, &str), V2Refusal> {
     let text = rest.strip_prefix('/').unwrap_or(rest);
+    // `from_str_radix` alone would also accept a leading plus sign.
     let is_hexadecimal = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     match u64::from_str_radix(text, 16) {
         Ok(id) if is_hexadecimal => Ok((MemberId(id), text)),
@@ -142,6 +147,7 @@ fn named(rest: &str) -> Result<(MemberId, &str), V2Refusal> {
     }
 }
 
+/// Fails with 410 if the member was removed, and with 404 if it is unknown. `text` is its id as the client wrote it.
 fn check_known<N: StateAccess>(node: &N, id: MemberId, text: &str) -> Result<(), V2Refusal> {
     let published = node.published();
     if published.view.is_removed(id) {

@@ -63,6 +63,7 @@ pub async fn serve<N: ApiNode>(
         return redirect_to(request, &clean, StatusCode::MOVED_PERMANENTLY).map(Body::Whole);
     }
     if let Some(key) = below(&path, "/v2/keys") {
+        // While only v3 has authentication, `admit` requires a v3 user with the role `root`.
         let admitted = guard::admit(node, client, request, EndpointGroup::Keys).await;
         return keys::serve(node, client.connection, request, key, admitted).await;
     }
@@ -99,6 +100,7 @@ fn unescape(path: &str) -> Option<String> {
     if !path.contains('%') {
         return Some(path.to_owned());
     }
+    // In a path, unlike in a query, a plus sign stays a plus sign.
     let plain = url::unescape(path.as_bytes(), b'+').ok()?;
     let mut text = String::with_capacity(plain.len());
     for chunk in plain.utf8_chunks() {

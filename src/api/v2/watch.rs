@@ -42,7 +42,7 @@ pub(super) struct V2WatchBody<N: Tasks + WatchAccess> {
 }
 
 impl<N: Tasks + WatchAccess> V2WatchBody<N> {
-    /// Watches `path` from index `since` on. 0: from now on.
+    /// Watches `path` from index `since` on. 0: from now on. The watch ends once `admission`, the check of its v3 user, fails.
     ///
     /// # Errors
     /// The history no longer has that index.
@@ -67,6 +67,7 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         if watch.next > index {
             watch.enter(index);
         } else {
+            // Read one event only to learn whether the history reaches back that far, while an error can still be the response.
             v2_intact(
                 &**node,
                 node.published().view.v2_event_since(&watch.interest, watch.next, 1),
@@ -77,6 +78,7 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
 
     /// Registers the watch for new events, after it has read the history up to index `seen`.
     fn enter(&mut self, seen: u64) {
+        // As in etcd, hidden nodes (names that begin with `_`) below the path match only among past events.
         self.interest.hidden = false;
         let mut hub = self.node.state().v2_watchers.borrow_mut();
         self.place = Some(hub.enter(self.interest.clone(), self.next, seen, self.is_stream));
@@ -84,11 +86,14 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         drop(hub);
         self.node.state().v2_tally.waiters.fetch_add(1, Relaxed);
         self.node.state().v2_tally.waits.fetch_add(1, Relaxed);
+        // A shard reads new v2 events only while it has watches.
         if is_first {
             self.node.set_v2_watching(true);
         }
     }
 
+    /// Unregisters the watch from the hub, which queues new events for this shard's watches. The shard stops reading new events
+    /// when its last watch leaves.
     fn leave(&mut self) {
         let Some(place) = self.place.take() else { return };
         let mut hub = self.node.state().v2_watchers.borrow_mut();
@@ -101,7 +106,8 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         }
     }
 
-    /// The index and the JSON of the watch's next event, from its queue in the hub or else from the history.
+    /// The index and the JSON of the watch's next event. A watch that has caught up has a `place` in the shard's hub, which
+    /// queues new events for it. If it misses some there, it leaves the hub, and searches the history in slices.
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<(u64, Bytes), Error>> {
         loop {
             if let Some(place) = self.place {
@@ -134,6 +140,7 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         Poll::Ready(None)
     }
 
+    /// The JSON of the next event. `None` ends the body: after one event unless the watch is a stream, or when the member stops.
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         if self.has_ended || self.node.is_draining() {
             return self.end();

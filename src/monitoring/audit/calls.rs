@@ -111,6 +111,8 @@ impl CallObserver for Entry {
         }
     }
 
+    /// Queues the audit record of a finished call. A small request is copied, and decoded later by the writer thread. A large one
+    /// is decoded here, and gets no record if it has only read.
     fn ended(self, end: CallEnding<'_>) {
         let Self { log, actor, method, message } = self;
         let outcome = match end {

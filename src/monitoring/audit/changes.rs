@@ -37,6 +37,7 @@ fn add(
         Method::DeleteRange => {
             let request = pb::DeleteRangeRequest::decode(message)?;
             add_range(fields, &request.key, &request.range_end);
+            // `deleted` is field 2 of the response.
             if let Some(deleted) = second_number(response) {
                 fields.plain("deleted", deleted);
             }

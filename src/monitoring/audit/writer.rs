@@ -47,6 +47,8 @@ impl AuditWriter {
         Self { path, sink, status, warnings: Throttle::new(WARNING_INTERVAL), text: String::new() }
     }
 
+    /// The loop of the audit log's thread: formats the queued records, and writes them to the file. Records count against the
+    /// queue's limit until they are written. A line reports how many the full queue has dropped.
     pub(super) fn run(mut self, queue: &WriterQueue<AuditRecord>) {
         loop {
             let mut records = Vec::new();
@@ -73,6 +75,7 @@ impl AuditWriter {
         }
     }
 
+    /// Writes the buffered lines to the audit file, and counts them as written or lost. Lost lines are not retried.
     fn write(&mut self) {
         if self.text.is_empty() {
             return;

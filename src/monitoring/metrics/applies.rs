@@ -48,6 +48,7 @@ fn operation(outcome: &CommandOutcome) -> Option<Measured> {
         Ok(CommandResponse::Put(_)) => Some(Measured::Put),
         Ok(CommandResponse::DeleteRange(_)) => Some(Measured::DeleteRange),
         Ok(CommandResponse::Txn(_)) => Some(Measured::Txn),
+        // A draft is a response whose key-values are read later.
         Ok(CommandResponse::Draft(draft)) => match draft.response() {
             Operation::ResponsePut(_) => Some(Measured::Put),
             Operation::ResponseDeleteRange(_) => Some(Measured::DeleteRange),

@@ -6,6 +6,8 @@ use urd_formats::archive::ArchiveStatus;
 
 use super::page::MetricsPage;
 
+/// Renders the metrics of the backup archive, if this member has one. It holds full copies of the data (bases) and the log
+/// entries since then.
 pub(super) fn show(page: &mut MetricsPage, status: &ArchiveStatus) {
     if !status.is_on.load(Relaxed) {
         return;

@@ -80,6 +80,7 @@ pub(super) fn show_requests<'a>(
         "Failed calls of MemberPromote, by status code.",
         "counter",
     );
+    // Skip code 0, which is `OK`.
     for (code, reason) in CODE_NAMES.iter().enumerate().skip(1) {
         let of = |calls: &CallCounters| calls.method(Method::MemberPromote).handled[code].get();
         let count: u64 = shards.clone().map(of).sum();
@@ -103,6 +104,7 @@ fn request_type(method: Method) -> Option<String> {
     }
 }
 
+/// Calls `show` with the labels that go-grpc-middleware, and so etcd, gives the metrics of `method`.
 fn with_labels(method: Method, show: impl FnOnce(Labels<'_>)) {
     let (service, name) = method.names();
     let kind = match method.streaming() {
@@ -113,6 +115,7 @@ fn with_labels(method: Method, show: impl FnOnce(Labels<'_>)) {
     show(&[("grpc_method", &name), ("grpc_service", &service), ("grpc_type", &kind)]);
 }
 
+/// Renders the numbers of calls by the API version that their clients report, summed over all shards.
 fn show_clients<'a>(page: &mut MetricsPage, shards: impl Iterator<Item = &'a CallCounters>) {
     let mut sums = std::collections::BTreeMap::<(String, &str), u64>::new();
     for calls in shards {

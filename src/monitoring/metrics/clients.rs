@@ -46,6 +46,7 @@ impl Metrics {
     /// Adds the difference between two readings of a shard's network counters to the member's totals.
     pub fn network(&self, before: ConnectionCounts, now: ConnectionCounts) {
         let clients = &self.clients;
+        // The number of connections can fall. Adding the wrapped difference then subtracts.
         clients.connections.fetch_add(now.connections.wrapping_sub(before.connections), Relaxed);
         clients.bytes_received.fetch_add(now.bytes_received - before.bytes_received, Relaxed);
         clients.bytes_sent.fetch_add(now.bytes_sent - before.bytes_sent, Relaxed);

@@ -44,6 +44,7 @@ impl Default for DiskMetrics {
 }
 
 impl DiskMetrics {
+    /// Renders the metrics of disk writes. `own` is this member's id, and `published` its newest state.
     pub(super) fn show(&self, page: &mut MetricsPage, own: MemberId, published: &Published) {
         let help = "Durable writes of the log.";
         page.durations(&self.log_writes, "etcd_disk_wal_fsync_duration_seconds", help);

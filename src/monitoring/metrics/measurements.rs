@@ -36,6 +36,7 @@ impl Metrics {
                 disk.checkpoints.observe(took);
             }
             Measurement::Compaction { took, changes, ended } => {
+                // Histograms print seconds, but etcd's metrics of compactions are in milliseconds: hence the factor 1000.
                 store.compaction_slices.observe(took * 1000);
                 store.counts.changes_compacted.fetch_add(changes, Relaxed);
                 if let Some(took) = ended {

@@ -55,6 +55,7 @@ const METRICS: [Metric; 15] = [
         |peer| Transfers(&peer.snapshots_received.succeeded)),
 ];
 
+/// Renders the list of members, and each metric of the table `METRICS` with a series for each peer. `own` is this member's id.
 pub(super) fn show(
     page: &mut MetricsPage,
     peers: &[PeerTraffic],

@@ -19,6 +19,7 @@ mod field {
     pub(super) const RESIDENT_PAGES: usize = 24 - 3;
 }
 
+/// Renders the metrics of this process, with the names that etcd has. A metric is left out if `/proc` does not provide its value.
 pub(super) fn show(page: &mut MetricsPage) {
     if let Ok(stat) = fs::read_to_string("/proc/self/stat") {
         show_stat(page, &stat, start_of_the_system());
@@ -53,6 +54,7 @@ fn show_io(page: &mut MetricsPage) {
 
 /// Renders the metrics from `/proc/self/stat`. `booted` is the machine's boot time, in seconds of Unix time.
 fn show_stat(page: &mut MetricsPage, stat: &str, booted: Option<u64>) {
+    // The fields follow the command's name, which is in parentheses and may itself contain spaces and parentheses.
     let Some((_, fields)) = stat.rsplit_once(") ") else { return };
     let fields: Vec<&str> = fields.split_whitespace().collect();
     let number = |at: usize| fields.get(at).and_then(|text| text.parse::<u64>().ok());

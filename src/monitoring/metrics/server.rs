@@ -53,6 +53,7 @@ impl Metrics {
 }
 
 impl ServerMetrics {
+    /// Renders the metrics of the member itself: leader, quota, versions, proposals, health checks and alarms.
     pub(super) fn show(
         &self,
         page: &mut MetricsPage,
@@ -74,6 +75,7 @@ impl ServerMetrics {
         let help = "Version of etcd whose API this member has.";
         page.fact("etcd_server_version", help, &[("server_version", &ETCD_VERSION)]);
         let members = published.view.members();
+        // Keep only the major and the minor version.
         let cluster = members.etcd_version().rsplit_once('.').map_or("", |(version, _)| version);
         let help = "Cluster version of etcd's API.";
         page.fact("etcd_cluster_version", help, &[("cluster_version", &cluster)]);

@@ -100,6 +100,7 @@ impl StoreMetrics {
         counts.ranges.fetch_add(operations.ranges, Relaxed);
     }
 
+    /// Renders the metrics of the store. `published` is its newest visible state. A run is a sorted part of the key index.
     pub(super) fn show(&self, page: &mut MetricsPage, published: &Published) {
         let sizes = &published.sizes;
         let view = &published.view;

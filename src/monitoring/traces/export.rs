@@ -48,6 +48,8 @@ pub(super) struct Exporter {
 }
 
 impl Exporter {
+    /// Starts the thread that sends spans to the collector, and counts them in `status`. `begin` runs first on that thread. The
+    /// connection is made lazily, so the collector need not be reachable yet.
     pub(super) fn start(
         options: &Options,
         status: Arc<SpanCounts>,
@@ -114,6 +116,7 @@ struct Collector {
 }
 
 impl Collector {
+    /// The loop of the export thread: lets spans gather, and sends them in batches. An item of `queue` has one call's spans.
     async fn run(mut self, queue: Arc<WriterQueue<Vec<Span>>>, link: &EndpointConnection<()>) {
         loop {
             let shared = Arc::clone(&queue);
@@ -140,6 +143,8 @@ impl Collector {
         }
     }
 
+    /// Sends one batch of spans to the collector, with one retry if `may_retry`, and counts them as exported or lost. Of several
+    /// lossy batches in a row, only the first is logged.
     async fn send(&mut self, link: &EndpointConnection<()>, spans: Vec<Span>, may_retry: bool) {
         let count = spans.len() as u64;
         let scope = Scope { name: "urd".to_owned(), version: env!("CARGO_PKG_VERSION").to_owned() };

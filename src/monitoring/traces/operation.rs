@@ -93,6 +93,7 @@ fn watch(request: &pb::WatchCreateRequest) -> Vec<Attribute> {
     ]
 }
 
+/// The attributes of a transaction's span, with etcd's names.
 fn txn(request: &pb::TxnRequest) -> Vec<Attribute> {
     let compared = request.compare.iter().map(|compare| &compare.key).find(|key| !key.is_empty());
     let operations = || request.success.iter().filter_map(|operation| operation.request.as_ref());

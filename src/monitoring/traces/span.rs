@@ -33,6 +33,7 @@ pub(super) struct CallSpan {
 }
 
 impl CallSpan {
+    /// Begins the span of a sampled call. `place` names its trace and its parent span.
     pub(super) fn begin(exporter: Exporter, place: SpanContext, call: &Call) -> Self {
         Self {
             exporter,
@@ -55,6 +56,7 @@ impl CallSpan {
         u64::try_from(at.as_nanos()).unwrap_or(u64::MAX)
     }
 
+    /// The span of an operation inside this call, below the span with the id `parent`.
     fn child(
         &self,
         parent: [u8; 8],
@@ -100,6 +102,7 @@ impl CallSpan {
         }
     }
 
+    /// The span of the whole gRPC call, which has ended at `end` with `status`.
     fn call(&self, end: Instant, status: &Status) -> otlp::Span {
         let path = self.method.path().trim_start_matches('/');
         let attributes = vec![
@@ -107,6 +110,7 @@ impl CallSpan {
             Attribute::text("rpc.system.name", "grpc"),
             Attribute::text("rpc.response.status_code", code_name(status.code)),
         ];
+        // 2 is OpenTelemetry's status code for an error.
         let failure = SpanStatus { code: 2, message: status.message.clone().into_owned() };
         otlp::Span {
             trace_id: self.place.trace.to_vec(),
@@ -121,6 +125,8 @@ impl CallSpan {
         }
     }
 
+    /// Opens a span for a request on a gRPC stream. Each response ends the oldest open span. So does a new request while
+    /// `WAITING_MAX` spans are open.
     fn requested(&mut self, message: &Bytes) {
         let Some(operation) = operation::of(self.method, message) else { return };
         if self.waiting.len() == WAITING_MAX {
@@ -142,6 +148,7 @@ impl CallObserver for CallSpan {
         }
     }
 
+    /// Exports the spans of a finished call: the call itself, below it etcd's operation, and below that the stages of a write.
     fn ended(mut self, end: CallEnding<'_>) {
         let now = Instant::now();
         let status = match end {

@@ -52,6 +52,7 @@ impl LogFile {
         }
         let file = open(path, mode)?;
         let rotation = match rotation {
+            // Only regular files are rotated, and not a device or a pipe.
             Some(rotation) if file.metadata()?.is_file() => {
                 Some(Rotating::start(path, rotation.clone())?)
             }
@@ -70,6 +71,7 @@ impl LogFile {
             (Err(error), _) => error.kind() == io::ErrorKind::NotFound,
             (Ok(_), _) => true,
         };
+        // If the path cannot be opened, keep writing to the old file. The next write tries again.
         if is_moved && let Ok(file) = open(&self.path, self.mode) {
             self.file = file;
         }
@@ -82,6 +84,7 @@ impl LogFile {
         let before = self.file.metadata()?;
         let mut now = SystemTime::now();
         let mut old = rotated_name(&self.path, now, is_local_time);
+        // Rotated files are named by the millisecond. Do not overwrite one.
         while old.exists() {
             now += Duration::from_millis(1);
             old = rotated_name(&self.path, now, is_local_time);
@@ -119,6 +122,7 @@ impl Write for LogFile {
             }
             fitting = whole_lines(bytes, bytes_max);
         }
+        // No line fits within the limit, so write the first one whole.
         if fitting == 0 {
             fitting = bytes.iter().position(|byte| *byte == b'\n').map_or(bytes.len(), |at| at + 1);
         }
@@ -131,6 +135,7 @@ impl Write for LogFile {
 }
 
 impl Rotating {
+    /// Starts the thread that compresses and removes the rotated files of `path`, each time that `clean` wakes it.
     fn start(path: &Path, rotation: Rotation) -> io::Result<Self> {
         let (clean, cleaned) = mpsc::sync_channel(1);
         let path = path.to_owned();

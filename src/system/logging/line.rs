@@ -112,6 +112,8 @@ impl Fields {
         self.json.push_str(json);
     }
 
+    /// Adds a field of an event as a string. Fields named `log.*` are the metadata of an event from the `log` crate: only the
+    /// target is kept, which stands in for the caller.
     fn add_text(&mut self, field: &Field, text: String) {
         match field.name() {
             "message" => self.message = text,
@@ -128,6 +130,7 @@ impl Fields {
         }
     }
 
+    /// Formats the whole log line as etcd does, with the current time. `caller` is the source location of the event.
     fn line(&self, level: &str, caller: Option<&str>) -> String {
         let time = timestamp(SystemTime::now());
         let json = &self.json;

@@ -122,6 +122,7 @@ fn open(
     })
 }
 
+/// Applies `level` to Urd's own modules. Libraries log only warnings and errors, since an HTTP/2 library logs every frame.
 fn filter(level: Level) -> Targets {
     let level = LevelFilter::from(level);
     Targets::new()

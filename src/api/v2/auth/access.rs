@@ -14,7 +14,7 @@ use crate::node::{Tasks, intact};
 use crate::password_check::verify;
 use crate::v2::refusal::V2Refusal;
 
-/// Hashes a v2 user's password with bcrypt, on another thread.
+/// Hashes a v2 user's password with bcrypt, on another thread. Fails if too many passwords already wait for that thread.
 pub(super) async fn hash<N: Tasks>(node: &Rc<N>, password: String) -> Result<String, V2Refusal> {
     let _place = node.state().v2_logins.passwords.enter().ok_or_else(V2Refusal::internal)?;
     let cost = node.state().v2_logins.cost;
@@ -41,6 +41,7 @@ enum Caller {
     Unknown,
 }
 
+/// The user and password that the `Authorization` header claims, not verified yet. A request without it is a guest's.
 fn caller(headers: &HeaderMap) -> Caller {
     let value = headers.get(header::AUTHORIZATION).map_or(&b""[..], |value| value.as_bytes());
     if value.is_empty() {
@@ -105,7 +106,8 @@ pub(in crate::v2) async fn require_root<N: Tasks>(
     }
 }
 
-/// Whether a request may read or write a key, and with `recursive` all below it. As in etcd, `recursive` is ignored for guests.
+/// Whether v2's roles let a request read or write a key, and with `recursive` all below it. A request without credentials has the
+/// role `guest`, for which `recursive` is ignored, as in etcd.
 pub(in crate::v2) async fn is_permitted<N: Tasks>(
     node: &Rc<N>,
     request: &Request<Bytes>,

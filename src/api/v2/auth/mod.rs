@@ -30,6 +30,7 @@ pub(super) async fn serve<N: LogAccess>(
     rest: &str,
 ) -> Response<Bytes> {
     let method = request.method();
+    // Whether the method is one that `/v2/auth` allows at all.
     let is_changed = [Method::GET, Method::PUT, Method::DELETE].contains(method);
     if rest == "/enable" {
         if !is_changed {
@@ -97,6 +98,8 @@ async fn read<N: LogAccess, T: Send + 'static>(
     intact(&**node, node.aside(move || work(&view)).await).map_err(|_| V2Refusal::internal())
 }
 
+/// Answers `/v2/auth/enable`: GET reports whether v2's authentication is enabled, PUT enables it, and DELETE disables it.
+/// Enabling needs the user `root`, and creates the role `guest`, which applies to requests without credentials.
 async fn enable<N: LogAccess>(node: &Rc<N>, method: &Method) -> V2Result {
     let view = newest(node).await?;
     let is_enabled = view.v2_auth_enabled();
@@ -155,6 +158,7 @@ fn wrong_name(kind: &str) -> V2Refusal {
     refusal(StatusCode::BAD_REQUEST, text)
 }
 
+/// Answers `GET /v2/auth/users`: all users, each with its roles and their permissions.
 async fn users<N: LogAccess>(node: &Rc<N>) -> V2Result {
     let list = |view: &View| {
         let mut users = Vec::new();
@@ -173,6 +177,7 @@ async fn users<N: LogAccess>(node: &Rc<N>) -> V2Result {
     })
 }
 
+/// Answers `GET /v2/auth/users/NAME`. The status is 404 if the user or one of its roles does not exist.
 async fn user<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
     let asked = name.to_owned();
     let read = read(node, move |view| {
@@ -203,6 +208,7 @@ fn with_roles(view: &View, user: &V2User) -> Checked<(String, Option<String>)> {
     Ok((text, missing))
 }
 
+/// Answers `GET /v2/auth/roles`: all roles with their permissions, including `root`, which has no stored record.
 async fn roles<N: LogAccess>(node: &Rc<N>) -> V2Result {
     let list = |view: &View| {
         let mut names = records::names(view, records::ROLES)?;
@@ -223,6 +229,8 @@ async fn role<N: LogAccess>(node: &Rc<N>, name: &str) -> V2Result {
     found(role.write())
 }
 
+/// Answers `PUT /v2/auth/users/NAME`. A body with `grant` or `revoke` updates the user, and one with `roles` creates it. A body
+/// with neither changes the password, or creates the user if it does not exist.
 async fn put_user<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Result {
     let asked = V2User::parse(body).map_err(malformed)?;
     if asked.name != name {
@@ -244,6 +252,7 @@ async fn put_user<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Resu
     }
 }
 
+/// Stores a new v2 user with its password hashed, and responds with `status`. The user `root` always gets the role `root`.
 async fn create_user<N: LogAccess>(node: &Rc<N>, user: V2User, status: StatusCode) -> V2Result {
     if user.password.is_empty() {
         let text = format!("auth: Cannot create user {} with an empty password", user.name);
@@ -257,6 +266,8 @@ async fn create_user<N: LogAccess>(node: &Rc<N>, user: V2User, status: StatusCod
     Ok(responses::json(status, user.write(false) + "\n"))
 }
 
+/// Applies the grants, revocations and new password of the request `asked` to a stored user. Starts over if another request
+/// changes that user between the read and the write. The password is hashed only once, since bcrypt is slow.
 async fn update_user<N: LogAccess>(node: &Rc<N>, asked: V2User) -> V2Result {
     let mut hash = None;
     for _ in 0..ATTEMPTS {
@@ -300,6 +311,7 @@ fn check_not_root(name: &str) -> Result<(), V2Refusal> {
     Ok(())
 }
 
+/// Answers `PUT /v2/auth/roles/NAME`. A body with `grant` or `revoke` updates the role, and any other body creates it.
 async fn put_role<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Result {
     let asked = V2Role::parse(body).map_err(malformed)?;
     if asked.name != name {
@@ -319,6 +331,8 @@ async fn put_role<N: LogAccess>(node: &Rc<N>, name: &str, body: &[u8]) -> V2Resu
     Ok(responses::json(StatusCode::CREATED, asked.write() + "\n"))
 }
 
+/// Applies the grants and revocations of the request `asked` to a stored role. Starts over if another request changes that role
+/// between the read and the write.
 async fn update_role<N: LogAccess>(node: &Rc<N>, asked: V2Role) -> V2Result {
     for _ in 0..ATTEMPTS {
         let known = find_role(node, &asked.name).await?;

@@ -184,6 +184,7 @@ fn set(names: &Names) -> BTreeSet<String> {
     names.iter().flatten().cloned().collect()
 }
 
+/// The patterns of `has` and `grant`, sorted. Granting a pattern twice is a conflict; `what` ("read" or "write") is for its text.
 fn granted(has: &Names, grant: &Names, what: &str) -> Result<Vec<String>, V2Refusal> {
     let mut has = set(has);
     for pattern in grant.iter().flatten() {
@@ -232,6 +233,7 @@ fn text(value: &Value) -> Result<String, MalformedAuthJson> {
     }
 }
 
+/// Parses the field `name` as a list of strings. `None` if it is missing or `null`.
 fn names(object: &Value, name: &str) -> Result<Names, MalformedAuthJson> {
     match field(object, name)? {
         Value::Null => Ok(None),
@@ -240,6 +242,7 @@ fn names(object: &Value, name: &str) -> Result<Names, MalformedAuthJson> {
     }
 }
 
+/// Parses a role's field `name`, which has the form `{"kv":{"read":[...],"write":[...]}}`. `None` if it is missing or `null`.
 fn access(object: &Value, name: &str) -> Result<Option<KeyPatterns>, MalformedAuthJson> {
     let kv = match field(object, name)? {
         Value::Null => return Ok(None),

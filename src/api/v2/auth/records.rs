@@ -84,7 +84,8 @@ pub(super) async fn remove<N: LogAccess>(
     change(node, Action::Delete, &path, "", 0).await
 }
 
-/// Proposes a write of a record. False if the action's condition fails: the record exists, is missing, or has another index.
+/// Proposes a write of a record: a user, a role, or whether authentication is enabled. `prev_index` is the modified index that
+/// `CompareAndSwap` requires. False if the action's condition fails: the record exists, is missing, or has another index.
 pub(super) async fn change<N: LogAccess>(
     node: &Rc<N>,
     action: Action,
