@@ -76,6 +76,8 @@ fn grows(command: &Command) -> bool {
     }
 }
 
+/// Lists, raises or disarms alarms, and responds with those that it has listed, raised or disarmed. Raising the kind `None`, or
+/// disarming an alarm that is not raised, does nothing.
 pub(super) fn apply(
     engine: &mut Engine,
     revision: Revision,

@@ -79,6 +79,7 @@ impl Applier<'_> {
 
     /// Rejects a request that an alarm, a running migration or missing permissions forbid.
     fn admit(&self, command: &Command, caller: Option<&Caller>) -> Result<(), RequestFailure> {
+        // Other members may have applied this v2 request while they ran etcd, where no alarm blocks it. The result must be equal.
         if self.is_from_etcd && matches!(command, Command::V2(_)) {
             return Ok(());
         }
@@ -89,6 +90,7 @@ impl Applier<'_> {
             return Err(Rejected::Migrating.into());
         }
         if self.state.auth.is_enabled() {
+            // A guest has not authenticated as a v3 user. It may write to v2 only if v2's own users and roles guard that API.
             if matches!(command, Command::V2(request) if request.is_guest)
                 && !self.state.v2.auth_enabled
             {
@@ -232,6 +234,7 @@ impl Applier<'_> {
         }
     }
 
+    /// Checks and applies a put, in a revision of its own. `values` says whether its value begins with a compression byte.
     fn put(
         &mut self,
         request: &PutRequest,
@@ -247,6 +250,7 @@ impl Applier<'_> {
         Poll::Ready(Ok(std::mem::take(drafting).into_response(Operation::ResponsePut(response))))
     }
 
+    /// Applies a transaction, in one revision at most. Returns `Pending` when the budget `work` is spent.
     fn txn(
         &mut self,
         request: &TxnRequest,
@@ -255,6 +259,7 @@ impl Applier<'_> {
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
         let RequestProgress { changes, drafting, txn, .. } = progress;
+        // All members must decide alike, so compares are limited only once all know the limit, and never in etcd's entries.
         let limits_compares =
             self.state.members.version().has(Feature::LimitedCompares) && !self.is_from_etcd;
         let response = ready!(self.write(values, changes, |writer, meta| {

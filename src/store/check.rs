@@ -74,6 +74,7 @@ pub fn check_records(view: &View) -> Result<(), StoreFault> {
     Ok(())
 }
 
+/// Whether a record of the store's tables is well-formed, by the rules of the table that its key belongs to.
 pub(super) fn is_readable(key: &[u8], value: &[u8]) -> bool {
     match key {
         _ if keys::is_v2(key) => v2::is_sound(key, value),

@@ -159,7 +159,7 @@ pub fn raised_version(entry: &Bytes) -> Option<Version> {
     Some(request.version())
 }
 
-/// The mark of a term, if `entry` has one. For other kinds of entries this reads only the first two bytes.
+/// The random number with which a leader has begun its term, if `entry` has one. Of other entries this reads only two bytes.
 pub fn mark_of(entry: &Bytes) -> Option<Mark> {
     Identify::decode(sole_message(entry, CommandKind::Identify)?).ok()?.mark
 }
@@ -630,6 +630,8 @@ impl Batch {
         caller.map_or(Ok(origin), |(at, _)| Err(DecodeError::Caller { at }))
     }
 
+    /// Takes the next record from `entry`: a request, the user who sent the next request, or the marker of an entry from etcd's
+    /// log. `at` is the record's offset, for errors.
     fn decode_record(at: usize, entry: &mut Bytes) -> Result<Record, DecodeError> {
         require(at, entry, REQUEST_HEAD_BYTES)?;
         let invalid = |source| DecodeError::Message { at, source };
@@ -648,6 +650,7 @@ impl Batch {
         Self::decode_request(at, kind, take(at, entry, length)?).map(Record::Command)
     }
 
+    /// Decodes a request, and rejects contents that are valid protobuf but that this release cannot apply. `at` is for errors.
     fn decode_request(
         at: usize,
         kind: CommandKind,
@@ -665,6 +668,7 @@ impl Batch {
             Command::ClusterVersion(request) if request.version() > UNDERSTOOD.highest => {
                 Err(DecodeError::ClusterVersion { found: request.version() })
             }
+            // This checks only the structure of compressed values, and does not decompress them.
             command if !command.all_values(|_| true) => Err(DecodeError::Value),
             command => Ok(command),
         }

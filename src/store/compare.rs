@@ -61,6 +61,8 @@ impl Compares {
         keys > limits::COMPARED_KEYS_MAX && keys > limits::COMPARED_KEYS_MAX + reader.live_keys()
     }
 
+    /// Whether `compare` holds for every key of its range. `Pending` if the budget `work` runs out first: the next call
+    /// continues.
     fn holds(
         &mut self,
         reader: &EngineReader,
@@ -84,6 +86,7 @@ impl Compares {
             return Poll::Pending;
         }
         spend(work, work::OPERATION);
+        // As in etcd, the value of a missing key fails every compare, and its numbers count as zero.
         if !has_keys {
             holds = compare.target != CompareTarget::Value as i32
                 && relation_holds(compare, order(compare, None)?.0);

@@ -87,6 +87,7 @@ fn looks_random(value: &[u8]) -> bool {
             sampled += 1;
         }
     }
+    // Among `n` equally likely symbols, one pair in `n` is equal. The right side is the number of all sampled pairs.
     equal_pairs * RANDOM_SYMBOLS_MIN < sampled * (sampled - 1) / 2
 }
 

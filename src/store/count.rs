@@ -121,6 +121,7 @@ impl Counter {
     ) -> Checked<Option<u64>> {
         let Some(old) = &mut self.old else { return Ok(Some(self.keys)) };
         let OldCount { recent, bounds, until, larger, count } = &mut **old;
+        // If the count of a larger range with the same end is cached, count only its keys before this range, and subtract them.
         let (from, to) = match larger {
             Some(larger) => (&larger.bounds.from[..], Some(&bounds.from[..])),
             None => bounds.range(),

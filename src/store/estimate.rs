@@ -22,6 +22,7 @@ fn sum(parts: impl Iterator<Item = usize>) -> usize {
     parts.fold(0, |sum, part| sum.saturating_add(part).min(OPEN_ENDED))
 }
 
+/// The most work that applying a request may take. `OPEN_ENDED` if that depends on the stored data, as for a lease's keys.
 fn of_command(command: &Command) -> usize {
     match command {
         Command::Put(request) | Command::CompressedPut(request) => of_put(request),
@@ -50,6 +51,7 @@ fn of_deletion(request: &DeleteRangeRequest) -> usize {
     }
 }
 
+/// The most work that applying a transaction may take. It counts both branches, since either may be chosen.
 fn of_txn(request: &TxnRequest) -> usize {
     let operations = request.success.iter().chain(&request.failure).map(|op| match &op.request {
         Some(Request::RequestPut(put)) => of_put(put),

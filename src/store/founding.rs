@@ -89,8 +89,9 @@ impl Store {
         self.publish_members()
     }
 
-    /// Ends the timeline of restored data at their last entry, and forgets the log and the disks that they came from. The next
-    /// timeline is [pending](Timeline::PENDING) until [`Store::found`]. Later calls leave the branch where it is.
+    /// Records that restored data leave their timeline, the line of entries that they came from, after their last entry. Forgets
+    /// the id of that log and its members' disks. The next timeline is [pending](Timeline::PENDING) until [`Store::found`]. Later
+    /// calls leave the branch where it is.
     pub fn branch_off(&mut self) -> Checked<()> {
         if let Some(history) = self.members().history()
             && history.timeline != Timeline::PENDING
@@ -102,8 +103,8 @@ impl Store {
         self.publish_members()
     }
 
-    /// Gives the first state of a cluster the log that its founders have agreed on. No raft entry records this change: each
-    /// founder makes it. The cluster has at least the version of `Feature::Histories` from here on.
+    /// Records the id of a new cluster's raft log, on which its initial members have agreed, and the history that the id names.
+    /// No raft entry records this change: each of these members makes it. Raises the cluster version to `Feature::Histories`.
     pub fn found(&mut self, log: LogId) -> Checked<()> {
         assert!(self.members().log().is_none(), "invariant: a log is founded once");
         let branches = self.members().history().map(|it| it.branches.clone()).unwrap_or_default();

@@ -161,6 +161,8 @@ impl HashScan {
                 return Ok(false);
             }
             budget = budget.saturating_sub(CHANGE_COST_BYTES);
+            // Skip what the compaction removes, whether this member has removed it yet or not: superseded versions here, and
+            // tombstones below.
             if replaced.skip(&mut changes) {
                 continue;
             }

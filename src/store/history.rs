@@ -83,12 +83,15 @@ impl Identify {
         self.disks.iter().filter_map(known)
     }
 
+    /// Stores this request's parts: the next history, unless the timeline has changed since the proposal; the mark, a random
+    /// number for a leader's term; and the disks of members that have none yet. `recorded` is the state before the request.
     pub(super) fn apply(&self, engine: &mut Engine, recorded: &Recorded) -> Checked<()> {
         let current = recorded.history.as_ref().map_or(0, |history| history.timeline.0);
         if let Some(next) = self.next_history()
             && current == self.after
         {
             engine.insert(keys::HISTORY_KEY, &next.encode())?;
+            // A log that an earlier release or etcd began has no id, and gets it late: from this entry.
             if recorded.log.is_none() {
                 let log = LogId { origin: next.origin, timeline: next.timeline, is_late: true };
                 engine.insert(keys::LOG_ID_KEY, &log.encode())?;

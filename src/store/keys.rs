@@ -186,6 +186,7 @@ pub(super) fn is_sound(key: &[u8], value: &[u8]) -> bool {
         Some(&ATTACHED) => key.len() >= LEASE_KEY_BYTES,
         Some(&META) => key == META_KEY,
         Some(&VERSION) => key == VERSION_KEY && value.len() == 1,
+        // A migration's progress has only the table's byte. A stored part of a revision adds its number (4).
         Some(&MIRROR) => matches!(key.len(), 1 | 5) || key == HOLD_KEY || key == SOURCE_KEY,
         Some(&DOWNGRADE) => key == DOWNGRADE_KEY,
         Some(&COMPRESSED) => key == COMPRESSED_KEY,

@@ -320,8 +320,10 @@ impl RangeSink for Part<'_> {
         let begin = self.out.len();
         if fields.is_long() && self.out.len() + fields.field_len() > self.space {
             fields.encode_until_value(self.out);
+            // The encoder writes the tag of `RangeResponse.kvs`, but a `prev_kv` has another one.
             self.out[begin] = self.tag;
             *self.long = Some(LongValue { id: live.id, made: 0, decompressed: None });
+            // This cost spends the scan's whole budget, so that it stops here.
             return Ok(usize::MAX);
         }
         let bytes = self.out.push(live, shape)?;

@@ -28,6 +28,7 @@ impl LeaseWriter<'_> {
         Ok(())
     }
 
+    /// Records the remaining TTLs of leases for the next leader. Skips leases that were revoked since the leader read the TTLs.
     pub(super) fn checkpoint(&mut self, request: &LeaseCheckpoints) -> Checked<()> {
         for checkpoint in &request.checkpoints {
             let id = LeaseId(checkpoint.id);

@@ -132,7 +132,8 @@ impl ImportedTables {
         loader.finish(&self, position).map_err(LoadError::Store)
     }
 
-    /// Checks that the imported changes are valid and ascend by revision, and finds the orphans among them.
+    /// Checks that the imported changes are valid and ascend by revision. Returns the orphans: the newest changes of live keys
+    /// whose lease is missing.
     fn check<'a, E>(
         &self,
         changes: impl Iterator<Item = Result<ImportedChange<'a>, E>>,
@@ -182,6 +183,7 @@ impl Loader {
         &self.orphans
     }
 
+    /// Adds the next change, and compresses its value if that saves enough. An orphan, whose lease is missing, gets no lease.
     pub fn add<E>(&mut self, change: &ImportedChange<'_>) -> Result<(), LoadError<E>> {
         let at = next_id(change, &mut self.last)?;
         let Self { engine, orphans, scratch, compressed, .. } = self;
@@ -196,7 +198,8 @@ impl Loader {
         Ok(())
     }
 
-    /// Looks for keys with a lease that `contents` lack. If there are any, returns the orphans for a new loader.
+    /// Looks for orphans: live keys with a lease that `contents` lack. If there are new ones, returns all, and the caller must
+    /// begin again with a new loader, which stores them without a lease.
     pub fn find_orphans(&self, contents: &ImportedTables) -> Checked<Option<Orphans>> {
         let mut orphans = self.orphans.clone();
         let mut attached =
@@ -212,7 +215,8 @@ impl Loader {
         Ok(if orphans.0.len() > self.orphans.0.len() { Some(orphans) } else { None })
     }
 
-    /// Adds the smaller tables. `contents` must have the lease of each live key that is no known orphan.
+    /// Adds the tables in `contents`, and opens the store at `position`. `contents` must have the lease of each live key, unless
+    /// the loader was told at its start that this lease is missing.
     pub fn finish(
         self,
         contents: &ImportedTables,

@@ -30,6 +30,7 @@ impl Change<'_> {
         self.members.get(MemberId(id)).ok_or(Rejected::MemberNotFound)
     }
 
+    /// Adds a member. If the request `replaces` another member, removes that one, whose peer URLs the new one may take.
     fn add(&mut self, request: &MemberAdd) -> Result<(), RequestFailure> {
         let MemberAdd { id, ref peer_urls, is_learner, learners_max, auto_promotes, .. } = *request;
         if id == 0 || self.members.is_removed(MemberId(id)) {
@@ -111,6 +112,7 @@ impl Change<'_> {
         Ok(())
     }
 
+    /// Stores the name and the client URLs that a member announces after its start.
     fn publish(&mut self, published: &Member) -> Result<(), RequestFailure> {
         let member = self.find(published.id)?;
         let name = published.name.clone();

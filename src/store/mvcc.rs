@@ -220,6 +220,7 @@ impl<'a> KeyWriter<'a> {
         }
     }
 
+    /// Writes a tombstone for each of the keys, which must be live, and detaches it from its lease.
     fn delete_all(&mut self, victims: &Victims) -> Checked<()> {
         for key in victims.iter() {
             let at = self.next_change();

@@ -110,8 +110,10 @@ struct Prefetch<'a> {
 }
 
 impl Prefetch<'_> {
+    /// Reads the pages that applying `command` will need, so that the thread that applies it finds them in memory.
     fn command(&mut self, command: &Command) -> Checked<()> {
         match command {
+            // A separate `LookUp` reads the put's key. Only a put with `ignore_value` needs more: the key's old value.
             Command::Put(request) | Command::CompressedPut(request) if !request.ignore_value => {
                 self.lease(LeaseId(request.lease))?;
             }
@@ -204,6 +206,7 @@ impl Prefetch<'_> {
         Ok(())
     }
 
+    /// Prefetches the record of a lease and the keys that revoking it will delete, until the budget is spent.
     fn revocation(&mut self, id: LeaseId) -> Checked<()> {
         self.lease(id)?;
         let mut user_keys = attached(self.view.snapshot(), id, &[])?;

@@ -140,6 +140,8 @@ impl Scan {
         };
         let descending_by_key = target == SortTarget::Key && order == SortOrder::Descend;
         let sorts = target != SortTarget::Key;
+        // Given a sort target without a sort order or filters, etcd sorts only the first `limit + 1` keys. This scan does the
+        // same.
         let cuts_before_sort = sorts && is_default_order(request) && !has_revision_filter(request);
         let direction =
             if descending_by_key { Direction::Descending } else { Direction::Ascending };
@@ -232,9 +234,11 @@ impl Scan {
             let Some(end) = ahead.step(reader, budget, &mut measure.bytes)? else {
                 return Ok(None);
             };
+            // The copy has counted the keys, so this scan need not count them again.
             self.counter = Counter::known(end.count.cast_unsigned());
             return Ok(Some(end));
         }
+        // A sorted scan needs no copy: it keeps the keys that it has walked, and knows their encoded size.
         let Some(end) = self.walk_to_end(reader, budget, &mut measure.bytes)? else {
             return Ok(None);
         };
@@ -244,6 +248,8 @@ impl Scan {
         Ok(Some(end))
     }
 
+    /// Visits the range's next keys until `budget` is spent. Those that pass the filters go to `sink`, or into the sort. After
+    /// the limit, the walk goes on only if it has to count the remaining keys.
     fn walk_slice(
         &mut self,
         reader: &EngineReader,

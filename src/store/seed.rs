@@ -23,13 +23,15 @@ pub struct Seed {
 }
 
 impl View {
-    /// Reads all data. The result does not depend on how far compacted changes are removed.
+    /// A fingerprint of all data, by which the initial members of a cluster check that they were restored from the same backup.
+    /// It does not depend on how far compacted changes are removed.
     pub fn seed(&self) -> Checked<Seed> {
         let keys =
             self.hash_kv(Revision(0))?.expect("invariant: the newest revision can be hashed");
         let mut tables = 0;
         let mut records = self.snapshot().cursor_at(&[])?;
         while let Some((key, value)) = records.try_next()? {
+            // The meta record has this member's own progress in that removal.
             if key != keys::META_KEY {
                 tables = crc32c_append(crc32c_append(tables, key), value);
             }

@@ -127,6 +127,8 @@ impl Store {
         self.damage.insert(damage).clone()
     }
 
+    /// Begins to apply an entry, or continues the paused one. If the budget `work` runs out, keeps its progress for the next
+    /// call.
     fn advance(
         &mut self,
         index: Index,
@@ -162,6 +164,7 @@ impl Store {
         self.replay_until(index, term, batch, until).map_err(|damage| self.interrupt(damage))
     }
 
+    /// Does the work of `apply_until`. Requests that make several revisions are split, so that it can stop at exactly `until`.
     fn replay_until(
         &mut self,
         index: Index,
@@ -186,6 +189,7 @@ impl Store {
         Ok(self.state.meta.revision >= until)
     }
 
+    /// Checks that the entry follows the last applied one, and forgets that one's changes of leases and tokens.
     fn begin_entry(&mut self, index: Index, term: Term, batch: &Batch) -> Checked<()> {
         let Meta { applied, term: applied_term, .. } = self.state.meta;
         assert!(!self.is_applying(), "invariant: entry {index} begins after the last has ended");
@@ -196,6 +200,8 @@ impl Store {
         );
         self.lease_changes.clear();
         self.auth_changes.clear();
+        // The entry is from etcd's log. etcd keeps its members and its version in its v2 store, where such an entry makes up to
+        // two changes. Events that clients cannot see keep the v2 index equal to etcd's.
         if let Some(origin) = batch.origin() {
             for _ in 0..origin.v2_changes.min(2) {
                 self.v2_importer().add_event(None, false)?;
@@ -345,12 +351,14 @@ impl Store {
         self.view()
     }
 
+    /// Writes the store's position and v2's counters to their records, and makes all applied changes visible to new views.
     fn publish_engine(&mut self) {
         assert!(!self.is_applying(), "invariant: readers see whole entries");
         if self.state.is_copying() {
             // Drop the cached key counts of ranges: a migration's initial copy adds keys at past revisions, which outdates them.
             self.state.recent_counts = Arc::default();
         }
+        // `set_known` is given the old record, so it reads no file, and publishing cannot fail.
         let before = self.stored_meta.replace(self.state.meta).map(|it| it.encode());
         let before = before.as_ref().map(|it| &it[..]);
         self.engine.set_known(META_KEY, before, Some(&self.state.meta.encode()));

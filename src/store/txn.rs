@@ -95,7 +95,7 @@ pub(super) struct TxnProgress {
 struct Before<'a> {
     reader: &'a EngineReader,
     meta: &'a Meta,
-    /// Whether compares fail once they have read `COMPARED_KEYS_MAX` keys.
+    /// Whether compares fail once they have read `COMPARED_KEYS_MAX` more keys than the store has.
     limits_compares: bool,
 }
 
@@ -166,6 +166,7 @@ impl TxnProgress {
         Poll::Ready(Ok(()))
     }
 
+    /// Checks that an operation of a chosen branch will not fail, before any has run, so that nothing has to be undone.
     fn check(&mut self, before: &Before<'_>, operation: &Request) -> Result<(), RequestFailure> {
         let is_deleted = |key: &Bytes| self.deleted_from.as_ref().is_some_and(|from| from <= key);
         match operation {
@@ -176,6 +177,8 @@ impl TxnProgress {
                     return Err(Rejected::KeyNotFound.into());
                 }
             }
+            // A later put that keeps its key's value or lease fails if this deletion removes the key. Only deletions without an
+            // upper bound matter: `validate` rejects others that overlap a later put.
             Request::RequestDeleteRange(delete)
                 if *delete.range_end == [0] && !is_deleted(&delete.key) =>
             {
@@ -257,6 +260,8 @@ impl TxnRead {
         }
     }
 
+    /// Evaluates the compares, and then drafts the response: the key-values of its ranges are read later. `Pending` if the budget
+    /// `work` runs out first.
     fn advance(&mut self, mut work: usize) -> Poll<Result<ResponseDraft, RequestFailure>> {
         let Self { view, request, progress, drafting } = self;
         let reader = view.snapshot();

@@ -72,6 +72,7 @@ pub fn txn(request: &TxnRequest, ops_max: usize) -> Result<(), Rejected> {
     Ok(())
 }
 
+/// Checks the number of operations, and each compare and operation. Nested transactions get what is left of `ops_max`.
 fn txn_ops(request: &TxnRequest, ops_max: usize) -> Result<(), Rejected> {
     let TxnRequest { compare, success, failure } = request;
     let ops = compare.len().max(success.len()).max(failure.len());
@@ -110,6 +111,8 @@ struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
+    /// Collects the puts and deletions of one branch. Fails if they change a key twice. The three loops are in etcd's order,
+    /// which decides whether a put conflicts with a deletion.
     fn of(ops: &'a [RequestOp]) -> Result<Self, Rejected> {
         let mut changes = Self::default();
         for op in ops {
@@ -130,6 +133,7 @@ impl<'a> Changes<'a> {
         Ok(changes)
     }
 
+    /// Adds the puts and deletions of a nested transaction. Both of its branches may put the same key, since only one runs.
     fn add_nested(&mut self, request: &'a TxnRequest) -> Result<(), Rejected> {
         let success = Self::of(&request.success)?;
         let failure = Self::of(&request.failure)?;

@@ -107,6 +107,8 @@ impl Walk {
         let is_within =
             |key: &[u8]| if is_ascending { to.is_none_or(|to| key < to) } else { key >= from };
         let mut batch = Vec::<(&[u8], Option<IndexEntry<'_>>)>::new();
+        // Keys are read in batches, so that their values can be prefetched together. Batches begin small, since `visit` may stop
+        // after a few keys.
         let mut size = 2;
         let mut last = None;
         let (next, last) = 'walk: loop {
@@ -124,6 +126,7 @@ impl Walk {
                 reader.prefetch_changes(live.map(|entry| entry.id))?;
             }
             for &(key, entry) in &batch {
+                // Pause once the budget is spent, but not before the first key, so that each call makes progress.
                 if let (0, Some(last)) = (*budget, last.replace(key)) {
                     break 'walk (key, last);
                 }

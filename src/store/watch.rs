@@ -158,6 +158,7 @@ impl EventField<'_> {
     fn event_bytes(&self) -> usize {
         let kv = match &self.kv {
             Some(kv) => field_bytes(kv.encoded_len()),
+            // A deletion also has the field `type`: one byte for the tag, and one for the value.
             None => 2 + field_bytes(self.tombstone_bytes()),
         };
         kv + self.prev_kv.as_ref().map_or(0, |prev_kv| field_bytes(prev_kv.encoded_len()))

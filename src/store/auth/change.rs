@@ -153,6 +153,7 @@ impl Editor<'_> {
         Ok(())
     }
 
+    /// Applies a login whose password the proposer has verified. Fails if users or roles have changed since then.
     fn authenticate(&mut self, request: &Authenticate) -> Result<(), Rejected> {
         if !self.auth.is_enabled {
             return Err(Rejected::AuthNotEnabled);
@@ -162,6 +163,7 @@ impl Editor<'_> {
         if request.revision != self.auth.revision {
             return Err(Rejected::AuthOldRevision);
         }
+        // A signed token is not in the request, because members do not store it.
         if !request.token.is_empty() {
             self.changes.push(TokenChange::Login { user, token: request.token.clone() });
         }
@@ -197,6 +199,7 @@ impl Editor<'_> {
         Ok(())
     }
 
+    /// Sets a user's password, and invalidates the user's tokens. A user that was created without a password gets none.
     fn change_password(
         &mut self,
         request: &AuthUserChangePasswordRequest,

@@ -122,11 +122,13 @@ impl<'a> Permit<'a> {
         if id == Lease::NONE || self.auth.check_root(self.caller).is_ok() {
             return Ok(());
         }
+        // One look-up for each permitted range is enough: the search for attached keys continues after that range's end.
         let mut from = Some(Vec::new());
         while let Some(place) = from.take() {
             let Some(user_key) = attached(self.reader, id, &place)?.try_next()? else {
                 return Ok(());
             };
+            // `None` means that the caller may use all keys.
             let Some(ranges) = self.access?.ranges(operation) else { return Ok(()) };
             let end = ranges.end_at(user_key).ok_or(Rejected::PermissionDenied)?;
             from = end.first_after().map(<[u8]>::to_vec);

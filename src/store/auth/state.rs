@@ -316,6 +316,7 @@ impl Auth {
         }
     }
 
+    /// The key ranges that all roles of `user` permit together. They are merged once for all users with the same set of roles.
     fn grants(&self, user: &User) -> &Grants {
         self.combinations[user.combination].grants.get_or_init(|| {
             let roles: Vec<&Role> = user.roles.iter().filter_map(|name| self.role(name)).collect();
@@ -329,6 +330,7 @@ impl Auth {
     /// The keys that a caller may use, while authentication is enabled.
     pub(super) fn access(&self, caller: Option<&Caller>) -> Result<Access<'_>, Rejected> {
         let caller = caller.ok_or(Rejected::UserNameEmpty)?;
+        // Auth revisions begin at 1, so this caller was never authenticated.
         if caller.revision == 0 {
             return Err(Rejected::UserNameEmpty);
         }

@@ -119,12 +119,14 @@ impl Migrator<'_> {
         Ok(())
     }
 
+    /// Lets leases expire that are held: copied from etcd, and kept alive after the migration because etcd may still renew them.
     fn release(&mut self, request: &Release) -> Result<(), RequestFailure> {
         let hold = self.state.hold.ok_or(Rejected::NotMigrating)?;
         for id in request.leases.iter().copied().map(LeaseId) {
             if let Some(lease) =
                 lease::find(self.engine, id)?.filter(|lease| hold.covers(lease.granted))
             {
+                // Only leases granted up to the end of the migration are held, so a release counts as a new grant.
                 lease::insert(self.engine, id, &Lease { granted: self.index, ..lease })?;
                 self.lease_changes.push(LeaseChange::Released { id });
             }
@@ -137,6 +139,8 @@ impl Migrator<'_> {
         Ok(())
     }
 
+    /// Ends the migration, by a finish or a failover, and in the same step begins a new timeline: from here on, this cluster's
+    /// changes are its own, not the source's.
     fn take_over(&mut self, mirror: &mut Mirror, request: TakeOver) -> Result<(), RequestFailure> {
         let timeline = Timeline::unless_zero(request.timeline).ok_or(Rejected::MirrorMismatch)?;
         let next = self.history_after(timeline, Revision(mirror.revision))?;
@@ -152,7 +156,8 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// The history of `timeline`, which begins after the `copied` revision. `None` if neither cluster has a history yet.
+    /// The history that this cluster gets when it stops following: `timeline` branches off after the `copied` revision, from the
+    /// source's history if that is recorded, or else from this cluster's. `None` if neither has a history yet.
     fn history_after(
         &self,
         timeline: Timeline,
@@ -167,6 +172,7 @@ impl Migrator<'_> {
         })
     }
 
+    /// Ends a migration whose copy is complete. On request, keeps the copied leases from expiring while etcd may renew them.
     fn finish_migration(&mut self, mirror: &Mirror, request: Finish) -> Result<(), RequestFailure> {
         check_finish(mirror, request)?;
         if request.holds_leases {
@@ -184,6 +190,8 @@ impl Migrator<'_> {
         Ok(())
     }
 
+    /// Ends a migration whose source is lost, maybe with changes that were never copied. Raises the revision, and compacts all
+    /// earlier ones, so that each watch fails and no client keeps a lost change in its cache.
     fn fail_over(&mut self, mirror: &mut Mirror, request: Failover) -> Result<(), RequestFailure> {
         let is_complete = mirror.phase() != Phase::Copying && mirror.revision == request.revision;
         if !is_complete {
@@ -205,6 +213,8 @@ impl Migrator<'_> {
         Ok(())
     }
 
+    /// Returns the progress record of a new migration, or that of the running one if it copies the same cluster. A new one needs
+    /// a store without keys, leases and users.
     fn begin_mirror(&mut self, request: Begin) -> Result<Mirror, RequestFailure> {
         if let Some(mirror) = self.mirror() {
             let is_same =
@@ -226,6 +236,8 @@ impl Migrator<'_> {
         Ok(Mirror { cluster_id, snapshot_compacted: -1, ..Mirror::default() })
     }
 
+    /// Records the revisions of the source's snapshot whose keys are copied next. Fails if they do not fit the data copied so
+    /// far.
     fn begin_snapshot(&mut self, mirror: &mut Mirror, request: Snapshot) -> Result<(), Rejected> {
         let Snapshot { revision, compacted } = request;
         let is_valid = super::revision(revision).is_some() && compacted <= revision;
@@ -245,6 +257,7 @@ impl Migrator<'_> {
         Ok(())
     }
 
+    /// Writes copied key changes with the source's revisions and versions, until the budget `work` is spent.
     fn write_changes(&mut self, changes: &mut Unwritten, work: &mut usize) -> Poll<Checked<()>> {
         let mut has_compressed = false;
         let mut writer = KeyWriter::new(self.engine, self.scratch, self.state.meta.revision);
@@ -253,11 +266,13 @@ impl Migrator<'_> {
         {
             spend(work, work::DELETED_KEY + change.key.len() + change.value.len());
             let at = ChangeId { main: Revision(change.revision), sub: change.sub };
+            // Version 0 means a deletion.
             if change.version == 0 {
                 writer.copy(at, &change.key, None)?;
                 continue;
             }
             let id = LeaseId(change.lease);
+            // A key may arrive before its lease. A placeholder with the longest TTL stands in until the lease is copied.
             if id != Lease::NONE && lease::find(writer.engine(), id)?.is_none() {
                 let lease = Lease { ttl: TTL_UNKNOWN, remaining: 0, granted: self.index };
                 lease::insert(writer.engine_mut(), id, &lease)?;
@@ -322,6 +337,7 @@ impl Migrator<'_> {
             self.engine.remove_range(keys::LEASES_BEGIN, keys::ATTACHED_BEGIN)?;
         }
         mirror.set_phase(Phase::Copying);
+        // The copied revision is negative until the series ends, so that no copied change is accepted meanwhile.
         mirror.revision = if request.is_last { 0 } else { -1 };
         Ok(())
     }
@@ -333,6 +349,8 @@ impl Migrator<'_> {
     }
 }
 
+/// Aborts a migration, or moves it between following the source and switching over from it. A switch has to compare leases, users
+/// and compactions with the source again, so `is_settled` is reset. Other steps begin and end the copying phase.
 fn set_phase(mirror: &mut Mirror, request: SetPhase) -> Result<(), Rejected> {
     let is_allowed = match (mirror.phase(), request.phase()) {
         (_, Phase::Aborted) => true,
@@ -355,6 +373,7 @@ fn check_finish(mirror: &Mirror, request: Finish) -> Result<(), Rejected> {
     if is_complete { Ok(()) } else { Err(Rejected::MirrorMismatch) }
 }
 
+/// Stores the history of a migration's source, from which this cluster's own will branch off when the migration ends.
 fn record_source(engine: &mut Engine, request: &Source) -> Result<(), RequestFailure> {
     let history = request.history().ok_or(Rejected::MirrorMismatch)?;
     if history.timeline == Timeline::PENDING || request.index().0 > NUMBER_MAX {
@@ -364,6 +383,8 @@ fn record_source(engine: &mut Engine, request: &Source) -> Result<(), RequestFai
     Ok(())
 }
 
+/// Creates, updates and removes leases as a migration's source has them. New ones count as granted at raft index `index`. A lease
+/// that still has keys here stays, until a later request lists it again.
 fn copy_leases(engine: &mut Engine, index: Index, request: &Leases) -> Result<(), RequestFailure> {
     let is_valid = |lease: &super::Lease| {
         lease.id != Lease::NONE.0

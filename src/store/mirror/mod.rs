@@ -190,6 +190,7 @@ impl Mirror {
     /// copied yet. If false, the copied data must be [cleared](Step::Clear) first.
     pub fn can_continue_from(&self, snapshot: Snapshot) -> bool {
         let is_cleared = self.revision == 0;
+        // The source has not compacted since the snapshot from which the last copying began.
         let is_same = snapshot.compacted <= self.snapshot_compacted;
         let has_all = self.revision >= 0 && (is_same || snapshot.compacted <= self.revision);
         is_cleared || has_all

@@ -26,6 +26,7 @@ pub(super) fn take_changes(
     if request.after != mirror.revision || !is_valid(Revision(request.after), &request.changes) {
         return Err(Rejected::MirrorMismatch.into());
     }
+    // A first part begins the revision anew, so drop the parts that an interrupted attempt has stored.
     if request.part == 0 {
         drop_staged(engine, mirror)?;
     }
@@ -67,6 +68,7 @@ fn join_staged(
         pieces.extend_from_slice(&part.piece);
     }
     changes.extend_from_slice(&last.changes);
+    // A change that is too large for one entry came as pieces of an encoded `Changes`, with uncompressed values.
     if !pieces.is_empty() {
         let large = Changes::decode(Bytes::from(pieces)).ok().map(|large| large.changes);
         let is_plain = |change: &Change| change.form == ValueForm::Plain as u32;

@@ -230,6 +230,8 @@ struct IncomingTree {
 }
 
 impl IncomingTree {
+    /// Checks the numbers in a snapshot's header, and expects the root page next. The bounds keep later additions from
+    /// overflowing.
     fn new(header: Header) -> Result<IncomingTree, Mismatch> {
         let Stamp { index, term } = header.stamp;
         for (what, number) in [("version", header.version), ("index", index.0), ("term", term.0)] {
@@ -263,6 +265,7 @@ impl IncomingTree {
         Ok(())
     }
 
+    /// Verifies a received leaf or branch, and pushes it on `stack`, where it waits for the pages that it refers to.
     fn node(&mut self, page: PageId, bytes: &[u8]) -> Result<(), Damage> {
         self.accept(page, bytes)?;
         let body = bytes.first_chunk().expect("invariant: a page is longer than its body");
@@ -274,6 +277,7 @@ impl IncomingTree {
             Kind::Branch => ("a leaf", depth < self.header.depth),
         };
         ensure!(fits, page, format!("{expected} at depth {depth}"), "the other");
+        // Only the root of an empty tree has no cells, and a root that is a branch has at least two children.
         let needed = match node.kind() {
             Kind::Leaf if depth > 1 => 1,
             Kind::Leaf => 0,
@@ -285,6 +289,7 @@ impl IncomingTree {
         Ok(())
     }
 
+    /// Verifies the overflow pages (a run) of the current cell's long key: it must match the cell's prefix, and be next in order.
     fn key_run(&mut self, run: RunRef, bytes: &[u8]) -> Result<(), Damage> {
         let key = self.run(run, bytes)?;
         let frame = self.stack.last_mut().expect("invariant: a page refers to the run");
@@ -298,6 +303,7 @@ impl IncomingTree {
         Ok(())
     }
 
+    /// Verifies the overflow pages (a run) of the current cell's long value, and adds the record to the new tree.
     fn value_run(&mut self, run: RunRef, bytes: &[u8]) -> Result<(), Damage> {
         let value = self.run(run, bytes)?;
         let frame = self.stack.last_mut().expect("invariant: a page refers to the run");
@@ -327,6 +333,7 @@ impl IncomingTree {
     fn accept(&mut self, page: PageId, bytes: &[u8]) -> Result<(), Damage> {
         verify(page, bytes).map_err(|mismatch| mismatch.at(page))?;
         self.pages += (bytes.len() / PAGE_BYTES) as u64;
+        // Both the received tree and the rebuilt one must leave page ids for the bitmap of free pages.
         let end = self.build.next_page().0.max(FIRST_PAGE.0 + self.pages);
         let bound = PAGES_MAX - PAGES_RESERVED;
         ensure!(end <= bound, page, format!("a tree of up to {bound} pages"), end);

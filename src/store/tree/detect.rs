@@ -33,6 +33,7 @@ pub async fn is_downgraded<D: ReadDisk>(disk: &D) -> Result<bool, EngineError> {
         return Ok(false);
     }
     let is_later = pages.first().and_then(|page| format_number(page)) > Some(Format::NEWEST as u32);
+    // Without a tree's format number, a file that has no later one and no data files beside it still counts as a tree.
     Ok(pages.iter().any(is_old) || !is_later && !has_files)
 }
 

@@ -36,6 +36,7 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), En
                 let view = view.clone();
                 disk.compute(move || write_file(&view, &path)).await?;
             }
+            // The disk is not a real file system, so the file can be written only through `Disk`.
             None => {
                 let mut pieces = Vec::new();
                 let keep = |piece| {
@@ -56,6 +57,7 @@ async fn write_tree<D: Disk>(disk: &D, view: &View, name: &str) -> Result<(), En
         WriteFailure::Damaged(damage) => damage.into(),
     });
     if written.is_err() {
+        // A failure of this removal is ignored, so that the caller gets the error of the write.
         urd_engine::remove(disk, name).await.ok();
     }
     written

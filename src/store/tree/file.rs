@@ -130,6 +130,8 @@ impl Meta {
         page
     }
 
+    /// Decodes and verifies the meta page that was read from page `place`. Checkpoints alternate between the two meta pages, so
+    /// its checkpoint number must belong to that place.
     pub(super) fn decode(place: PageId, page: &[u8]) -> Result<Meta, Mismatch> {
         verify(place, page)?;
         let magic = &page[META_MAGIC_AT..META_FORMAT_AT];

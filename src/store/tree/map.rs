@@ -87,6 +87,7 @@ impl Map {
         self.try_verify(shape, id).map_err(|mismatch| mismatch.at(id))
     }
 
+    /// Returns the node or the overflow pages (a run) at `id`, if they are within the file, intact, and of the expected `shape`.
     fn try_verify(&self, shape: Shape, id: PageId) -> Result<&[u8], Mismatch> {
         if id >= self.end() {
             let found = format!("a file of {} pages", self.end());
@@ -105,6 +106,8 @@ impl Map {
         }
         let version = header.version();
         let newest = self.version_max;
+        // A page's version counts the publications of the tree to readers. A higher one is from a later checkpoint, which was
+        // lost.
         if version > newest {
             let expected = format!("a page of publication {newest} or before");
             return Err(Mismatch::new(expected, format!("one of publication {version}")));

@@ -251,6 +251,7 @@ impl Node {
         set_u16_at(&mut self.bytes, CELLS_AT, index + 1);
         set_u16_at(&mut self.bytes, HEAP_START_AT, at);
         // Record in the header that cells were inserted in ascending order. Earlier releases use this hint to split the page.
+        // The hint has the cell's index in 12 bits, and then two bits each for recent insertions in rising and in falling order.
         let rising = index.min(3);
         let falling = usize::from(index == 0);
         set_u16_at(&mut self.bytes, TREND_AT, index | rising << 12 | falling << 14);

@@ -25,6 +25,7 @@ impl Tree {
         Cursor { tree: self, path }
     }
 
+    /// Number of keys at the beginning of `node` for which `is_before` holds, by binary search.
     fn count_while(&self, node: &Node, is_before: impl Fn(&[u8]) -> bool) -> usize {
         let mut low = 0;
         let mut high = node.count();

@@ -58,7 +58,9 @@ impl<D: Disk> Receiver<D> {
             convert(&disk, open_written(&disk, TREE_FILE).await?, u64::MAX, step_bytes).await
         };
         let converted = conversion.await;
+        // A failure to remove the temporary file is ignored: the next start removes it.
         urd_engine::remove(&disk, TREE_FILE).await.ok();
+        // Invalid data came from the sender, so they must not be reported as damage of this member's files.
         converted.map_err(|failure| match failure {
             EngineError::Damaged(damage) => EngineError::Refused(damage.what),
             failure => failure,

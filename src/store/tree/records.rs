@@ -37,6 +37,8 @@ fn id_bytes(id: ChangeId) -> impl Iterator<Item = u8> {
     id.main.0.to_be_bytes().into_iter().chain(id.sub.to_be_bytes())
 }
 
+/// The B+tree's key for one version of a user key. Zeros are escaped and `00 00` ends the user key, so that keys keep their
+/// order. The change's id is inverted, so that the newest version comes first.
 fn kv_key(key: &[u8], id: ChangeId) -> Vec<u8> {
     let mut encoded = Vec::with_capacity(2 * key.len() + 3 + ID_BYTES);
     encoded.push(KV);
@@ -89,6 +91,7 @@ pub(super) struct FromTree {
 }
 
 impl FromTree {
+    /// Prepares to copy a verified tree. Fails unless the store's meta record in it has the same index and term as its meta page.
     pub(super) fn new(tree: Tree) -> Result<Self, EngineError> {
         let meta = tree.records(META_KEY).next().filter(|(key, _)| *key == META_KEY);
         let meta = meta.and_then(|(_, numbers)| Meta::decode(numbers));
@@ -108,6 +111,7 @@ impl FromTree {
 
     /// Estimates the peak disk space for converting the B+tree to engine files, including the temporary space for merging them.
     pub(super) fn bytes_needed(&self) -> u64 {
+        // A `REV` record has the user key of a change, and a `KV` record its value. All others are records of the tables.
         let sizes = self.tree.records(&[]).map(|(key, value)| match key.first() {
             Some(&REV) => 3 * value.len() + 80,
             Some(&KV) => value.len(),
@@ -138,6 +142,7 @@ impl FromTree {
                 return Err(invalid());
             }
             last = Some(key);
+            // Changes are copied in the order of revisions (`REV`). Each looks up its value among the versions by key (`KV`).
             if key.first() == Some(&REV) {
                 let (at, user_key) = read_rev(key, value).ok_or_else(invalid)?;
                 let mut copy = |record: Option<&KeyRecord<'_>>| {
@@ -223,6 +228,7 @@ pub(super) fn build_tree<E: From<Box<Damage>>>(
     while let Some(change) = cursor.try_next()? {
         let id = ChangeId::from(change.id);
         record.clear();
+        // A change's record begins with `t` for a tombstone, `p` for a put, or `v` and the length for a compressed put.
         match Loaded::of_change(&change).map(|live| live.record.value) {
             None => record.push(b't'),
             Some(value) if value.form() == ValueForm::Plain => record.push(b'p'),

@@ -23,6 +23,7 @@ pub(crate) async fn convert_directory<D: Disk>(
     for warning in &warnings {
         tracing::warn!("{warning}");
     }
+    // If the tree's file has no complete checkpoint, the store begins empty.
     let Some(tree) = tree else {
         urd_engine::remove(disk, CHECKPOINT_FILE).await?;
         return urd_engine::open(disk).await;
@@ -58,6 +59,7 @@ pub async fn read_checkpoint_file<D: ReadDisk>(
 ) -> Result<CheckpointFile, EngineError> {
     Ok(match open(disk, name, &mut Vec::new()).await {
         Ok(Some(tree)) => CheckpointFile::Whole(Box::new(in_memory(tree)?)),
+        // The engine's manifest begins like a tree, with a higher format number.
         Err(EngineError::Newer { .. }) => CheckpointFile::List,
         Ok(None) | Err(_) => CheckpointFile::Unknown,
     })
@@ -110,6 +112,7 @@ pub(super) async fn convert<D: Disk>(
     StagedStore::build(disk, async |engine| copy(disk, source, engine, step_bytes).await).await
 }
 
+/// Copies a tree's records into `engine`, about `step_bytes` at a time. Checkpoints between the steps bound the memory.
 async fn copy<D: Disk>(
     disk: &D,
     mut source: FromTree,

@@ -39,6 +39,8 @@ pub(crate) struct V2Progress {
 }
 
 impl V2Progress {
+    /// Applies a v2 write, and counts it for the statistics. `Pending` if the budget `work` runs out while the contents of a
+    /// deleted directory are removed: the next call continues with them.
     pub(crate) fn apply(
         &mut self,
         engine: &mut Engine,
@@ -52,6 +54,7 @@ impl V2Progress {
             let mut change = Change { engine, numbers, now, bound, content: &mut self.content };
             let outcome = separate(change.request(request))?;
             numbers.counts.of(request.action()).count(outcome.is_ok());
+            // This node says whether v2's authentication is enabled. The flag is cached, since every request needs it.
             if request.auth
                 && outcome.is_ok()
                 && V2Path::new(&request.path).as_str() == AUTH_ENABLED
@@ -91,6 +94,7 @@ impl V2Progress {
         }
     }
 
+    /// Removes the nodes below the directory that was just removed, if any. `Pending` if the budget `work` runs out first.
     fn remove_content(&mut self, engine: &mut Engine, work: &mut usize) -> Poll<Checked<()>> {
         while let Some(begin) = &self.content {
             if *work == 0 {
@@ -153,6 +157,7 @@ impl Change<'_> {
             return Err(self.error(ErrorCode::InvalidField, "the key is too long").into());
         }
         match request.action() {
+            // As in etcd, this action fails on the root as on any directory, not with `RootReadOnly`.
             Action::CompareAndDelete => self.compare_and_delete(&path, request),
             _ if path.is_root() => Err(self.error(ErrorCode::RootReadOnly, "/").into()),
             Action::Set => self.set(&path, request),
@@ -175,6 +180,7 @@ impl Change<'_> {
         find(self.engine, path, self.numbers.index)
     }
 
+    /// Creates a node with its missing directories, or replaces a file. A `refresh` needs an existing file, and keeps its value.
     fn set(
         &mut self,
         path: &V2Path,
@@ -214,6 +220,7 @@ impl Change<'_> {
         Ok(self.write(EventAction::Create, path, &record, None, false)?)
     }
 
+    /// The record of a node that `request` creates. As in etcd, an expiration before the year 2000 is ignored.
     fn new_record(&self, request: &V2Request) -> Record {
         let index = self.next_index();
         Record {

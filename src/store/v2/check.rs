@@ -91,6 +91,7 @@ fn expirations(view: &View, expiring: u64, fault: &mut impl FnMut(String)) -> Ch
     Ok(())
 }
 
+/// Checks that v2's kept events have consecutive indexes up to the newest one, and that their size is as counted.
 fn events(view: &View, fault: &mut impl FnMut(String)) -> Checked<()> {
     let Numbers { index, first, bytes, .. } = *view.v2();
     let mut found = 0;

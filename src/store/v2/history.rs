@@ -71,6 +71,8 @@ pub(super) fn add(
     trim(engine, numbers, bound.clamp(1, limits::V2_HISTORY_EVENTS_MAX))
 }
 
+/// Evicts the oldest v2 events while there are more than `bound`, or they take too many bytes. An excess in number alone evicts
+/// only `DROPPED_PER_EVENT` of them, so that no request takes long after `bound` has shrunk.
 fn trim(engine: &mut Engine, numbers: &mut Numbers, bound: u64) -> Checked<()> {
     let mut dropped = 0;
     // Evict the oldest events, but never the newest one, even if it alone exceeds the history's size limit.

@@ -40,6 +40,7 @@ impl V2Importer<'_> {
     pub fn add_event(&mut self, event: Option<V2Event>, refresh: bool) -> Checked<()> {
         let index = self.numbers.index + 1;
         self.numbers.index = index;
+        // The history has no gaps, so an invisible change is stored as a refresh of the root, which notifies no watcher.
         let nothing = || {
             let key = "/".to_owned();
             let dir = true;

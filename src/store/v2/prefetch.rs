@@ -29,6 +29,7 @@ struct Prefetch<'a> {
 }
 
 impl Prefetch<'_> {
+    /// Reads the pages that applying a v2 write will need: of its event, its node, the directories above, and its expiration.
     fn request(&mut self, request: &V2Request) -> Checked<()> {
         self.history()?;
         let next = self.view.v2_index() + 1;
@@ -41,6 +42,7 @@ impl Prefetch<'_> {
         let created =
             self.nodes(&key, request.action().deletes() && request.recursive)?.unwrap_or(next);
         if let Some(expiration) = request.expiration {
+            // The key of an expiration has the node's created index, which only these two actions keep.
             let keeps = matches!(request.action(), Action::Update | Action::CompareAndSwap);
             let created = if keeps { created } else { next };
             self.look_up(&keys::expiring(expiration, created, &key))?;
@@ -48,6 +50,7 @@ impl Prefetch<'_> {
         Ok(())
     }
 
+    /// Prefetches the v2 nodes that `request` will remove as expired, with their contents, until the budget is spent.
     fn expiry(&mut self, request: &Expiry) -> Checked<()> {
         self.history()?;
         let mut records = TableScan::new(self.view.snapshot(), keys::EXPIRING, keys::expiring_key)?;
