@@ -230,6 +230,7 @@ impl Blob {
     }
 
     /// Prefetches the file in blocks of `READ_AHEAD_BYTES`, ahead of a sequential reader that moves from offset `from` to `to`.
+    /// On entering a block it requests the next one; at the file's start it requests the current one too.
     #[inline]
     pub(crate) fn read_ahead(&self, from: usize, to: usize) {
         let before = from / READ_AHEAD_BYTES;
@@ -304,6 +305,7 @@ impl Sealer {
         last
     }
 
+    /// Records the checksum of each page of `bytes`, the next part of the file's body. Only the last part may end within a page.
     pub(crate) fn add(&mut self, bytes: &[u8]) {
         assert!(self.offset.is_multiple_of(PAGE_BYTES as u64), "invariant: pieces are whole pages");
         let checksums =

@@ -110,6 +110,8 @@ pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loa
     Ok(Some((own, manifest, blobs)))
 }
 
+/// Gives access to the contents of the file `name`, which is `bytes` long: maps a real file, and copies one of a simulated disk
+/// to the heap.
 async fn storage<D: ReadDisk>(
     disk: &D,
     name: &str,
@@ -174,6 +176,8 @@ pub(crate) async fn write<D: Disk>(
     opened
 }
 
+/// Produces the contents of `output`, writes them to `file`, and syncs it. Checks `is_canceled` between groups of pieces. Returns
+/// the completed `output`.
 async fn fill<D: Disk>(
     disk: &D,
     file: &D::File,
@@ -210,6 +214,7 @@ async fn fill<D: Disk>(
         let pieces = pieces.take(steps_per_cancel_check).filter(|(_, piece)| !piece.is_empty());
         file.write_pieces(pieces, write_bytes / 2).await.map_err(|(_, source)| io(source))?;
     }
+    // Move the output, or the damage that has stopped it, out of the mutex. `taken` is a placeholder that is never read.
     let taken = Blob::in_memory(Vec::new()).damage(0, "taken");
     let output = std::mem::replace(&mut *shared.lock(), Err(taken))?;
     if let Some(id) = output.file().filter(|id| id.bytes < reserved) {

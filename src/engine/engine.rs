@@ -130,6 +130,8 @@ impl Engine {
         );
     }
 
+    /// Adds a put or a deletion to the history, and its entry to the key index at `point`. A full write buffer of the index
+    /// becomes a sorted run.
     #[inline]
     fn append(&mut self, point: InsertionPoint, change: &HistoryChange<'_>) {
         let EngineReader { keys, history, sizes, .. } = &mut self.data;

@@ -62,6 +62,8 @@ impl Manifest {
         self.files.insert(position, ListedFile { role, id, dead: None });
     }
 
+    /// The bytes of the manifest's file: the counters, each listed file with the bitmap of its compacted records, and the
+    /// checksums.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut body = [&MAGIC[..], &FORMAT.to_le_bytes()].concat();
         let count = self.files.len() as u64;
@@ -150,6 +152,8 @@ impl Manifest {
     }
 }
 
+/// Opens a history file, and attaches the manifest's bitmap of its compacted (dead) records. Fails if the bitmap does not fit the
+/// file, or if the file's changes do not follow those of the segment `before`.
 fn part(listed: &ListedFile, blob: Blob, before: Option<&HistoryPart>) -> Checked<HistoryPart> {
     let mut part = HistoryPart::new(Segment::open(blob)?);
     let segment = &part.segment;

@@ -31,6 +31,7 @@ pub(crate) struct MappedFile {
 }
 
 impl MappedFile {
+    /// Maps a complete file. Takes a shared lock on it first, so that a removal does not truncate it while it is mapped.
     #[allow(unsafe_code)]
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;

@@ -46,6 +46,8 @@ pub async fn read<D: ReadDisk>(disk: &D) -> Result<Engine, EngineError> {
     read_named(disk, CHECKPOINT_FILE).await
 }
 
+/// Builds an engine from the manifest `name` and the files that it lists, and changes no file. Without that manifest, the engine
+/// is empty.
 pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engine, EngineError> {
     let Some((own, manifest, blobs)) = load(disk, name).await? else { return Ok(Engine::new()) };
     let blobs = blobs.into_iter().collect::<Checked<_>>()?;

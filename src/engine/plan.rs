@@ -97,11 +97,13 @@ impl JobPlan {
         }
     }
 
+    /// Registers a background job as running, and returns it for the caller to run. Panics if a job that conflicts with it runs.
     pub(crate) fn begin(&mut self, kind: JobKind, work: JobWork, sizes: EngineSizes) -> EngineJob {
         let (role, runs) = match &work {
             JobWork::Output(OutputFile { role, source: FileSource::Merge(merge), .. }) => {
                 (*role, merge.inputs.clone())
             }
+            // Only a merge occupies runs of an index. Other jobs get `History`, which matches neither index.
             _ => (FileRole::History, Vec::new()),
         };
         let excluded: &[JobKind] = match kind {

@@ -98,6 +98,8 @@ impl StoreSalvage {
         .await
     }
 
+    /// Replays the damaged store's history and tables into the empty `engine`, which builds the key index anew, and then repeats
+    /// the store's compaction. Checkpoints on the way bound the memory. `replacements` has copies of the damaged records.
     async fn copy<D: Disk>(
         &self,
         disk: &D,
@@ -130,6 +132,8 @@ impl StoreSalvage {
     }
 }
 
+/// Replays the changes of a history segment into `engine`, except for the compacted ones. A damaged record is taken from
+/// `replacements`, the copies from other members. Without a valid copy, its damage is the error.
 fn copy_part(part: &HistoryPart, replacements: &Replacements, engine: &mut Engine) -> Checked<()> {
     let records = part.segment.records();
     for index in (0..records.len()).filter(|index| !part.is_dead(*index)) {

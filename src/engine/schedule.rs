@@ -46,6 +46,7 @@ impl EngineReader {
         outputs
     }
 
+    /// Plans the file `number` that merges the runs at the positions `runs` in the index of `role`. Writes nothing yet.
     fn merge(&self, role: FileRole, runs: std::ops::Range<usize>, number: u64) -> OutputFile {
         let (index, compacted_before) = self.index(role);
         let inputs = index.runs[runs.clone()].to_vec();
@@ -54,6 +55,7 @@ impl EngineReader {
         // Estimate the merged file's size optimistically: assume that this merge drops every obsolete entry of the whole index.
         let garbage = total_entries(&index.runs).saturating_sub(self.kept(role));
         let estimate = bytes / entries.max(1) * entries.saturating_sub(garbage);
+        // The oldest run gets no Bloom filter: nearly all look-ups that reach it find their key.
         let merge = Merge::new(inputs, compacted_before, runs.start > 0);
         OutputFile::new(role, number, FileSource::Merge(Box::new(merge)), estimate)
     }
@@ -147,6 +149,7 @@ impl Engine {
         let mut finished = JobStatistics::default();
         self.plan.is_idle = false;
         for (output, blob) in files {
+            // Schedule the file for deletion if its job has failed, or if `clear_keys` has dropped its data meanwhile (stale).
             if result.is_err() || job.is_stale && output.role != FileRole::Tables {
                 self.plan.retire(output.role, &blob);
             } else {
@@ -191,6 +194,8 @@ impl Engine {
         );
     }
 
+    /// Puts `blob`, the file that a job has written for `output`, in the place of the segments or runs that it was made from.
+    /// Schedules their files for deletion by the next checkpoint, and the new one too if it is an empty run.
     fn install(&mut self, output: &OutputFile, blob: Blob) -> Checked<()> {
         let data = &mut self.data;
         let plan = &mut self.plan;
@@ -222,6 +227,8 @@ impl Engine {
         Ok(())
     }
 
+    /// Records the end of the checkpoint with the job number `number`. If it has failed, its data count as unwritten again. If it
+    /// is durable, forgets the files that it has deleted, and advances a defragmentation that has waited for it.
     fn end_checkpoint(&mut self, number: u64, is_durable: bool) {
         self.key_merges.thaw();
         self.table_merges.thaw();

@@ -86,6 +86,7 @@ pub(crate) fn verify_file(
     if expected == rest {
         return Ok(sealer.fingerprint);
     }
+    // The file's end has a checksum of 4 bytes for each page, so the first byte that differs identifies the damaged page.
     let same = expected.iter().zip(&rest).take_while(|(one, other)| one == other).count();
     let page = (same - tail_bytes) / 4;
     Err(damage(body_bytes.min(page * PAGE_BYTES), "the checksum of the page is wrong"))

@@ -52,6 +52,7 @@ struct UnsentPiece {
 }
 
 impl EngineExport {
+    /// Plans the export of `snapshot`: its files are copied, and its data in memory are encoded as further files.
     pub fn new(snapshot: &EngineSnapshot) -> Self {
         let copy = |role, owner: BlobOwner| {
             let bytes = owner.blob().file()?.bytes;
@@ -68,6 +69,7 @@ impl EngineExport {
         let files = parts.chain(keys).chain(tables).filter_map(|(role, owner)| copy(role, owner));
         let mut outputs: Vec<OutputFile> = files.collect();
         let mut manifest = Manifest::of(snapshot);
+        // The file numbers and ids here are placeholders, which `next_chunk` fills in.
         for output in snapshot.flush(|| 0) {
             manifest.add(output.role, Default::default());
             outputs.push(output);
@@ -166,6 +168,8 @@ impl<D: Disk> EngineImport<D> {
         }
     }
 
+    /// Checks that a snapshot chunk continues the previous one, and writes it to its data file, which is then synced. Chunks of
+    /// the manifest, which comes last, are collected in memory.
     async fn put(&mut self, chunk: &[u8]) -> Result<(), EngineError> {
         let refused = |text: &str| EngineError::Refused(text.to_owned());
         let mut input = ByteReader(chunk.strip_prefix(&MAGIC).unwrap_or_default());
@@ -224,6 +228,8 @@ impl<D: Disk> EngineImport<D> {
         }
     }
 
+    /// Checks that the received manifest lists exactly the received files, and writes it with their local numbers under the
+    /// staging name. Then opens the received store, and verifies all its data.
     async fn complete(&mut self) -> Result<(), EngineError> {
         let Some((MANIFEST, files, _)) = self.last else {
             return Err(EngineError::Refused("they are incomplete".to_owned()));

@@ -72,6 +72,7 @@ impl Alarm {
         }
     }
 
+    /// Ready once the timerfd has expired, or if a timer is so near that `schedule` has not armed the timerfd for it (`is_due`).
     fn poll_wait(&self, context: &mut Context<'_>) -> Poll<()> {
         self.waiter.borrow_mut().clear();
         let timerfd = self.timerfd.registration().expect("invariant: `new` has registered it");

@@ -42,12 +42,14 @@ impl Threads for DiskThreads {
         self.ring.is_some()
     }
 
+    /// Writes through io_uring if there is a ring and the buffer is large, or else on a thread: beside busy processes, a small
+    /// durable write finishes sooner there.
     async fn write(&self, file: Arc<File>, offset: u64, buffer: RealBuffer) -> io::Result<usize> {
         if let Some(ring) = &self.ring
             && buffer.as_ref().len() > THREAD_WRITE_BYTES
         {
             match once::write(ring, Arc::clone(&file), offset, buffer.clone()).await {
-                // The kernel cancels a write if it cannot start a worker for it.
+                // The kernel cancels a write if it cannot start a worker for it. A thread then does the write.
                 Err(error) if error.raw_os_error() == Some(libc::ECANCELED) => {}
                 written => return written,
             }

@@ -53,6 +53,8 @@ impl Executor {
         made.map_err(io::Error::other)
     }
 
+    /// Makes an executor on io_uring. Retries for a while if memory is lacking: the kernel frees that of closed rings with a
+    /// delay.
     fn on_uring() -> Result<Self, NoRing> {
         let give_up = Instant::now() + RING_PATIENCE;
         loop {
@@ -69,6 +71,7 @@ impl Executor {
         Ok(Self::with(Kind::Uring(Box::new(executor)), timers))
     }
 
+    /// Makes an executor on tokio. Its timers use a timerfd (`Alarm`), because tokio's own round up to a millisecond.
     fn on_epoll() -> io::Result<Self> {
         let runtime =
             Builder::new_current_thread().enable_io().build_local(LocalOptions::default())?;
@@ -117,6 +120,7 @@ impl Drop for Executor {
     }
 }
 
+/// The task that wakes the tasks of expired timers on epoll, and then sets `alarm` for the next timer.
 async fn expire_timers(alarm: Rc<Alarm>, timers: Rc<Timers>) {
     loop {
         alarm.wait().await;

@@ -68,6 +68,8 @@ fn spawn_boxed<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Task<T> 
     Task(Kind::Uring(glommio::spawn_local(Tracked::new(future)), Cancellation))
 }
 
+/// Polls `future` once, and spawns it on tokio only if it is pending. tokio alone would queue it, but a new task must run at
+/// once. The future keeps one waker throughout, the `Relay`, which forwards wake-ups to the tokio task.
 fn spawn_on_epoll<T: 'static>(future: Pin<Box<dyn Future<Output = T>>>) -> Kind<T> {
     // Opt out of tokio's cooperative budget, with which its channels would be pending although they have messages.
     let mut future = unconstrained(future);

@@ -34,6 +34,7 @@ pub fn listen(address: SocketAddr, sharing: Sharing) -> io::Result<TcpListener> 
         return Ok(listen_on(address, sharing)?);
     }
     match listen_on((Ipv6Addr::UNSPECIFIED, address.port()).into(), sharing) {
+        // IPv6 may be off on this machine, so try IPv4 alone.
         Err(errno) if errno != Errno::ADDRINUSE => {
             Ok(listen_on((Ipv4Addr::UNSPECIFIED, address.port()).into(), sharing)?)
         }
@@ -41,6 +42,8 @@ pub fn listen(address: SocketAddr, sharing: Sharing) -> io::Result<TcpListener> 
     }
 }
 
+/// Listens on exactly `address`, with TCP keepalive. `sharing` says whether other listeners may have the same address, or the
+/// same port in the other IP family.
 fn listen_on(address: SocketAddr, sharing: Sharing) -> Result<TcpListener, Errno> {
     let socket = socket(address)?;
     sockopt::set_socket_reuseaddr(&socket, true)?;

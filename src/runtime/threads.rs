@@ -99,6 +99,8 @@ impl Pool {
         async move { restore(output.await.expect("invariant: work that panics ends the process")) }
     }
 
+    /// Queues `work`, and starts another thread if none is idle and the limit allows it. If the pool has no thread at all, runs
+    /// `work` on the caller's.
     fn enqueue(&self, work: thread::BoxedWork) -> oneshot::Receiver<BoxedOutput> {
         let (sender, receiver) = oneshot::channel();
         let work: Work = Box::new(move || {
@@ -117,6 +119,8 @@ impl Pool {
         receiver
     }
 
+    /// Starts one more thread of the pool. A failure is only logged, and only once: the work runs on the existing threads, or on
+    /// the caller's.
     fn start_thread(&self) {
         let shared = Arc::clone(&self.shared);
         let cpus = self.cpus.clone();

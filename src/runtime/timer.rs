@@ -65,6 +65,7 @@ impl Future for Timer {
             return Poll::Pending;
         };
         let mut waiting = self.timers.waiting.borrow_mut();
+        // The executor removes a timer from `waiting` when it expires.
         let Some(waker) = waiting.get_mut(&(self.at, id)) else { return Poll::Ready(()) };
         waker.clone_from(context.waker());
         Poll::Pending
@@ -92,6 +93,7 @@ impl Timers {
         Self { waiting: RefCell::default(), last_id: Cell::new(0), alarm }
     }
 
+    /// Registers `waker` to be woken at `at`. Returns an id that distinguishes timers with the same deadline.
     fn insert(&self, at: Instant, waker: Waker) -> u64 {
         let id = self.last_id.get() + 1;
         self.last_id.set(id);

@@ -387,6 +387,7 @@ impl WriteHead {
         record
     }
 
+    /// Parses the first frame of a log write, which has the write's length, and how far the log was durable when it was encoded.
     pub(crate) fn decode(frame: &Frame<'_>) -> Result<WriteHead, FrameFault> {
         if frame.kind != FrameKind::Write {
             return Err(FrameFault::Structure("a frame in the middle of a write"));
@@ -420,6 +421,7 @@ impl StartFrame {
         record
     }
 
+    /// Parses the frame that records where the previous segment ended. Its spare bytes must be zero.
     pub(crate) fn decode(frame: &Frame<'_>) -> Result<StartFrame, FrameFault> {
         let record = match <&[u8; START_BYTES]>::try_from(frame.payload) {
             Ok(record) if u32_at(record, start::ZERO) == 0 => record,

@@ -32,7 +32,7 @@
 //! | `writer` | lays out one write; the window of writes in flight |
 //! | `index` | the place of each entry |
 //! | `log` | the API; `log::read`, `log::check`, `log::offline` |
-//! | `disk` | the disk as a trait: `real`, `plain`, `memory`, `read_only`; `map` has the only unsafe code |
+//! | `disk` | the disk as a trait: `real`, `plain`, `memory`, `read_only`; `map` and `ring` have the only unsafe code |
 //!
 //! # What it may know
 //!

@@ -138,8 +138,7 @@ pub struct AcceptedWrite<F> {
 /// An open log: appends entries, reports which writes are durable, reads and trims.
 ///
 /// Invariants:
-/// - `segments` is never empty; the last is the one appended to, and `chain` is the checksum of its
-///   last frame.
+/// - `segments` is never empty; the last is the one appended to, and `chain` is the checksum of its last frame.
 /// - No new write goes to any other segment; earlier writes to it may still be in flight.
 /// - `index` covers exactly the entries of the writes accepted so far.
 /// - `files.ready` has a higher id than any segment in `segments`.
@@ -168,9 +167,8 @@ pub struct Log<D: Disk> {
 }
 
 impl<D: Disk> Log<D> {
-    /// Opens the log in the disk's directory, or begins one there. On return everything in
-    /// [`Recovered`] is durable, and so is a sync marker for it. No other process may use the
-    /// directory.
+    /// Opens the log in the disk's directory, or begins one there. On return everything in [`Recovered`] is durable, and so is a
+    /// sync marker for it. No other process may use the directory.
     pub async fn open(disk: D, options: LogOptions) -> Result<(Log<D>, Recovered), OpenError> {
         Log::open_reaching(disk, options, LogPosition::default()).await
     }
@@ -198,6 +196,7 @@ impl<D: Disk> Log<D> {
         Ok((log, recovered))
     }
 
+    /// The log's state in memory after recovery has scanned and repaired its files. It has no segment for writes before `begin`.
     fn from_repaired(
         disk: D,
         options: LogOptions,
@@ -367,6 +366,7 @@ impl<D: Disk> Log<D> {
         }
         let restart = self.pending_restart();
         let batch = WriteBatch { start: None, hard_state, restart, entries };
+        // A tiny append may use the reserve at the segment's end, so that a member with a full disk can still vote and lead.
         let is_kept_for = bytes <= format::frame_bytes(KEPT_ENTRY_BYTES);
         let purpose = if is_kept_for { Use::Kept } else { Use::Entries };
         if self.space_for(batch.bytes(), purpose)? == Target::Next {
@@ -476,7 +476,8 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// The offset up to which the next segment should have zeros by now.
+    /// The offset up to which the next segment should have zeros by now. Filling keeps pace with the appends, so that it does not
+    /// delay them. The target is the whole segment if an append waits for it, or if the current one is smaller than usual.
     fn fill_target(&self) -> u32 {
         let tail = self.tail();
         let all = self.options.segment_bytes;
@@ -522,7 +523,7 @@ impl<D: Disk> Log<D> {
         if self.in_flight() > 0 {
             return Err(CloseError::InFlight(self.in_flight()));
         }
-        // From here on nobody repeats a write, so none may wait for space.
+        // No write is repeated from here on, so none may wait for space. If writes could wait so far, a full disk is no error.
         let is_awaited = self.space.is_awaited.replace(false);
         match self.write_last(hard_state).await {
             Err(error) if is_awaited && error.is_full() => {}
@@ -601,6 +602,8 @@ impl<D: Disk> Log<D> {
         if self.restart_pending { Some(self.index.last()) } else { None }
     }
 
+    /// Chooses the segment for a write of `bytes`: the current one if it fits, or else the next. Until the next one is ready,
+    /// only `Use::Kept` may use the current one's reserve for hard states, and a refused write speeds up the preparation.
     fn space_for(&self, bytes: usize, purpose: Use) -> Result<Target, AppendError> {
         let tail = self.tail();
         let padded = format::padded(bytes, tail.header.block);

@@ -275,6 +275,8 @@ impl Case {
     }
 }
 
+/// Collects the findings after the log's last valid write, from which `TABLE` tells a torn tail from damage. Also returns the
+/// furthest sync marker there: a later write's record of how far the log was durable.
 pub(crate) fn case(scan: &DirectoryScan) -> (Case, Option<SyncMarker>) {
     let end = scan.end();
     let tail = scan.chain.last();
@@ -316,6 +318,7 @@ pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<DirectoryScan, OpenErr
     Ok(scan)
 }
 
+/// Reads one segment file for recovery. Fails if its header is invalid, or disagrees with the file's name or length.
 fn scan_segment<D: ReadDisk>(
     disk: &D,
     file: &DirectoryEntry,
@@ -396,8 +399,9 @@ pub(crate) async fn examine<D: ReadDisk>(
     Ok((scan, warnings))
 }
 
-/// Whether a log that ends before `known_end` is a complete copy, which read the record later than the segments. It must have
-/// the file that the record names, end there or in the segment before, and end with a whole write.
+/// Whether a log that ends before `known_end` is explained by a copy of a running member, in which the record of the known end
+/// was copied later than the segments. The copy must have the segment that the record names, end there or in the segment before,
+/// and end with a whole write.
 fn is_end_of_live_copy(scan: &DirectoryScan, known_end: KnownEnd) -> bool {
     let known = known_end.position.segment;
     known_end.is_of_live_copy

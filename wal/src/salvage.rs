@@ -33,6 +33,8 @@ impl Fragment {
         self.entries.get(usize::try_from(index.checked_sub(self.base + 1)?).ok()?).map(|it| &it[..])
     }
 
+    /// Replays one frame of a damaged log. An entry replaces those from its index on. If it does not adjoin the entries so far,
+    /// they are all dropped.
     fn apply(&mut self, frame: &Frame<'_>) {
         match frame.kind {
             FrameKind::Write | FrameKind::Start => {}
@@ -93,6 +95,8 @@ struct Walk {
 }
 
 impl Walk {
+    /// Collects all valid writes of one segment, and skips damage block by block. A write that does not continue the previous one
+    /// begins a new fragment. Even a damaged write shows how far the log was durable, if its first frame is valid.
     fn read(&mut self, bytes: &[u8], header: &SegmentHeader) {
         let mut offset = format::data_offset(header.block) as usize;
         while let Some(rest) = bytes.get(offset..).filter(|rest| !rest.is_empty()) {

@@ -185,6 +185,8 @@ struct Write {
 }
 
 impl SegmentScan {
+    /// Adds a valid write to the scan: its records, its end, and its sync marker (how far the log was durable when it was
+    /// encoded).
     fn accept(&mut self, write: Write) {
         let at = self.end_position();
         self.link = self.link.or(write.link);

@@ -158,6 +158,7 @@ async fn removing_on_error<T>(
 }
 
 impl<F: File> Filling<F> {
+    /// Creates the file of a new segment under its temporary name, and reserves its space. It has no zeros written yet.
     async fn create(disk: &impl Disk<File = F>, header: SegmentHeader) -> Step<Self> {
         let name = &fill_name(header.id);
         let file = disk.create(name).await.map_err(failed(disk, "create", name))?;
@@ -182,6 +183,7 @@ impl<F: File> Filling<F> {
         Ok(())
     }
 
+    /// Syncs the file, which must be filled with zeros, and turns it into an empty log segment.
     async fn finish(self, disk: &impl Disk<File = F>) -> Step<Ready<F>> {
         assert_eq!(self.filled, self.header.bytes, "invariant: a segment has zeros to its end");
         let name = &fill_name(self.header.id);
@@ -312,6 +314,7 @@ impl<D: Disk> PrepareSegment<D> {
         PreparedSegment { next: self.next, spares: self.spares, retire: self.retire, error }
     }
 
+    /// Closes the files of finished segments, recycles trimmed ones, and then works on the next segment, which may reuse one.
     async fn steps(&mut self) -> Step<()> {
         for file in self.close.drain(..) {
             close(&self.disk, file).await?;
@@ -325,6 +328,8 @@ impl<D: Disk> PrepareSegment<D> {
         Ok(())
     }
 
+    /// Brings the next segment closer to being ready. A spare (the file of a trimmed segment) only needs a new header. A new file
+    /// is filled with zeros up to `fill_target`, so it may take several jobs.
     async fn advance(&mut self, next: NextSegment<D::File>) -> Step<NextSegment<D::File>> {
         let disk = &self.disk;
         let target = self.fill_target;

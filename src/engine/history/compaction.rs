@@ -46,6 +46,8 @@ impl Compaction {
         Self { history: history.share(), target, changes_max: sizes.compaction_changes }
     }
 
+    /// Finds the records that the compaction removes (makes dead): the versions that changes up to the target revision have
+    /// replaced, and the deletions before that revision. The history changes only when the result is installed.
     pub(crate) fn run(&self) -> Checked<CompactionResult> {
         let history = &self.history;
         let target = self.end()?;
@@ -58,6 +60,7 @@ impl Compaction {
             record_bytes: 0,
             compacted_before: target + 1,
         };
+        // Begin at the previously compacted revision: its deletions were kept for watchers that start there, and can go now.
         let (first, mut begin) =
             history.locate(ChangeId::first_of(history.compacted_before.saturating_sub(1)))?;
         let mut replaced = Vec::new();
@@ -131,7 +134,8 @@ impl CompactionResult {
         Ok(())
     }
 
-    /// Marks record `index` of segment `number` as dead.
+    /// Marks record `index` of segment `number` as dead (compacted) in a copy of the segment's bitmap, and adds its size to the
+    /// totals that this compaction frees.
     fn mark(
         &mut self,
         history: &History,

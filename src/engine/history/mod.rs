@@ -105,6 +105,8 @@ pub(crate) struct History {
 }
 
 impl History {
+    /// The history of a checkpoint, from its segments `parts`. Computes the counters that the checkpoint's manifest does not
+    /// store.
     pub(crate) fn of(parts: Vec<HistoryPart>, kept_bytes: u64, compacted_before: u64) -> Self {
         let kept = parts.iter().map(HistoryPart::kept).sum();
         let records = |part: &HistoryPart| part.live_bytes().saturating_sub(FOOTER_BYTES as u64);
@@ -168,7 +170,8 @@ impl History {
         (bytes + SLOT_BYTES) as u64
     }
 
-    /// Moves the buffered records into a new segment in memory, joined with the newest segments that are not much larger.
+    /// Moves the buffered records into a new segment in memory. Joins it with the newest segments that are at most about twice as
+    /// large, so that many small writes leave few segments.
     pub(crate) fn seal(&mut self, sizes: &EngineSizes) {
         if self.pending.data.is_empty() {
             return;
@@ -185,6 +188,7 @@ impl History {
             first -= 1;
         }
         let last = self.pending.slots.last;
+        // With nothing to join, a buffer that is more than half full becomes the segment without a copy.
         let body = if first == self.young.len() && 2 * bytes > self.pending.data.capacity() {
             self.pending.take(full_bytes + full_bytes / 8)
         } else {

@@ -60,6 +60,7 @@ impl ReplacedVersions {
         Ok(paused_at.is_none())
     }
 
+    /// Adds the key version `id` to the set, by setting its bit in the bitmap of its history segment.
     fn add(&mut self, history: &History, id: ChangeId) -> Checked<()> {
         let RecordLocation { number, records, index, .. } = history.replaced_version(id)?;
         self.segments.resize_with(self.segments.len().max(number + 1), Vec::new);

@@ -36,6 +36,8 @@ pub struct HistoryChange<'a> {
 }
 
 impl<'a> HistoryChange<'a> {
+    /// Appends the change's record to `out`: a checksum, lengths and flags, the previous version's id, and then the data. The
+    /// change's own id is not in the record, but in the segment's table of records.
     fn encode(&self, out: &mut Vec<u8>) {
         let begin = out.len();
         out.extend_from_slice(&[0; 4]);
@@ -53,6 +55,7 @@ impl<'a> HistoryChange<'a> {
         checksum.copy_from_slice(&record_checksum(self.id, rest).to_le_bytes());
     }
 
+    /// Parses the record of the change `id`. `None` if its checksum is wrong or it is malformed.
     #[inline]
     pub(crate) fn decode(id: ChangeId, record: &'a [u8]) -> Option<Self> {
         let mut input = ByteReader(record);
@@ -105,10 +108,12 @@ impl<'a> Records<'a> {
         self.file.unwrap_or(&Blob::in_memory(Vec::new())).damage(offset, what)
     }
 
+    /// Reads entry `index` of the segment's table of records: [revision minus the segment's first, `sub`, record's end offset].
     #[inline(always)]
     fn slot(&self, index: usize) -> Checked<[u32; 3]> {
         if let Some(file) = self.file {
             let offset = self.data.len() + index * SLOT_BYTES;
+            // This read only verifies the page's checksum: unlike a record, a slot has none.
             file.get(offset..offset + SLOT_BYTES)?;
         }
         let (numbers, _) = self.slots[index].as_chunks();
@@ -145,6 +150,7 @@ impl<'a> Records<'a> {
             let record = self.range(index)?;
             let slot = self.data.len() + index * SLOT_BYTES;
             file.read_ahead(record.start, record.end);
+            // The table of ids and offsets follows all records, so read it ahead separately, in batches of 8192 entries.
             if index.is_multiple_of(8192) {
                 file.request(slot..slot + 2 * 8192 * SLOT_BYTES);
             }
@@ -222,6 +228,7 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
+    /// Opens a history segment: reads its footer (record count and first revision), and the ids of its first and last change.
     pub(crate) fn open(blob: Blob) -> Checked<Self> {
         let numbers = blob.footer(FOOTER_BYTES)?.numbers().filter(|&[count, base]| {
             (1..=((blob.len() - FOOTER_BYTES) / SLOT_BYTES) as u64).contains(&count)
@@ -249,6 +256,7 @@ impl Segment {
         [slot..slot + SLOT_BYTES, footer..self.blob.len()].into_iter()
     }
 
+    /// Splits the segment into its records and the table of their ids and offsets. Checksums are verified when these are read.
     #[inline]
     pub(crate) fn records(&self) -> Records<'_> {
         let end = self.blob.len() - FOOTER_BYTES;
@@ -270,6 +278,7 @@ pub(crate) struct Slots {
 }
 
 impl Slots {
+    /// Adds the table entry of the next record, which is `record_bytes` long. The first entry begins a new segment.
     #[inline]
     pub(crate) fn push(&mut self, id: ChangeId, record_bytes: usize) {
         if self.slots.is_empty() {

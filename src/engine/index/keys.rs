@@ -21,6 +21,7 @@ pub struct KeyCursor<'a> {
 }
 
 impl<'a> KeyCursor<'a> {
+    /// A cursor over the write buffer, and over the runs that can have changes up to `until`. It yields nothing before a seek.
     fn new(index: &'a Index, until: ChangeId, direction: Direction) -> Self {
         let runs = index.runs.iter().filter(|run| run.footer.oldest <= until.revision);
         let mut cursors = Vec::with_capacity(index.runs.len() + 1);
@@ -64,6 +65,7 @@ impl<'a> KeyCursor<'a> {
                 return Ok(Some(live));
             }
             dead += 1;
+            // After many deleted keys, jump to the last key of the current run before which no live key is left.
             if dead % DEAD_BEFORE_COUNT == 0
                 && let Some(run) = self.last_run
                 && let Some(last) = self.index.last_dead(run, key)?
@@ -80,6 +82,7 @@ impl<'a> KeyCursor<'a> {
     pub fn try_next(&mut self) -> Checked<Option<(&'a [u8], Option<IndexEntry<'a>>)>> {
         let Some((key, mut number)) = self.runs.order.pop() else { return Ok(None) };
         self.last_run = self.runs.cursors[number].run;
+        // Several runs may have the key, and come newest first. Take the first entry up to `until`, and move all past the key.
         let mut visible = None;
         loop {
             let cursor = &mut self.runs.cursors[number];

@@ -116,7 +116,8 @@ impl Index {
         Ok(find_newest(runs, key, hash, until)?.or(cached.entry))
     }
 
-    /// Prefetches the Bloom filter blocks of `key` in all runs into the CPU's cache.
+    /// Prefetches the Bloom filter blocks of `key` in all runs into the CPU's cache. Does nothing while look-ups made in advance
+    /// are cached (`found`): with those, only the newest, small runs are searched.
     #[inline]
     pub(crate) fn prefetch_filter_blocks(&self, key: &[u8]) {
         if self.found.is_none() {

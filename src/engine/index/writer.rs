@@ -98,6 +98,7 @@ impl Index {
             }
             !is_complete
         });
+        // Only the runs from `free` on may be merged: earlier ones are in files, or are taken by a merge or a checkpoint.
         let busy = merges.merges.last().and_then(|(merge, _)| merge.inputs.last());
         let busy = busy.or(merges.frozen.as_ref()).and_then(|last| self.position(last));
         let free = busy.map_or(0, |last| last + 1).max(self.files());
@@ -105,6 +106,7 @@ impl Index {
         let run_bytes = self.runs[free..].iter().map(|run| run.blob.size());
         let first = self.runs.len() - tier(run_bytes.chain([pending])).saturating_sub(1);
         let bytes: u64 = self.runs[first..].iter().map(|run| run.blob.size()).sum();
+        // Merge the buffer with the runs from `first` on at once if they are small. Otherwise begin a merge in steps below.
         let now = if bytes <= sizes.merge_at_once_bytes { first } else { self.runs.len() };
         let run =
             in_memory(of_heap(Merge::at_once(&self.runs[now..], self.pending(), compacted_before)));

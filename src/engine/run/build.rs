@@ -45,6 +45,7 @@ pub(super) struct RunBuilder {
 }
 
 impl RunBuilder {
+    /// Begins a run with a Bloom filter of `filter_bytes` (0: none). `compacted_before` is only recorded in the run's footer.
     pub(super) fn new(filter_bytes: usize, compacted_before: u64) -> Self {
         let oldest = u64::MAX;
         let filter = vec![0; filter_bytes];
@@ -89,7 +90,8 @@ impl RunBuilder {
         }
     }
 
-    /// Writes the node of a level, and adds it to its parent.
+    /// Appends the unfinished B-tree node of `level` (0: the leaf) to `out`, and adds a cell for it to its parent. The cell has a
+    /// separator key, the node's offset, and the totals by which keys are counted without reading the node.
     #[inline(never)]
     fn end_node(&mut self, level: usize, out: &mut Vec<u8>) {
         if self.levels.len() == level + 1 {
@@ -134,6 +136,7 @@ impl RunBuilder {
         let mut level = 0;
         while self.footer.entries > 0 {
             let node = &self.levels[level].node;
+            // A top branch with a single child is not written: that child is the root.
             if level > 0 && level + 1 == self.levels.len() && node.len() == 1 {
                 self.footer.root =
                     ByteReader(node.entry(0).payload).u64().expect("it was encoded here");

@@ -42,6 +42,7 @@ impl KeyHash {
         words.fold(0, |missing, (word, bit)| missing | bit & !u32::from_le_bytes(*word)) == 0
     }
 
+    /// Adds the key to a Bloom filter: sets one bit in each word of the key's block.
     #[inline]
     pub(super) fn add_to(self, filter: &mut [u8]) {
         let block = self.block(filter.len());

@@ -72,6 +72,8 @@ fn merge(
     {
         let was_live = entry.was_live;
         bytes = bytes.saturating_sub(cell.len());
+        // Of a key's compacted changes, keep only the newest, which takes over whether the key existed before the oldest. Drop it
+        // too if the key existed neither before nor after them.
         if entry.id.revision < compacted_before {
             while queue.peek() == Some(entry.key)
                 && let Some((older, cell)) = queue.try_next()?

@@ -126,6 +126,7 @@ pub(crate) fn total_entries(runs: &[Arc<Run>]) -> u64 {
 }
 
 impl Run {
+    /// Opens a run (an immutable B-tree of index entries): reads its footer, and checks that the sizes there fit `blob`.
     pub(crate) fn open(blob: Blob) -> Checked<Self> {
         let footer = Footer::decode(blob.footer(FOOTER_BYTES)?).filter(|footer| {
             let bytes = (blob.len() - FOOTER_BYTES) as u64;
@@ -206,6 +207,7 @@ impl Run {
         self.last_below(self.footer.root as usize, &mut count)
     }
 
+    /// The last entry before a search bound in the subtree at `offset`. `count` returns how many of a node's cells are before it.
     fn last_below(
         &self,
         offset: usize,

@@ -47,6 +47,7 @@ impl<'a> IndexEntry<'a> {
         self.key.cmp(key).then(id.cmp(&self.id))
     }
 
+    /// Appends the entry to `out` as a cell of a B-tree node. The first varint has the payload's length above two bits of flags.
     #[inline]
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let flags = u64::from(self.is_live) * IS_LIVE + u64::from(self.was_live) * WAS_LIVE;
@@ -58,6 +59,7 @@ impl<'a> IndexEntry<'a> {
         out.extend_from_slice(self.payload);
     }
 
+    /// Parses one cell of a B-tree node. `None` if it is malformed. `tag` has the payload's length above two bits of flags.
     #[inline(always)]
     fn decode(input: &mut ByteReader<'a>) -> Option<Self> {
         let tag = input.varint()?;
@@ -89,6 +91,8 @@ impl<'a> RunNode<'a> {
         ByteReader(header).u32().unwrap_or(0) as usize
     }
 
+    /// Parses a B-tree node. Its header has its length (4 bytes), the number of entries (2), flags, and the length of the keys'
+    /// common prefix. `None` if it is empty or cut short. `blob` is for reports of damage.
     #[inline]
     pub(super) fn parse(blob: Option<&'a Blob>, bytes: &'a [u8]) -> Option<Self> {
         let (&[_, _, _, _, low, high, flags, prefix], rest) = bytes.split_first_chunk()?;
@@ -211,6 +215,7 @@ impl<'a> RunNode<'a> {
         Ok(low)
     }
 
+    /// Counts the node's leading entries whose order relative to `(key, id)` satisfies `is_before`, by binary search.
     #[inline(always)]
     fn search(
         &self,
@@ -292,7 +297,8 @@ impl NodeBuilder {
         key.expect("invariant: the cell was encoded here")
     }
 
-    /// Appends the node to `out`, and begins the next one.
+    /// Appends the node to `out`, and begins the next one. A slot has a cell's 16-bit offset, and the two key bytes after the
+    /// node's common prefix, which speed up searches. If the offsets need more bits, the slots are wide: offsets only.
     pub(super) fn finish(&mut self, is_branch: bool, out: &mut Vec<u8>) {
         let last = *self.offsets.last().expect("invariant: a node has a cell");
         let is_wide = last > 0xffff;

@@ -54,6 +54,7 @@ pub(crate) struct Descent<'r, 'k> {
 }
 
 impl<'r> Descent<'r, '_> {
+    /// Prefetches into the CPU's cache the entries of the current B-tree node at which the search for the key probably ends.
     #[inline]
     fn prefetch_cells(&self) -> Checked<()> {
         if let Some(run) = self.runs.last() {
@@ -63,6 +64,7 @@ impl<'r> Descent<'r, '_> {
         Ok(())
     }
 
+    /// Moves the look-up one level down the B-tree, and prefetches the child from memory or from the disk, as `from` says.
     #[inline]
     fn step(&mut self, from: Residence) -> Checked<()> {
         let run = self.runs.last().expect("invariant: a way with a height is in a run");
@@ -72,6 +74,7 @@ impl<'r> Descent<'r, '_> {
         self.height -= 1;
         match from {
             Residence::Disk if self.height == 0 => run.blob.request(offset..leaf_end(offset)),
+            // `newest_entries` reads such a leaf later, with `O_DIRECT`.
             Residence::DiskUncached if self.height == 0 => {}
             // Prefetch a B-tree branch node from disk only before its first read: frequent reads then keep it in memory.
             Residence::Disk | Residence::DiskUncached if !run.blob.was_read(offset) => {
@@ -157,6 +160,7 @@ pub(crate) fn descend<'r, 'k>(
         }
         open.retain(|it| it.runs.is_empty());
     }
+    // All keys descend one level at a time, so that their cache misses overlap.
     while descents.iter().any(|it| it.height > 0) {
         for descent in descents.iter().filter(|it| it.height > 0) {
             descent.prefetch_cells()?;

@@ -35,6 +35,8 @@ impl WeightSum<'_> {
         self.add_node(run, footer.root, bounds)
     }
 
+    /// Adds to `sum` the keys that `leaf` creates within `bounds` up to the change `until`, minus those that it deletes. Charges
+    /// all of the leaf's entries to `budget`.
     pub(crate) fn add_leaf(&mut self, leaf: &RunNode<'_>, bounds: KeyBounds<'_>) -> Checked<()> {
         let KeyBounds { from, to } = bounds;
         let first = from.map_or(Ok(0), |from| leaf.before(from, ChangeId::MAX))?;
@@ -49,6 +51,9 @@ impl WeightSum<'_> {
         Ok(())
     }
 
+    /// Adds to `sum` the keys that the subtree at `offset` creates within `bounds` up to the change `until`, minus those that it
+    /// deletes. Uses a branch's prefix sums (`through`) for the children that count as a whole, and descends into the others.
+    /// Returns false if `budget` has run out: `done` then has the offset at which a later call resumes.
     fn add_node(&mut self, run: &Run, offset: u64, bounds: KeyBounds<'_>) -> Checked<bool> {
         let (node, _) = run.node(offset as usize)?;
         if !node.is_branch() {

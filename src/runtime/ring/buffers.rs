@@ -67,6 +67,7 @@ impl ReceiveBuffers {
         self.add(ADDED_BUFFERS);
     }
 
+    /// Offers the kernel `buffers` more receive buffers that were never used, up to the limit of `BUFFERS`.
     fn add(&self, buffers: u16) {
         let count = BUFFERS.min(self.count.get() + buffers);
         let before = self.count.replace(count);
@@ -99,7 +100,7 @@ impl ReceiveBuffers {
         self.provide(filled.id);
     }
 
-    /// Appends a buffer to the list. It must not be there already.
+    /// Appends a buffer to the list of free buffers into which the kernel receives. It must not be there already.
     fn provide(&self, id: u16) {
         let entries = self.list.as_mut_ptr().cast::<BufRingEntry>();
         let tail = self.tail.get();

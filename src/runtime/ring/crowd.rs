@@ -42,7 +42,7 @@ impl Crowd {
         }
     }
 
-    /// Records that a socket has received. The socket keeps `counted`.
+    /// Counts a socket that has received as busy, once in each period. `counted` is the last period that has counted it.
     pub(super) fn record(&self, counted: &mut Period) {
         self.has_received.set(true);
         if *counted != self.period.get() {
@@ -51,11 +51,13 @@ impl Crowd {
         }
     }
 
-    /// Begins a sleep. Returns how long it gathers completions, or `None` if the first one ends it.
+    /// Returns how long the executor's next sleep should gather completions, or `None` if the first one should end it. It gathers
+    /// only while many sockets keep receiving: a wake-up for each request would then cost more CPU than the request.
     pub(super) fn begin_sleep(&self, now: Instant) -> Option<Duration> {
         let passed = now.saturating_duration_since(self.begun.get());
         if passed >= PERIOD {
             let sockets = self.sockets.take();
+            // After a long sleep the count is out of date.
             self.busy.set(if passed < 2 * PERIOD { sockets } else { 0 });
             self.begun.set(now);
             self.period.set(Period(self.period.get().0 + 1));

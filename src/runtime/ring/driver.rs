@@ -56,6 +56,8 @@ impl RingExecutor {
         })
     }
 
+    /// Runs `future` and the executor's tasks until `future` completes. A driver task beside them submits their I/O to the ring,
+    /// and sleeps there when no task is runnable.
     pub(crate) fn run<T>(&self, future: Pin<Box<dyn Future<Output = T> + '_>>) -> T {
         let Driver { ring, wakers, .. } = &*self.driver;
         let _ring = Entered::new(&RING, ring);
@@ -69,6 +71,7 @@ impl RingExecutor {
             driving.await;
             output
         });
+        // The driver has ended, so submit the requests that the tasks have queued last.
         ring.is_driven.set(false);
         ring.collect();
         output
@@ -88,6 +91,8 @@ struct Driver {
 }
 
 impl Driver {
+    /// The task that does the executor's I/O. After each round of the runnable tasks it submits their urgent requests, such as
+    /// sends. It then sleeps in the ring if no task is runnable, or else looks for completions and timers every `BUSY_INTERVAL`.
     async fn drive(self: Rc<Self>) {
         let mut looked = Instant::now();
         loop {
@@ -115,10 +120,12 @@ impl Driver {
     fn sleep(&self) {
         let now = Instant::now();
         let pause = self.timers.next().map_or(SLEEP_MAX, |at| at.saturating_duration_since(now));
+        // Only look for completions if a timer is about to expire, requests wait for submission, or a task is runnable.
         if pause <= SOON || self.ring.has_urgent() || !self.wakers.fall_asleep() {
             return self.ring.collect();
         }
         self.doorbell.read(&self.ring);
+        // While many sockets are busy, wait briefly for several completions, which saves wake-ups.
         match self.ring.crowd.begin_sleep(now) {
             Some(delay) => self.ring.wait(GATHERED_MAX, pause.min(delay)),
             None => self.ring.wait(1, pause.min(SLEEP_MAX)),
@@ -135,6 +142,7 @@ struct Doorbell {
 }
 
 impl Doorbell {
+    /// Queues a read of the eventfd by which other threads end the executor's sleep, unless one is pending already (`is_read`).
     #[allow(unsafe_code)]
     fn read(self: &Rc<Self>, ring: &Ring) {
         if self.is_read.replace(true) {

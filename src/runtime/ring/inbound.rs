@@ -103,6 +103,7 @@ impl Inbound {
             }
         }
         if matches!(state.source, Source::Idle) {
+            // After a large burst, only poll: `recv` then copies straight to the caller, without the ring's buffers.
             let is_bulk = std::mem::take(&mut state.burst) > UNREAD_MAX * BUFFER_BYTES;
             state.source = self.wait(ring, !is_bulk && reading == ReadMode::Take);
         }
@@ -110,7 +111,8 @@ impl Inbound {
         Poll::Pending
     }
 
-    /// Queues the request that waits for the next bytes.
+    /// Queues the request that waits for the next bytes: a multishot receive if that is wanted and the ring has a free buffer, or
+    /// else a poll, after which the reader calls `recv`.
     fn wait(self: &Rc<Self>, ring: &Ring, wants_multishot: bool) -> Source {
         let socket = Fd(self.socket.as_raw_fd());
         let has_buffer = ring.buffers().is_some_and(ReceiveBuffers::has_free);
@@ -137,6 +139,7 @@ impl Inbound {
 }
 
 impl State {
+    /// Calls `recv` without blocking. Unless it only peeks, counts the bytes since the socket was last empty (`burst`).
     fn receive(
         &mut self,
         socket: &OwnedFd,
@@ -172,6 +175,7 @@ impl State {
         copied
     }
 
+    /// Marks `bytes` more of the received bytes as read, and returns the buffers that are completely read to the kernel.
     fn consume(&mut self, buffers: &ReceiveBuffers, bytes: usize) {
         self.taken += bytes;
         while let Some(read) = self.unread.pop_front_if(|it| buffers.bytes(it).len() <= self.taken)
@@ -189,7 +193,8 @@ impl State {
         }
     }
 
-    /// The source after a completion with `result` and `flags`.
+    /// Decides where the socket's next bytes come from, after a completion with `result` and `flags`. Cancels a multishot receive
+    /// whose reader lags, so that further bytes stay in the socket and TCP slows the sender down.
     fn next_source(&self, ring: &Ring, result: Result<usize, Errno>, flags: u32) -> Source {
         match (self.source, result) {
             (Source::Multishot(key), _)
@@ -210,6 +215,7 @@ impl State {
 }
 
 impl RequestOwner for Inbound {
+    /// Handles a completion of the socket's receive or poll: keeps a filled buffer for the reader, and wakes the reader.
     fn complete(self: Rc<Self>, ring: &Ring, result: Result<usize, Errno>, flags: u32) {
         let state = &mut *self.state.borrow_mut();
         if let Some(id) = cqueue::buffer_select(flags) {
@@ -229,6 +235,7 @@ impl RequestOwner for Inbound {
         ring.crowd.record(&mut state.counted);
         state.source = state.next_source(ring, result, flags);
         if matches!(state.source, Source::Stopping) {
+            // The reader lags. Record a large burst, so that its next wait is a poll, and not another multishot receive.
             state.burst = (UNREAD_MAX + 1) * BUFFER_BYTES;
         }
         state.reader.wake();

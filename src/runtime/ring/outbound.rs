@@ -43,7 +43,8 @@ impl Outbound {
         Rc::new(Self { socket, state: RefCell::default() })
     }
 
-    /// Takes a prefix of `bytes`, and returns its length.
+    /// Takes a prefix of `bytes`, and returns its length. A short write is copied for the ring and counts as sent, so a later
+    /// call reports its error. A long one calls `send` directly, which costs less than the copy.
     pub(super) fn poll_send(
         self: &Rc<Self>,
         ring: &Ring,
@@ -95,6 +96,7 @@ impl Outbound {
         }
     }
 
+    /// Queues a send of `state.sending`. After `close` it is cancelled at once, so it sends only as much as fits without waiting.
     fn queue(self: &Rc<Self>, ring: &Ring, state: &mut State) {
         let length = state.sending.len() as u32;
         let send = opcode::Send::new(Fd(self.socket.as_raw_fd()), state.sending.as_ptr(), length);
@@ -109,6 +111,7 @@ impl Outbound {
 }
 
 impl RequestOwner for Outbound {
+    /// Handles the end of a send: continues with its unsent rest, or else with the waiting bytes. Keeps an error for the writer.
     fn complete(self: Rc<Self>, ring: &Ring, result: Result<usize, Errno>, _: u32) {
         let state = &mut *self.state.borrow_mut();
         state.request = None;

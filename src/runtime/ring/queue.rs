@@ -95,6 +95,7 @@ impl Ring {
         best.or_else(|_| Self::of(RingLevel::Basic))
     }
 
+    /// Makes a ring with the io_uring features of `level`. Fails if the kernel lacks them.
     pub(crate) fn of(level: RingLevel) -> io::Result<Self> {
         let mut builder = IoUring::builder();
         builder.setup_cqsize(COMPLETIONS);
@@ -170,6 +171,7 @@ impl Ring {
     pub(super) fn collect(&self) {
         for _ in 0..COLLECTIONS_MAX {
             self.enter(EnterFlags::GETEVENTS);
+            // One system call finishes only about `FINISHED_AT_ONCE` requests, so after that many, more may be waiting.
             if self.reap() < FINISHED_AT_ONCE && !self.is_urgent.get() {
                 return;
             }
@@ -180,6 +182,7 @@ impl Ring {
     pub(super) fn wait(&self, wanted: usize, pause: Duration) {
         let timeout = Timespec::from(pause);
         if self.level == RingLevel::Basic {
+            // Older kernels take no timeout with the wait itself, so a timeout request ends it.
             let owner = Rc::new(Timeout(timeout));
             let entry = opcode::Timeout::new(&owner.0).count(wanted as u32).build();
             // SAFETY: the owner has the timeout, and the entry names no descriptor.
@@ -275,6 +278,8 @@ impl RequestOwner for Timeout {
 }
 
 impl Drop for Ring {
+    /// Cancels all requests and waits for them, since the kernel may use their memory. After `DROP_PATIENCE` it leaks that
+    /// memory.
     fn drop(&mut self) {
         let give_up = Instant::now() + DROP_PATIENCE;
         while !self.owners.borrow().is_empty() {

@@ -64,6 +64,7 @@ impl Drop for RingStream {
     fn drop(&mut self) {
         self.inbound.close(&self.ring);
         self.outbound.close(&self.ring);
+        // While the executor does not run, nothing else submits the cancellations, and the socket would stay open.
         if !self.ring.is_driven.get() {
             self.ring.collect();
         }

@@ -31,6 +31,7 @@ pub(super) struct Mailbox {
 }
 
 impl Mailbox {
+    /// Wakes the task with the number `slot` from any thread: queues the number, and signals the eventfd if the executor sleeps.
     fn post(&self, slot: usize) {
         // Sending fails only if the executor has ended.
         self.slots.send(slot).ok();
@@ -123,6 +124,7 @@ impl Wake for TaskWaker {
         self.wake_by_ref();
     }
 
+    /// Schedules the task directly if its executor is running on this thread. Otherwise posts the wake-up to that executor.
     fn wake_by_ref(self: &Arc<Self>) {
         let is_woken = with_wakers(|wakers| {
             let is_local = wakers.is_running.get() && Arc::ptr_eq(&wakers.mailbox, &self.mailbox);
@@ -154,6 +156,8 @@ impl<'a, T> Tracked<'a, T> {
 impl<T> Future for Tracked<'_, T> {
     type Output = T;
 
+    /// Polls the future with a waker that wraps glommio's. Unlike that one, it lets the executor know that a task is runnable,
+    /// and it can end the executor's sleep in the ring from another thread.
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         let Self { future, wakers, registered } = self.get_mut();
         let (_, waker) = registered.get_or_insert_with(|| {

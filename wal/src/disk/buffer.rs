@@ -29,7 +29,8 @@ impl Default for Buffers {
 }
 
 impl Buffers {
-    /// A buffer of `bytes`, which may have the contents of an earlier one.
+    /// A buffer of `bytes`, aligned for `O_DIRECT`, which may have the contents of an earlier one. New memory that is small
+    /// enough to be kept for reuse is rounded up to a power of two.
     pub(super) fn take(&self, bytes: usize) -> RealBuffer {
         let needed = bytes + MEMORY_ALIGNMENT;
         let memory = self.reuse(needed).unwrap_or_else(|| match needed <= KEPT_BYTES_MAX {
@@ -42,7 +43,8 @@ impl Buffers {
         RealBuffer { memory, aligned: begin..begin + bytes }
     }
 
-    /// The smallest kept memory with at least `bytes`.
+    /// Takes the smallest kept allocation with at least `bytes`. First adds those of dropped buffers, and frees the smallest ones
+    /// beyond `KEPT_BUFFERS_MAX`.
     fn reuse(&self, bytes: usize) -> Option<Vec<u8>> {
         let mut kept = self.kept.borrow_mut();
         kept.extend(self.returned.try_iter());

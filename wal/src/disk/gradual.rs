@@ -37,6 +37,8 @@ pub fn protect(file: &File) {
     file.lock_shared().ok();
 }
 
+/// Unlinks a file. If it is large, a background thread frees its blocks in steps, since freeing them at once can stall the log's
+/// writes. If the file cannot be opened or that thread's queue is full, they are freed at once.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     let file = File::options().write(true).custom_flags(flags).open(path);
@@ -52,6 +54,7 @@ fn bytes_to_free(file: &File) -> u64 {
     file.metadata().ok().filter(|metadata| metadata.nlink() == 0).map_or(0, |it| it.len())
 }
 
+/// The loop of the thread that frees the blocks of unlinked files. A file that still has a reader is tried again after a pause.
 fn free_all(removed: &mpsc::Receiver<File>) {
     let mut waiting = VecDeque::new();
     loop {

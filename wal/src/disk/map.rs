@@ -1,4 +1,4 @@
-//! Files mapped into memory, read-only: the one place of this crate with `unsafe` code.
+//! Files mapped into memory, read-only.
 //!
 //! A mapping can deliver a signal where a read would return an error. So the pages are brought in
 //! when the mapping is made, by a call that reports an unreadable sector as an error
@@ -16,6 +16,8 @@ use memmap2::{Advice, Mmap, MmapOptions};
 pub struct Mapped(Option<Mmap>);
 
 impl Mapped {
+    /// Maps `range` of a file and reads its pages in, so that an unreadable sector is an error here, and not a SIGBUS later. A
+    /// shared lock keeps Urd from truncating the file while it is mapped.
     pub(super) fn open(path: &Path, range: Range<u64>) -> io::Result<Mapped> {
         let file = File::open(path)?;
         super::gradual::protect(&file);

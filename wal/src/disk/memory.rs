@@ -281,6 +281,7 @@ impl MemoryDisk {
             changes: state.changes.clone(),
             inode_next: state.inode_next,
             piece_next: state.piece_next,
+            // The killed process's remaining writes arrive either soon or late: at one in 4 or one in 64 later operations.
             orphan_odds: if random.coin() { 4 } else { 64 },
             random,
             ..State::new(state.block)
@@ -476,6 +477,7 @@ impl Content {
         Content::put(&mut self.written, piece.offset, &piece.data);
     }
 
+    /// The file's bytes after a power cut: the durable ones, plus those sectors of the unsynced writes that `survival` keeps.
     fn after_crash(mut self, survival: Survival, random: &mut Random) -> Vec<u8> {
         for piece in std::mem::take(&mut self.pieces) {
             let sectors = piece.data.len().div_ceil(SECTOR_BYTES) as u64;
@@ -625,6 +627,7 @@ impl Disk for MemoryDisk {
 
     async fn sync_directory(&self) -> io::Result<()> {
         let sync = |state: &mut State| {
+            // A sync during which the power is cut makes nothing durable.
             if !state.crashed() {
                 state.changes.clear();
                 state.names_durable = state.names.clone();
@@ -722,6 +725,8 @@ impl File for MemoryFile {
         Ok(())
     }
 
+    /// Makes durable the writes that were complete when the sync began, and the length that the file had then. Writes that
+    /// complete during its simulated latency stay unsynced.
     async fn sync(&self) -> io::Result<()> {
         let (meant, bytes, polls) = {
             let mut state = self.state.borrow_mut();

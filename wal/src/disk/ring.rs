@@ -204,6 +204,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
+    /// Starts the write of `bytes` at `offset`, without waiting. With `flushes`, an `fdatasync` is linked to run after it.
     fn submit(&mut self, offset: u64, bytes: Vec<u8>, flushes: bool) {
         let number = self.first + self.in_flight.len() as u64;
         let file = Fd(self.file.as_raw_fd());

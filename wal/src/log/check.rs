@@ -29,7 +29,7 @@ pub(super) fn checked(scan: &DirectoryScan) -> LogSummary {
 }
 
 impl<D: Disk> Log<D> {
-    /// The end of the durable writes in each segment.
+    /// The end of the durable writes in each segment. A scrub can verify the segments up to there while the log is open.
     pub fn durable_parts(&self) -> Vec<LogPosition> {
         let end = self.window.durable_end();
         let begun = self.segments.iter().filter(|segment| segment.header.id <= end.segment);
@@ -49,6 +49,7 @@ impl<D: Disk> Log<D> {
         Ok(checked(&scan))
     }
 
+    /// Checks that `scan`, a new reading of the files, agrees with the log's state in memory. No write may be in flight.
     fn compare(&self, scan: &DirectoryScan) -> Result<(), CheckError> {
         same("end", &scan.end(), &self.tail().end_position())?;
         let crc = scan.chain.last().map_or(0, SegmentScan::crc);

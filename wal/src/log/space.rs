@@ -66,6 +66,7 @@ impl SpaceWaiters {
         result
     }
 
+    /// Waits for the next call of `wake_writes`, at which writes that found the disk full are tried again.
     async fn next_attempt(&self) {
         let failed = self.attempt.get();
         poll_fn(|context| {
