@@ -85,7 +85,8 @@ impl<W, R> Batches<W, R> {
         !self.open.is_empty()
     }
 
-    /// Adds a write of about `bytes` bytes to the open batch. `now` is called only for the first write of a batch.
+    /// Adds a write of about `bytes` bytes to the newest unsent batch, or to a new one if that is full. `append` encodes the
+    /// write. `now` is called only for the first write of a batch.
     pub fn add_write(
         &mut self,
         now: impl FnOnce() -> Instant,

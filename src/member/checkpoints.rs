@@ -61,7 +61,8 @@ impl Checkpoints {
         }
     }
 
-    /// Whether a checkpoint should begin. One that found the disk full is retried on a timer, to notice when space is freed.
+    /// Whether a checkpoint should begin. `since` is the log since the last one, and `may_free_space` means that it could help a
+    /// full disk. One that found the disk full is retried on a timer, to notice when space is freed.
     pub(super) fn is_due(
         &mut self,
         now: Instant,
@@ -97,10 +98,12 @@ impl Checkpoints {
         bytes / self.bounds.heap_bytes as f64 / CHECKPOINTS_IN_MEMORY
     }
 
+    /// Records that a checkpoint begins, and sets the size of the log at which the next one is due.
     pub(super) fn begin(&mut self, now: Instant) {
         self.begun = Some(now);
         self.not_before = None;
-        // Other causes, such as the number of entries, are the same on all members.
+        // Members should not write their checkpoints at once. After a checkpoint by the log's size they are apart already. Other
+        // causes, such as the number of entries, are the same on all members, so a random size separates them again.
         self.log_bytes = match self.is_log_full {
             true => self.bounds.log_bytes,
             false => first_log_bytes(&self.bounds, &mut self.random),

@@ -39,8 +39,9 @@ impl CommitNotices {
         self.forwarded = self.forwarded.max(index);
     }
 
-    /// Holds back appends without entries, unless a follower waits for the commit of its proposal. Returns the messages to send
-    /// now. A follower's held append is sent ahead of a `MsgReadIndexResp` or `MsgTimeoutNow` to that follower.
+    /// Holds back appends that only carry the commit index, since the next entry will carry it too, unless a follower waits for
+    /// the commit of its proposal. Returns the messages to send now. A follower's held append is sent ahead of a
+    /// `MsgReadIndexResp` or `MsgTimeoutNow` to that follower.
     pub(super) fn hold_back(&mut self, messages: Vec<Message>, now: Instant) -> Vec<Message> {
         let mut leaving = Vec::with_capacity(messages.len());
         for message in messages {
@@ -74,6 +75,7 @@ impl CommitNotices {
         if self.held.is_empty() {
             return None;
         }
+        // No entry followed the last notice in time, so the load is light, and a delay would only cost a wake-up.
         let delay = if self.released_at.is_some() { Duration::ZERO } else { NOTICE_DELAY };
         Some(self.since? + delay)
     }

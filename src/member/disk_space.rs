@@ -107,6 +107,7 @@ impl DiskSpace {
         world.spawn(async move { MemberEvent::SegmentPrepared(prepare.run().await) });
     }
 
+    /// Gives the log the result of preparing its next segment file. After a failure, schedules another attempt.
     pub(super) fn segment_prepared<D: Disk>(
         &mut self,
         world: &impl World,

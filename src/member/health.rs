@@ -40,7 +40,8 @@ impl Health {
         self.unable_ticks >= TICKS_TO_SHED
     }
 
-    /// Updates the condition, reports it to the peers, and gives the driver the state of all members.
+    /// Updates this member's condition (its disk, its space, and the number of voters that it reaches), and reports it to the
+    /// peers. Gives the driver the conditions of all members, by which a leader chooses a better one.
     pub(super) fn survey<W: World>(
         &mut self,
         world: &W,
@@ -77,6 +78,7 @@ impl Health {
                 without_reserve += 1;
             }
         }
+        // Data may grow only while a majority has its reserve: the disk space with which deletions can still be committed.
         self.refuses_growth = without_reserve > 0 && reach - without_reserve <= voters / 2;
         let Condition { is_stopping, .. } = self.condition;
         let lacks_space = upkeep.space.is_log_full() || self.is_out_of_memory;
@@ -95,7 +97,8 @@ impl Health {
         driver.set_surroundings(PeerSurvey { own: self.condition, ..surroundings });
     }
 
-    /// Decides whether to shed clients. Called at each tick. `oldest_request` is when the longest waiting request has arrived.
+    /// Decides at each tick whether to shed clients, that is, to send them to other members: only if a fault of this member
+    /// delays them, and another member serves. `oldest_request` is when the longest waiting request has arrived.
     pub(super) fn judge(
         &mut self,
         now: Instant,
@@ -121,6 +124,8 @@ impl Health {
         }
     }
 
+    /// Counts this member as out of memory once its unwritten changes have been at their limit (`is_full`) for an election
+    /// timeout. A shorter time only means that checkpoints lag.
     fn observe_memory(&mut self, now: Instant, settings: &MemberSettings, is_full: bool) {
         self.full_since = if is_full { self.full_since.or(Some(now)) } else { None };
         let was_out = self.is_out_of_memory;

@@ -26,6 +26,8 @@ impl Identifier {
         Self { random: SplitMix64::new(seed), ..Self::default() }
     }
 
+    /// On the leader, proposes an entry with the ids of disks and of the log that the store lacks. Called at each tick, so a
+    /// proposal that is refused is tried again.
     pub(super) fn propose(&mut self, world: &impl World, driver: &mut MemberDriver<impl Disk>) {
         let term = driver.node().term();
         let is_pending = |(of, index): (Term, Index)| of == term && driver.applied() < index;
@@ -38,6 +40,8 @@ impl Identifier {
         }
     }
 
+    /// The request that records what the store lacks: the ids of the members' disks that this member has met, and, for a log
+    /// without an id, a random origin and timeline. `None` if nothing is missing, or the cluster version is too low.
     fn missing(&mut self, world: &impl World, members: &Members) -> Option<Identify> {
         if !members.version().has(Feature::Histories) {
             return None;

@@ -127,7 +127,7 @@ impl LeaseService {
         Ok(has_more)
     }
 
-    /// Informs the lessor of leadership and of leases that were granted or revoked.
+    /// Starts the lessor, which times the leases, once this member leads. A running lessor gets the applied `changes` of leases.
     pub(super) fn update_lessor(
         &mut self,
         now: Instant,

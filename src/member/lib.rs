@@ -215,6 +215,7 @@ impl<W: World> Member<W> {
         Ok(())
     }
 
+    /// Passes the request of a shard, a thread that serves clients, to the part that handles it, mostly in the next pass.
     fn queue_request(&mut self, shard: usize, request: ShardRequest) {
         let now = self.world.now();
         match request {
@@ -298,6 +299,7 @@ impl<W: World> Member<W> {
         [self.proposals.oldest(), proposed, reader.map(|it| it.since)].into_iter().flatten().min()
     }
 
+    /// Measures a completed log write, and sends the raft messages that have waited for it.
     fn written(&mut self, written: CompletedLogWrite) -> Result<(), MemberFailure> {
         let CompletedLogWrite { result, bytes, begun, ended } = written;
         let took = ended.duration_since(begun);
@@ -337,6 +339,7 @@ impl<W: World> Member<W> {
         // Peers must know at once, so that none transfers leadership to this member.
         self.health.condition.is_stopping |= is_signalled;
         self.survey();
+        // First all shards must have responded to their calls, and closed their connections.
         if self.stopping.drained < self.settings.shards {
             return None;
         }

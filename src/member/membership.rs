@@ -117,6 +117,7 @@ impl Membership {
                 refuse_change(world, &change, Unavailable::Stopped);
             }
         }
+        // Only a leader serves forwarded changes. After `NoLeader`, their senders try again.
         if self.is_removed || driver.node().can_propose() && !driver.node().leads() {
             for (_, ticket, _) in std::mem::take(&mut self.of_peers) {
                 respond_to_change(world, ticket, Err(Unavailable::NoLeader));
@@ -199,6 +200,7 @@ impl Membership {
         outcome: ChangeResponse,
     ) {
         let Some((mut change, context)) = self.forwarded.try_remove(number) else { return };
+        // A change that the leader has proposed gets its outcome when its entry is applied.
         let Err(unavailable) = outcome else { return };
         if driver.unregister_change(&context).is_none() {
             // The membership change has failed already, so its client needs no further response.

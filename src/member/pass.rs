@@ -63,7 +63,7 @@ impl<W: World> Member<W> {
         Ok(next)
     }
 
-    /// Handles what peers have sent, sets how much this pass may apply, and drives raft.
+    /// Handles what peers have sent, campaigns if the leader seems lost, sets how much this pass may apply, and drives raft.
     fn step_peers(
         &mut self,
         applied: &mut PassResults,
@@ -193,6 +193,8 @@ impl<W: World> Member<W> {
         }
     }
 
+    /// Passes a peer's message to raft. A request for a pre-vote may end this member's own campaign, and the commit of a
+    /// forwarded proposal must be reported without delay.
     fn step(&mut self, message: Message) -> Result<(), MemberFailure> {
         // A follower drops messages that only a leader handles: raft-rs would forward them in the original sender's name.
         let is_for_leader = matches!(
@@ -231,6 +233,7 @@ impl<W: World> Member<W> {
                 self.snapshots.orders.serve(&self.world, &mut self.driver, ticket, from, wanted);
             }
             PeerEvent::Response { id: RequestId::Leases(number), response } => {
+                // Without a valid response the list is empty, and the requests are tried again.
                 let responses = match response {
                     Some(PeerResponse::Leases(responses)) => responses,
                     _ => Vec::new(),
@@ -256,6 +259,7 @@ impl<W: World> Member<W> {
             if self.driver.node().committed() > self.driver.applied() {
                 self.timings.commit.begin(|| self.world.now());
             }
+            // Entries are applied in slices of work (turns). Another one begins only while this pass has time left.
             if self.driver.apply_queue().is_turn_over()
                 && self.driver.has_entry_to_apply()
                 && self.world.now() < self.timings.turns_until
@@ -263,6 +267,7 @@ impl<W: World> Member<W> {
                 self.driver.apply_queue().grant_turn();
             }
             if !self.driver.advance(output)? {
+                // While this member's log write is late, it applies committed entries without waiting: a quorum has them.
                 if self.timings.late_write.runs_ahead() && self.driver.queue_undurable() {
                     continue;
                 }
@@ -284,6 +289,7 @@ impl<W: World> Member<W> {
         }
     }
 
+    /// Makes the applied entries, and this member's state of raft and disk, visible to the readers on all shards.
     fn publish(&mut self) {
         let published = Published {
             view: self.driver.publish(),
@@ -335,6 +341,7 @@ impl<W: World> Member<W> {
             let slow = origin
                 .zip(stages)
                 .and_then(|(it, stages)| SlowEntry::of(it, stages, self.settings.slow_request));
+            // The entry has joined several batches. The owner of each gets its part of the outcomes.
             let mut first = 0;
             let mut outcomes = outcomes.into_iter();
             for ProposalPart { owner, requests } in parts {

@@ -49,8 +49,9 @@ impl PeerEvents {
         self.appended_entries > 0 && !self.events.is_empty()
     }
 
-    /// The next peer event that the current pass may handle. The caller handles each before the next call, until `None`.
-    /// Appends wait up to `waiting_bytes_max`.
+    /// The next peer event that the current pass may handle. The caller handles each before the next call, until `None`. Messages
+    /// with entries wait in order for a later pass if this one is full, or while log space or memory is short or applying lags.
+    /// Beyond `waiting_bytes_max`, appends are dropped, and the leader sends them again.
     pub(super) fn next(
         &mut self,
         driver: &MemberDriver<impl Disk>,

@@ -110,6 +110,7 @@ impl Prefetch {
         needs_none
     }
 
+    /// Records that a prefetch job has ended. Its key look-ups are kept, unless their entry was applied or replaced meanwhile.
     pub(super) fn finish(&mut self, driver: &mut MemberDriver<impl Disk>, result: Prefetched) {
         let Prefetched::Entry { index, term, prepared } = result else {
             self.leases = Progress::Done;
@@ -195,6 +196,7 @@ impl Entries {
     }
 }
 
+/// Reads the store's pages that the requests `part` of `batch` will need, and looks up their keys. Runs on another thread.
 fn read_part(view: &View, batch: Arc<Batch>, part: Range<usize>) -> PreparedEntry {
     // Look keys up with direct I/O only if all requests are puts. Other requests read the same pages again when they are applied,
     // and so need them in the page cache.
@@ -231,9 +233,11 @@ fn prepare(world: &impl World, settings: &MemberSettings, view: &View, entry: &E
 fn read_pages(world: &impl World, view: &View, entry: &Entry) -> usize {
     let index = Index(entry.index);
     let term = Term(entry.term);
+    // An invalid entry needs no pages. It fails when it is applied.
     let batch = Arc::new(decode_batch(entry.clone()).unwrap_or_default());
     let is_put = |command: &&Command| matches!(command, Command::Put(_));
     let puts = batch.commands().iter().filter(is_put).count();
+    // Puts share a job, since waking a thread for each would cost more. Every other request counts as one job.
     let threads = (puts.div_ceil(PUTS_PER_PART) + batch.len() - puts).min(PARTS_MAX);
     let part_len = batch.len().div_ceil(threads.max(1)).max(1);
     world.measure(Measurement::EntryPrefetched);

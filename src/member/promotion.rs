@@ -64,6 +64,7 @@ impl Promotion {
                 let member = MemberId(id);
                 tracing::info!(%member, "a learner has caught up: making it a voter");
             }
+            // No client waits for this promotion. It is tried again after `RETRY`.
             Err(_) => _ = driver.unregister_change(&context),
         }
     }

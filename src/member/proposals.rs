@@ -59,7 +59,8 @@ impl Proposals {
         self.queue.front().map(|queued| queued.since)
     }
 
-    /// Whether the queue should become an entry now, while `writes` log writes are in flight.
+    /// Whether the queue should become an entry now, while `writes` log writes are in flight. A small queue waits for an idle
+    /// disk: several small writes at once would cost CPU that the requests need.
     fn is_worth_a_write(&self, writes: usize, is_disk_stuck: bool) -> bool {
         match writes {
             0 => true,
@@ -148,6 +149,7 @@ impl Proposals {
         if !is_refused && (!is_due || self.pauses(world.now(), driver, upkeep)) {
             return Ok(false);
         }
+        // While memory is full, batches wait for a checkpoint to free it. They fail if the disk has no space for that.
         let is_memory_full = upkeep.is_memory_full(driver);
         RarePath::MemoryFull.mark_if(is_memory_full);
         if is_memory_full && !upkeep.space.is_full() {

@@ -77,6 +77,8 @@ impl QuotaWatch {
         Some(is_nearly_used)
     }
 
+    /// Whether this member may propose to disarm the NOSPACE alarm now. An alarm that it has found at its start, although it had
+    /// space, stays for `FOUND_ALARM`: scripts that restart a member look at its alarms then.
     fn may_disarm(&mut self, now: Instant) -> bool {
         let begun = *self.begun.get_or_insert(now);
         let is_due = self.was_full || now.duration_since(begun) >= FOUND_ALARM;

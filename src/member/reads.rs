@@ -51,6 +51,7 @@ impl Reads {
         settings: &MemberSettings,
         driver: &mut MemberDriver<impl Disk>,
     ) {
+        // Lease requests at a former leader are repeated at the new one: renewing a lease twice does no harm.
         if self.leader != driver.node().leader() {
             self.leader = driver.node().leader();
             self.waiting.append(&mut self.failed);
@@ -65,6 +66,7 @@ impl Reads {
         if !self.waiting.is_empty()
             && let Err((_, readers)) = driver.read_index(std::mem::take(&mut self.waiting))
         {
+            // No leader can confirm a read index yet, so the requests wait for a later pass.
             self.waiting = readers;
         }
     }

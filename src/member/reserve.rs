@@ -16,8 +16,8 @@ const BYTES_MAX: u64 = 128 << 20;
 /// The reserve is a multiple of this size. A smaller store has none, since deletions would free little.
 const STEP_BYTES: u64 = 8 << 20;
 
-/// Gives up the reserve if `checkpoint` has found no space, and otherwise sizes it for a store with `bytes_in_use`.
-/// Returns whether the member has its reserve.
+/// Sizes the reserve, a file that holds disk space for the next checkpoint, for a store with `bytes_in_use`. Removes it if
+/// `checkpoint` has found no space. Returns whether the member has its reserve, or is too small to need one.
 pub(super) async fn adjust(disk: &impl Disk, checkpoint: &JobResult, bytes_in_use: u64) -> bool {
     let bytes = bytes_in_use.min(BYTES_MAX) / STEP_BYTES * STEP_BYTES;
     if checkpoint.has_found_no_space() {

@@ -79,9 +79,13 @@ impl Default for WorkBounds {
             entry_requests: limits::BATCH_REQUESTS_MAX,
             apply_work: limits::APPLY_WORK_PER_PASS,
             heap_bytes: limits::CHECKPOINT_HEAP_BYTES,
+            // From this size on, another thread may decode an entry and look up its keys.
             prepared_bytes: 8 << 10,
+            // A checkpoint follows this much log, which bounds the replay at a restart.
             log_bytes: 24 << 20,
+            // With this many bytes in files that merges have replaced, a checkpoint soon deletes them.
             obsolete_bytes: 1 << 20,
+            // Beyond this many sorted runs in an index, writes slow down so that merges catch up.
             runs: 32,
         }
     }

@@ -61,6 +61,8 @@ struct Search {
 }
 
 impl Search {
+    /// Plans the election after the loss of the leader `suspect`. The voters campaign one after another (in turns), the best
+    /// suited first, so that they do not split the votes. `own` is the state of this member's disk and space.
     fn new(
         world: &impl World,
         settings: &MemberSettings,
@@ -112,7 +114,8 @@ fn reaches_majority(
 }
 
 impl Suspicion {
-    /// Suspects the leader if there is a reason, and campaigns when it is this member's turn. Returns the time of the next one.
+    /// Replaces a lost leader before the election timeout: forgets a leader that is gone or silent, and asks for pre-votes when
+    /// the better suited voters have had their turn. Returns when to call again, if a search for a leader is under way.
     pub(super) fn act(
         &mut self,
         world: &impl World,
@@ -125,6 +128,7 @@ impl Suspicion {
             self.search = None;
             return Ok(None);
         }
+        // Members that start together need not wait for a timeout before their first election.
         if !self.has_begun
             && settings.failover.campaigns_at_start
             && reaches_majority(world, settings, driver)
@@ -152,6 +156,7 @@ impl Suspicion {
             self.search = None;
             return Ok(None);
         }
+        // An election has begun in a new term. It gets time to end, and twice as much after each term without a winner.
         if search.term != driver.node().term() {
             search.term = driver.node().term();
             search.wait_for_turn(now + search.election);
@@ -184,7 +189,8 @@ impl Suspicion {
         }
     }
 
-    /// Looks for the pongs of the leader, and of a leader that was suspected.
+    /// Counts the ticks in a row for which the leader has responded to no ping (`deaf`), and checks whether an earlier suspicion
+    /// of a leader was a false alarm.
     pub(super) fn tick(
         &mut self,
         world: &impl World,
@@ -205,7 +211,8 @@ impl Suspicion {
         self.deaf.filter(|(id, _)| *id == leader).map_or(0, |(_, ticks)| ticks)
     }
 
-    /// Counts a false alarm if a leader that was suspected for its silence responds to pings again.
+    /// Counts a false alarm if a leader that was suspected for its silence responds to pings again. Each one doubles the
+    /// tolerated silence, up to a limit.
     fn review(&mut self, world: &impl World, settings: &MemberSettings) {
         let now = world.now();
         self.false_alarms.take_if(|(_, last)| now >= *last + CALM);
@@ -221,6 +228,8 @@ impl Suspicion {
         self.false_alarms.map_or(0, |(count, _)| count)
     }
 
+    /// Whether this follower takes `leader` for lost before the election timeout: it accepts no connections, or has sent no
+    /// message or no pong for too long. That time grows with recent false alarms, and with the leader's distance.
     fn suspects(
         &mut self,
         world: &impl World,

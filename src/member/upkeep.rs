@@ -60,8 +60,8 @@ impl<D: Disk> Upkeep<D> {
         self.checkpoints.is_memory_full(&driver.statistics())
     }
 
-    /// Starts the storage engine's due jobs, such as checkpoints. All applied entries must be published. If a compaction has to
-    /// wait for lagging watchers, returns the time at which to call again.
+    /// Starts the storage engine's due jobs, such as checkpoints, but no merges in the last step of a shutdown (`is_ending`). All
+    /// applied entries must be published. If a compaction has to wait for lagging watchers, returns when to call again.
     pub(super) fn start_jobs(
         &mut self,
         world: &impl World<Disk = D>,
@@ -113,7 +113,7 @@ impl<D: Disk> Upkeep<D> {
         since: LogSize,
         sizes: &EngineStatistics,
     ) -> bool {
-        // A checkpoint brings the reserve back, and frees segments of the log.
+        // A checkpoint frees segments of the log, and brings back the reserve: the disk space that is held for the next one.
         let may_free_space =
             self.space.lacks_reserve() || self.space.is_log_full() && since.entries > 0;
         self.wants_checkpoint || self.checkpoints.is_due(now, since, sizes, may_free_space)
@@ -125,6 +125,8 @@ impl<D: Disk> Upkeep<D> {
         !waits_for_checkpoint && self.merges_from.is_none_or(|from| now >= from)
     }
 
+    /// Takes the result of a job of the storage engine. A full disk only postpones the work, and fails a defragmentation. Any
+    /// other failure ends the member.
     pub(super) fn finish_job(
         &mut self,
         world: &impl World,
@@ -151,7 +153,7 @@ impl<D: Disk> Upkeep<D> {
             Ok(_) | Err(storage::EngineError::Canceled) => {}
             Err(full @ storage::EngineError::Full { .. }) => {
                 if kind == JobKind::Checkpoint {
-                    // The first failure has released the reserve, so another attempt follows at once.
+                    // The first failure has released the disk space that was held in reserve, so another attempt follows at once.
                     let is_first = !self.space.is_checkpoint_full();
                     RarePath::CheckpointOnFullDisk.mark();
                     self.space.record_checkpoint(Some(&full));

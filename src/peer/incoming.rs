@@ -77,6 +77,7 @@ pub(super) async fn serve(
 }
 
 impl TransportState {
+    /// Welcomes a connection whose HELLO was accepted, and serves it by its purpose until it ends.
     async fn serve_checked(
         self: &Rc<Self>,
         peers: &RemotePeers,
@@ -121,7 +122,8 @@ impl TransportState {
         }
     }
 
-    /// Decides whether to accept a connection, and records the disk of an accepted member.
+    /// Decides whether to accept a connection. Two members first compare their cards, which name their log, its entries and the
+    /// members' disks. The disk of an accepted member is recorded durably.
     async fn admit(
         &self,
         peers: &RemotePeers,
@@ -149,6 +151,7 @@ impl TransportState {
         peer.meet(self, &card).await.map_err(|text| (RefusalReason::Busy, text))
     }
 
+    /// Sends this member's card, and reads that of the dialling member. The cards show whether both have the same raft log.
     async fn exchange_cards(
         &self,
         reader: &mut PeerFrameReader,
@@ -163,6 +166,8 @@ impl TransportState {
         }
     }
 
+    /// Refuses all connections while this member stops, and members of other clusters. The id 0 stands for a process that is not
+    /// a member yet, or that would join any cluster.
     fn check_cluster(&self, hello: &Hello) -> Result<(), Refused> {
         if self.is_stopping.get() {
             return Err((RefusalReason::Stopping, "this member is stopping".to_owned()));
@@ -237,6 +242,7 @@ impl TransportState {
     }
 }
 
+/// Passes the raft messages on a connection from `peer` to the handler, and responds to pings, until the connection ends.
 async fn take_messages(
     shared: &TransportState,
     peer: &Remote,
@@ -255,12 +261,14 @@ async fn take_messages(
             PeerFrameKind::Message => {
                 let message = message::decode(&body, peer.id, shared.options.member)
                     .map_err(frame::MalformedFrame::from)?;
+                // Only a later release knows the type of this message.
                 let Some(message) = message else { continue };
                 if message.get_msg_type() == MessageType::MsgAppend {
                     peer.traffic.borrow_mut().received_appends += 1;
                 }
                 shared.handler.message(message);
             }
+            // The peer's card, which describes its log and the disks that it knows, has changed. It must still agree.
             PeerFrameKind::Card => {
                 if let Err(mismatch) = shared.compare(peer.id, &frame::card(&body)?) {
                     peer.refute(shared, mismatch);
@@ -358,6 +366,7 @@ impl Responses {
             let closed = after(responses.connection.closed(), None);
             let response = or(async { Some(response.await) }, closed).await;
             responses.pending.set(responses.pending.get() - 1);
+            // In a response, kind 0 is a result, and 1 an error text.
             let (kind, body) = match response {
                 None => return,
                 Some(Ok(body)) if body.len() <= limits::PEER_REQUEST_BYTES_MAX => (0, body),

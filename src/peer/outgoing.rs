@@ -67,7 +67,8 @@ pub(super) async fn dial(
     Ok((reader, writer))
 }
 
-/// Connects to `address` and sends `hello`. Responds with `own_card` if the peer shows its card.
+/// Connects to `address`, sends `hello`, and reads the peer's verdict. If the peer first shows its card, by which two members
+/// check that they have the same raft log, responds with `own_card`.
 async fn greet(
     address: &PeerAddress,
     identity: Option<&TlsIdentity>,
@@ -151,6 +152,7 @@ impl Remote {
             if untried > 0 {
                 continue;
             }
+            // Pause for 75 to 125 % of `retry`, or until the peer connects to this member.
             let jitter = self.random.borrow_mut().draw() % 100;
             let pause = sleep(retry.mul_f64(0.75 + jitter as f64 / 200.0));
             or(pause, self.liveness.has_connected.notified()).await;
@@ -179,7 +181,8 @@ impl Remote {
         self.is_leaving.get() && self.queue(purpose).is_none_or(MessageQueue::is_idle)
     }
 
-    /// Dials one of the peer's addresses, and checks its versions and its card. `attempt` selects the address, round-robin.
+    /// Dials one of the peer's addresses, and checks its versions and its card, which must show the same raft log and disks as
+    /// this member's. `attempt` selects the address, round-robin.
     pub(super) async fn connect(
         &self,
         shared: &TransportState,
@@ -197,6 +200,7 @@ impl Remote {
             greet(address, identity, hello, &|| shared.card(), time).await?;
         let compared = shared.compare(self.id, &card);
         let (understood, priority) = verdict.map_err(|refusal| {
+            // If this member finds the mismatch too, it reports it, and ends its other connections with the peer.
             if let (RefusalReason::History, Err(mismatch)) = (refusal.reason, compared) {
                 self.refute(shared, mismatch);
             }
@@ -292,6 +296,7 @@ impl Remote {
             self.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
             match kind {
                 PeerFrameKind::Pong => {
+                    // A pong repeats the body of its ping, which is the time at which this member sent it.
                     let Some(sent) = body.first_chunk::<8>() else { continue };
                     let took = shared.nanoseconds().saturating_sub(u64::from_le_bytes(*sent));
                     let took = Duration::from_nanos(took);
@@ -328,6 +333,8 @@ impl Remote {
             debug_assert!(!queue.is_writing.get(), "invariant: one task writes a queue");
             self.check_handshake(shared)?;
             out.clear();
+            // The peer gets this member's card (its log and known disks) and its condition (its health) when they change, unless
+            // its release knows neither.
             if purpose == ConnectionPurpose::Control
                 && self.cards.is_outdated.take()
                 && self.knows_cards()
@@ -375,12 +382,15 @@ impl Remote {
             writer.write(&out, shared.options.stall_max).await?;
             queue.is_writing.set(false);
             self.traffic.borrow_mut().sent_bytes += out.len() as u64;
+            // Do not keep the memory of an unusually large message.
             if out.capacity() > 4 * PEER_GATHER_BYTES {
                 out = Vec::new();
             }
         }
     }
 
+    /// Writes the queued requests until the peer is removed. An idle connection gets pings, or both sides would close it as
+    /// silent.
     async fn send_requests(
         &self,
         shared: &TransportState,

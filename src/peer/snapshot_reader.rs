@@ -103,6 +103,7 @@ impl SnapshotReader {
     async fn frame(&mut self) -> Result<(PeerFrameKind, Bytes), SnapshotError> {
         let Self { link, links, owes_ack, can_resume, received, .. } = self;
         loop {
+            // The outer `Err` is no failure: it carries the sender's new connection, or `None` if another transfer has begun.
             let replaced = async { Err(links.recv().await) };
             let read = async { Ok(link.frame(std::mem::take(owes_ack)).await) };
             let next = match or(replaced, read).await {

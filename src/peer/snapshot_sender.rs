@@ -94,6 +94,7 @@ impl Sender<'_> {
         }
     }
 
+    /// Connects again, and asks the receiver to continue this transfer after the chunks that it has acknowledged.
     async fn resume(&mut self) -> Result<(), ConnectionEnd> {
         let (reader, writer) = connect(self.shared, self.peer).await?;
         self.reader = reader;

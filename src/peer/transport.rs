@@ -161,7 +161,8 @@ impl Transport {
         }
     }
 
-    /// Shows this member's card to all peers again, because it has changed.
+    /// Sends this member's changed card, which describes its log and the disks that it knows, to all peers. They compare it
+    /// again.
     pub fn show_card(&self) {
         for peer in self.peers.0.borrow().values() {
             peer.cards.is_outdated.set(true);

@@ -46,7 +46,8 @@ impl Card {
     /// Most bytes of an encoded card.
     pub const BYTES_MAX: usize = 1 + LogId::BYTES + 4 + 16 * DISKS_MAX + 20 + 24 * MARKS_MAX;
 
-    /// Compares the card of the member `own` with `other`, the card of `peer`. Both members get the same verdict.
+    /// Decides in a handshake whether the member `own` and `peer` may exchange messages. Their cards, `self` and `other`, must
+    /// agree in the raft log's id, in its entries, and in the disk of each member that both know. Both get the same verdict.
     ///
     /// # Errors
     /// The members must not exchange messages.
@@ -57,6 +58,7 @@ impl Card {
         if let Some(index) = self.marks.fork(&other.marks) {
             return Err(Mismatch::Fork { index });
         }
+        // A mismatch in the disk of one of the two is only remembered, since a `Split` over a third member takes precedence.
         let mut verdict = Ok(());
         for (&member, &there) in &other.disks {
             let Some(&here) = self.disks.get(&member) else { continue };
@@ -74,7 +76,7 @@ impl Card {
         verdict
     }
 
-    /// Appends the card of the member `own`. Its own disk comes first, so that the limit never drops it.
+    /// Appends the card that the member `own` shows in a handshake. Its own disk comes first, so that the limit never drops it.
     pub fn encode(&self, own: MemberId, out: &mut Vec<u8>) {
         let log = self.log.map(|log| log.encode()).unwrap_or_default();
         out.put_u8(u8::try_from(log.len()).expect("invariant: the id of a log is short"));
@@ -118,7 +120,8 @@ impl Card {
     }
 }
 
-/// Whether two members can have the same log. A member lacks a log's id only if an entry has given it, and the member lags.
+/// Whether two members can have the same log, judging by their ids of it. A member without an id matches only a log that got its
+/// id from an entry (`is_late`), since that member may not have the entry yet.
 pub(super) fn may_share(one: Option<LogId>, other: Option<LogId>) -> bool {
     match (one, other) {
         (Some(one), Some(other)) => one == other,

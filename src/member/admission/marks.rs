@@ -39,13 +39,15 @@ impl TermMarks {
         self.contradicted_by(other).chain(other.contradicted_by(self)).min()
     }
 
-    /// The indexes of those marks of `other` that cannot be of this member's history.
+    /// The indexes at which `other` has an entry that cannot be in this member's log. Entries are compared by their marks: a mark
+    /// is the random number in the first entry of a term.
     fn contradicted_by(&self, other: &Self) -> impl Iterator<Item = Index> {
         let is_foreign = |mark: &&Mark| {
             if let Some(own) = self.newest.iter().find(|own| own.term == mark.term) {
                 return own != *mark;
             }
-            // A store has dropped its oldest marks, or has lost all on its way through etcd's files.
+            // This member has no mark of that term. That proves nothing before its oldest mark: a store drops its oldest marks,
+            // and loses all on its way through etcd's files.
             let is_covered = self.newest.first().is_some_and(|oldest| oldest.index <= mark.index);
             // The leader of a later term may rightly have replaced an entry that was not committed.
             let is_binding = mark.index <= other.applied || mark.term >= self.term;

@@ -79,7 +79,7 @@ impl RunningMember {
         2 * running.count() > voters().count()
     }
 
-    /// The response of the member with `identity`, which has `record`.
+    /// The response of a running member to a newcomer, a process that has yet to be admitted to a raft log.
     #[must_use]
     pub fn new(identity: MemberIdentity, record: &DiskRecord, published: &Published) -> Self {
         let view = &published.view;

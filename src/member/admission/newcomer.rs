@@ -116,7 +116,9 @@ pub struct Newcomer {
 }
 
 impl Newcomer {
-    /// `random` must be unpredictable: the id of a new log is drawn from it.
+    /// A process that seeks admission to a raft log. Of its stored `record`, it keeps the id of its disk, the description of its
+    /// restored data (`seed`), and its Paxos vote on founding this cluster. `random` must be unpredictable: the id of a new log
+    /// is drawn from it.
     #[must_use]
     pub fn new(plan: NewcomerPlan, mut record: DiskRecord, random: u64) -> Self {
         let is_own = |vote: &Vote| vote.identity == plan.identity;
@@ -140,8 +142,8 @@ impl Newcomer {
         &self.record
     }
 
-    /// The only cluster that this newcomer would join. `None` for a joiner, and for a rejoin: `--initial-cluster` may have
-    /// changed since the founding.
+    /// The only cluster that this newcomer would join. `None` if any will do, as with `--initial-cluster-state=existing` or
+    /// `--auto-rejoin`: `--initial-cluster` may have changed since the founding. Restored data (`seed`) fix the cluster.
     pub fn cluster(&self) -> Option<ClusterId> {
         let takes_any = self.plan.role == NewcomerRole::Joiner || self.plan.rejoins;
         if takes_any && self.record.seed.is_none() {
@@ -157,7 +159,7 @@ impl Newcomer {
         NewcomerStep::Ask { peers, request: AdmissionRequest::Status }
     }
 
-    /// Handles the request of another newcomer.
+    /// Responds to another process that is not a member yet. Only a founder of the cluster votes on the id of the new log.
     pub fn respond(&mut self, request: &AdmissionRequest) -> AdmissionResponse {
         match self.plan.role {
             NewcomerRole::Founder => AdmissionResponse::Founder(self.vote_on(request)),
@@ -194,6 +196,8 @@ impl Newcomer {
         if self.plan.rejoins { self.plan.founders.len() } else { self.majority() }
     }
 
+    /// Acts as a Paxos acceptor in the founders' agreement on the id of the new log, and returns this founder's state. `Status`
+    /// and the requests of other clusters leave the vote as it is.
     fn vote_on(&mut self, request: &AdmissionRequest) -> Founder {
         let own = self.plan.identity;
         let vote = self.record.vote.get_or_insert_with(|| Vote::new(own));
@@ -209,6 +213,8 @@ impl Newcomer {
         Founder { vote: vote.clone(), disk: self.record.disk, seed: self.record.seed }
     }
 
+    /// Decides on the states of the other members of `--initial-cluster`, the founders. If one of them runs, this process joins
+    /// its cluster. Otherwise it waits, gives up, restores its backup, or begins to found the cluster.
     fn after_status(
         &mut self,
         replies: Vec<AdmissionReply>,
@@ -260,6 +266,7 @@ impl Newcomer {
             NewcomerRole::Joiner if self.has_met_cluster => NewcomerStep::Wait(Wait::Silence),
             NewcomerRole::Joiner => NewcomerStep::NothingToJoin,
             NewcomerRole::Restorer => {
+                // A founder that has reported once that it does not run is not waited for again.
                 missing.retain(|(other, _)| !self.idle.contains(&MemberId(other.id)));
                 if needs_all && !missing.is_empty() {
                     return NewcomerStep::Wait(Wait::Founders { missing, needs_all });
@@ -270,6 +277,7 @@ impl Newcomer {
                 NewcomerStep::Wait(Wait::Founders { missing, needs_all })
             }
             NewcomerRole::Founder => {
+                // Enough founders respond. They wait a while for the others, which may have data or run an earlier release.
                 let since = *self.majority_since.get_or_insert(now);
                 if !missing.is_empty() && now < since + self.plan.patience {
                     return NewcomerStep::Wait(Wait::Briefly);
@@ -279,6 +287,8 @@ impl Newcomer {
         }
     }
 
+    /// Begins the first phase of Paxos, by which the founders agree on the id of the new log: asks the founders `asked` for a
+    /// promise, with a ballot above all that they have promised.
     fn prepare(&mut self, asked: Vec<Founder>) -> NewcomerStep {
         let own = self.vote_on(&AdmissionRequest::Status);
         let promised = asked.iter().chain([&own]).filter_map(|founder| founder.vote.promised);
@@ -291,8 +301,8 @@ impl Newcomer {
         NewcomerStep::Ask { peers, request }
     }
 
-    /// A founder counts only if it has shown the same disk twice. So all these disks were unused at one moment, between the two
-    /// requests, and none has replaced a disk that ran meanwhile.
+    /// Begins the second phase of Paxos, if enough founders have promised `ballot`. It proposes the founding (the id and first
+    /// data of the new log) that was accepted with the highest ballot, or else a new one.
     fn after_prepare(
         &mut self,
         ballot: Ballot,
@@ -300,6 +310,8 @@ impl Newcomer {
         replies: Vec<AdmissionReply>,
     ) -> NewcomerStep {
         let mut promised = founders(replies);
+        // A founder counts only if it has shown the same disk twice. So all these disks were unused at one moment, between the
+        // two requests, and none has replaced a disk that ran meanwhile.
         promised.retain(|founder| asked.iter().any(|before| before.disk == founder.disk));
         promised.retain(|founder| founder.vote.promised == Some(ballot));
         let peers = self.urls_of(&promised);
@@ -323,7 +335,8 @@ impl Newcomer {
         NewcomerStep::Ask { peers, request }
     }
 
-    /// A new founding. It begins with restored data if any founder has some. `None` if two have different ones.
+    /// Draws the id of a new log, and lists the disks of its founders. The log begins with restored data (a `seed`) if any
+    /// founder has some, and then keeps their origin. `None` if two founders have different restored data.
     fn propose(&mut self, founders: &[Founder]) -> Option<Founding> {
         let mut seeds = founders.iter().filter_map(|founder| founder.seed);
         let seed = seeds.next();
@@ -338,6 +351,8 @@ impl Newcomer {
         Some(Founding { log, seed, disks: disks.collect() })
     }
 
+    /// Ends Paxos: admits this founder to the new log if a majority has accepted `founding`, and if this directory has the data
+    /// with which the log begins (`seed`).
     fn after_accept(
         &mut self,
         ballot: Ballot,
@@ -349,11 +364,12 @@ impl Newcomer {
         accepted.retain(|founder| founder.vote.has_accepted(ballot));
         let own = self.plan.identity;
         let is_replaced = founding.disks.get(&own.member).is_some_and(|it| *it != self.record.disk);
-        // An empty founder of a restored cluster needs a snapshot, and a lost disk needs a leader. Both join once the others run.
+        // If the founding names another disk for this member, that disk is lost. A later attempt finds the others running.
         if accepted.len() < self.majority() || is_replaced {
             return NewcomerStep::Wait(Wait::Briefly);
         }
         if founding.seed != self.record.seed {
+            // An empty founder of a restored cluster needs a snapshot, so it joins once the others run.
             let is_restored = self.record.seed.is_some();
             return NewcomerStep::Wait(if is_restored {
                 Wait::OtherBackups

@@ -41,7 +41,8 @@ impl DiskRecord {
         Ok(Self { seed: Some(store.view().seed()?), ..Self::new(disk) })
     }
 
-    /// The record with which a start without a member goes on, if the directory has `stored`. `unused` is a random id.
+    /// The record for a directory that has no member yet. It keeps `stored` only after an interrupted start without restored data
+    /// (`seed`), since a founder must not forget its Paxos vote. Otherwise the disk gets the random id `unused`.
     #[must_use]
     pub fn of_first_start(stored: Option<Self>, unused: DiskId) -> Self {
         match stored {
@@ -51,7 +52,8 @@ impl DiskRecord {
         }
     }
 
-    /// The record with which the member `own` runs, after it has opened a store with `recorded`.
+    /// The record with which the member `own` runs: the `stored` one, updated by the ids of log and disks that its store has
+    /// `recorded`. The vote on founding the cluster is no longer needed.
     #[must_use]
     pub fn of_running(stored: Option<Self>, own: MemberId, recorded: &Recorded) -> Self {
         // A directory that has lost only its record finds its disk in its store. One of an earlier release or of etcd takes the
@@ -91,7 +93,7 @@ impl DiskRecord {
         }
     }
 
-    /// Takes over what the member's store records. The store wins, since a majority has its entries.
+    /// Copies the id of the log and the members' disks from the store. The store wins, since a majority has its entries.
     pub fn learn(&mut self, recorded: &Recorded) {
         let Some(log) = recorded.log else { return };
         let is_next_log = self.log.is_some_and(|own| own != log) || self.seed.is_some();
@@ -103,7 +105,8 @@ impl DiskRecord {
         self.disks.extend(&recorded.disks);
     }
 
-    /// Gives the first state of a founded cluster its history. Any other store stays as it is.
+    /// Writes the log's id, on which the founders have agreed, into the initial store of a new cluster. A store that has an id,
+    /// or has no members because it waits for a snapshot, stays as it is.
     pub fn found(&self, store: &mut Store) -> Checked<()> {
         let is_first_state = !store.members().is_empty() && store.members().log().is_none();
         if let Some(founding) = &self.founding

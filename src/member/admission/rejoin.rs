@@ -62,7 +62,8 @@ pub struct RejoinLeader<'a> {
 }
 
 impl RejoinLeader<'_> {
-    /// Decides on a request.
+    /// Decides on the request of a process with an empty directory and `--auto-rejoin`. Usually the member with its peer URLs is
+    /// replaced by a learner with a new id, which promotes itself if that member was a voter.
     ///
     /// # Errors
     /// The reason to refuse it now.
@@ -84,6 +85,8 @@ impl RejoinLeader<'_> {
         if !self.rejoins {
             return Err("it runs without --auto-rejoin".to_owned());
         }
+        // A request without a member comes from a newcomer that found none with its URLs, or from an earlier release (disk 0),
+        // which replaces only a started member. So `former` is an added member that waits for this newcomer.
         if request.member == 0 && (request.disk != 0 || !is_started(former)) {
             return Ok(RejoinChange::Nothing);
         }
@@ -94,10 +97,12 @@ impl RejoinLeader<'_> {
             id: added_member_id(&peer_urls, self.unix_seconds).0,
             peer_urls,
             is_learner: true,
+            // `--max-learners` must not prevent the replacement.
             learners_max: self.members.len() as u64 + 1,
             auto_promotes: !former.is_learner || former.urd_auto_promote,
             ..MemberAdd::default()
         };
+        // The new id is a hash of the peer URLs and the current second.
         if add.id == former.id {
             return Err("it has added this member less than a second ago".to_owned());
         }
@@ -107,6 +112,7 @@ impl RejoinLeader<'_> {
         Ok(RejoinChange::Replace(MemberAdd { replaces: former.id, disk: request.disk, ..add }))
     }
 
+    /// The change that writes `disk` to the log as the first disk of the member `id`. `has_disk`: the leader knows one already.
     fn record(&self, id: MemberId, disk: u64, has_disk: bool) -> Result<RejoinChange, String> {
         let disk = DiskId::unless_zero(disk).ok_or("the request names no disk")?;
         if has_disk {
@@ -118,6 +124,7 @@ impl RejoinLeader<'_> {
         Ok(RejoinChange::Record(Identify::default().with_disks([(id, disk)])))
     }
 
+    /// Checks that `former` may be replaced by the process `name`, which claims to be that member with a new disk.
     fn check(&self, former: &Member, name: &str) -> Result<(), String> {
         let id = MemberId(former.id);
         let is_up = |voter: MemberId| voter == self.own || self.connected.contains(&voter);

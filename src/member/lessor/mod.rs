@@ -151,6 +151,7 @@ impl<A> Lessor<A> {
             let left = seconds(lease.seconds_left());
             let stored = if lease.remaining == 0 { Stored::Whole } else { Stored::Part };
             let ttl = seconds(lease.ttl);
+            // A lease that was migrated from etcd is held, and does not expire, while etcd may still renew it.
             let is_held = view.hold().is_some_and(|hold| hold.covers(lease.granted));
             self.leases
                 .insert(id, Timed { ttl, expires: now + left, stored, timer: None, is_held });
@@ -190,6 +191,7 @@ impl<A> Lessor<A> {
             // A migration began or ended, so any lease may have changed. Drop all timers: `promote` rebuilds them.
             LeaseChange::Replaced => self.demote(now),
             LeaseChange::Released { id } => self.release(id, now),
+            // Migrated leases may expire from now on. Their TTLs start over, since etcd may have just renewed them.
             LeaseChange::HoldEnded => {
                 let mut held = Vec::new();
                 for (id, lease) in self.leases.iter_mut().filter(|(_, lease)| lease.is_held) {
@@ -224,6 +226,8 @@ impl<A> Lessor<A> {
         self.responses.push((sender, response));
     }
 
+    /// Gives a lease its whole TTL again. If the store has a remaining TTL for it, a new leader would give it only that time. So
+    /// the response then waits for an entry that clears the stored value.
     fn renew(&mut self, now: Instant, sender: A, id: LeaseId) {
         let Some(lease) = self.leases.get_mut(&id) else {
             self.responses.push((sender, Ok(None)));
@@ -267,6 +271,7 @@ impl<A> Lessor<A> {
 
     /// Sets a lease's timer to its expiry, or to the next write of its remaining TTL to the log if that is earlier.
     fn set_timer(&mut self, id: LeaseId, now: Instant) {
+        // With many leases the interval grows, to limit the number of remaining TTLs that are written in a second.
         let spread = Duration::from_secs((self.leases.len() / LEASE_CHECKPOINTS_PER_SECOND) as u64);
         let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_held) else { return };
         let interval = LEASE_CHECKPOINT_INTERVAL.max(lease.ttl / 10).max(spread);
@@ -279,6 +284,7 @@ impl<A> Lessor<A> {
 
     /// Queues a bounded number of leases that are due to expire or to have their remaining TTL stored. True if more may be due.
     pub(crate) fn advance(&mut self, now: Instant) -> bool {
+        // Timers fire only at multiples of `TICK`, so that their leases share an entry.
         let since_tick = now.saturating_duration_since(self.origin).as_nanos() % TICK.as_nanos();
         let last_tick = now - Duration::from_nanos(since_tick as u64);
         for _ in 0..LEASE_TIMERS_PER_PASS {
@@ -365,6 +371,7 @@ impl<A> Lessor<A> {
             let Some(id) = self.checkpoint.pop_front() else { break };
             let Some(lease) = self.leases.get_mut(&id) else { continue };
             let left = lease.expires.saturating_duration_since(now);
+            // Round up: under a new leader, the lease must not end earlier than here.
             let remaining_ttl = whole_seconds(left + Duration::from_nanos(999_999_999));
             let is_news = left > Duration::ZERO && remaining_ttl < whole_seconds(lease.ttl);
             if is_news && lease.stored != Stored::Clearing && !lease.is_held {
@@ -375,6 +382,7 @@ impl<A> Lessor<A> {
         (cleared, checkpoints)
     }
 
+    /// Takes the expired leases that the next entry revokes. Their number and keys are limited, since puts wait for that entry.
     fn next_expired(&mut self, now: Instant, view: &View) -> Checked<Vec<LeaseId>> {
         let mut expired = Vec::new();
         let mut keys = 0;

@@ -27,7 +27,8 @@ pub(super) struct ClusterChanges {
 }
 
 impl ClusterChanges {
-    /// Records the changes and marks in new log entries, and forgets those in the entries that they replace.
+    /// Records the membership changes, the raises of the cluster version, and the marks (the random number that begins a term) in
+    /// new log entries. Forgets those in the entries that they replace.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         while self.members.pop_back_if(|(index, _)| index.0 >= first.index).is_some() {}

@@ -319,6 +319,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         self.node.drop_former_snapshots();
         let mut ready = self.node.raw.ready();
         let mut messages = ready.take_messages();
+        // Appends that only report the commit index ask for no acknowledgement, which saves the leader a wake-up.
         unanswered::mark(&self.node, &mut messages);
         let snapshot = ready.snapshot().get_metadata().index;
         let applied = self.applied();
@@ -347,6 +348,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         );
         let newest = self.writer.newest();
         self.changes.record_commit_write(committed, newest);
+        // Some messages must wait for a write in flight: one with a new term or vote, or with the commit of a membership change.
         let barriers = Barriers {
             vote: if has_vote { Some(newest) } else { self.writer.vote_in_flight() },
             change: self.changes.first_undurable(self.writer.durable()),
@@ -373,6 +375,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             self.retention.sort_messages(persisted, &self.state, output);
             return Ok(());
         }
+        // Some of a follower's messages need not wait for its disk, so that a slow disk does not delay reads on other members.
         let (free, persisted) =
             persisted.into_iter().partition(|message| barriers.lets_pass(message));
         self.retention.sort_messages(free, &self.state, output);
@@ -407,6 +410,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     pub fn publish(&mut self) -> View {
         let has_changed = self.state.publish();
         self.changes.forget_marks(self.published().applied());
+        // A follower that lags too far gets the newest view as its snapshot.
         if has_changed && !self.node.is_alone() {
             let snapshot = conf_state::snapshot_metadata(self.published());
             self.node.raw.mut_store().set_snapshot(snapshot);

@@ -54,6 +54,7 @@ impl ReconfigCheck<'_> {
         }
     }
 
+    /// etcd's `--strict-reconfig-check` for a new member: the enlarged cluster must have a quorum without it.
     fn may_add(&self, is_learner: bool) -> Result<(), Unavailable> {
         if !self.strict {
             return Ok(());
@@ -72,6 +73,7 @@ impl ReconfigCheck<'_> {
         Ok(())
     }
 
+    /// etcd's `--strict-reconfig-check` for a removal: the remaining voters must have a quorum.
     fn may_remove(&self, id: MemberId) -> Result<(), Unavailable> {
         if !self.strict || self.members.is_learner(id) {
             return Ok(());
@@ -83,6 +85,7 @@ impl ReconfigCheck<'_> {
         // A member that is down may be removed without a count of the connected voters, since their number stays the same.
         let is_down = id != self.own && self.peer(id).is_none_or(|peer| peer.connected.is_none());
         let voters = self.members.voters().count();
+        // The 2 stands for the removed member, which is counted as connected, and for the vote above half of the rest.
         if !is_down && self.connected_voters() < 2 + voters.saturating_sub(1) / 2 {
             return Err(Unavailable::Unhealthy);
         }

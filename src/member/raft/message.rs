@@ -39,6 +39,7 @@ pub fn snapshot_message(header: &[u8], from: MemberId, to: MemberId) -> Result<M
     read_snapshot_message(header, from, to).map_err(|malformed| malformed.to_string())
 }
 
+/// Decodes and checks the raft message with which the member `from` announces a snapshot to `to`.
 pub fn read_snapshot_message(
     header: &[u8],
     from: MemberId,
@@ -78,6 +79,7 @@ fn is_valid_conf(conf: &ConfState) -> bool {
     !conf.voters.is_empty() && ids.len() == count && !ids.contains(&0) && !is_joint
 }
 
+/// Refuses a peer's message that no correct member sends. raft-rs trusts its messages, and may panic on such a one.
 fn check(message: &Message) -> Result<(), Invalid> {
     let malformed = |what| Err(Invalid(what));
     check_numbers(message)?;
@@ -123,6 +125,7 @@ fn check(message: &Message) -> Result<(), Invalid> {
     Ok(())
 }
 
+/// Limits the number of a message's entries, and its terms and indexes, so that adding to them cannot overflow.
 fn check_numbers(message: &Message) -> Result<(), Invalid> {
     if message.entries.len() > limits::PEER_ENTRIES_PER_MESSAGE_MAX {
         return Err(Invalid("a message with too many entries"));

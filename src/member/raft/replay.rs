@@ -122,6 +122,7 @@ pub(super) fn replay<D: ReadDisk>(
     let mut requested = Vec::new();
     let mut next = Vec::new();
     let mut bytes = 0;
+    // Begins to prefetch for the group `next`, and gives `take` the group before it. So the last group needs a further call.
     let mut advance = |next: Vec<Entry>| {
         let lot = std::mem::replace(&mut requested, next);
         let request = || request_pages(&view, &requested);

@@ -115,6 +115,8 @@ impl Findings {
     }
 }
 
+/// Reads the files of the store and the log. Returns their damage, and the intact records and entries (`Pieces`), which this
+/// member and others can use for a repair.
 pub(super) async fn examine<D: Disk>(
     files: &RepairFiles<D>,
 ) -> Result<(Findings, Pieces), Setback> {
@@ -129,6 +131,7 @@ pub(super) async fn examine<D: Disk>(
     let store = examine_store(&files.store).await?;
     let salvaged = salvage::salvage(&files.log, files.known_end).await.map_err(disk)?;
     let stamp = store.as_ref().map(|it| it.view().stamp()).map_err(String::clone);
+    // A store without a checkpoint counts as the member's initial one: index and term are 1 for a founder, and 0 otherwise.
     let stamp = stamp.map(|it| match it.index {
         Index(0) => Stamp { index: files.first, term: Term(files.first.0) },
         _ => it,

@@ -102,6 +102,7 @@ impl<D: Disk> Repair<D> {
     /// Tries once to replace the damaged parts of log and store with data of other members. After `Ok` the member can start.
     pub async fn attempt(&mut self, around: &impl RepairServices<Disk = D>) -> Result<(), Setback> {
         self.fill_log(around).await;
+        // A leader's snapshot is preferred. So the store is rebuilt from its own files only once no leader is expected any more.
         let expects_leader = around.expects_leader();
         if self.needs_snapshot()
             && !self.fetch_snapshot(around, expects_leader).await?
@@ -157,7 +158,8 @@ impl<D: Disk> Repair<D> {
         }
     }
 
-    /// Asks the other members for a snapshot that repairs the damage. Returns whether one has replaced the store.
+    /// Asks the other members for a snapshot that repairs the damage, and only the leader while it `expects_leader`. Returns
+    /// whether one has replaced the store.
     async fn fetch_snapshot(
         &mut self,
         around: &impl RepairServices<Disk = D>,
@@ -222,6 +224,7 @@ impl<D: Disk> Repair<D> {
         {
             Ok(incoming) => self.replace_store(incoming).await,
             Err(EngineError::Damaged(damage)) => {
+                // The store cannot be rebuilt. Later attempts only ask for a snapshot.
                 self.missing = Some(Err(damage.to_string()));
                 Ok(())
             }
@@ -237,8 +240,8 @@ impl<D: Disk> Repair<D> {
     }
 }
 
-/// Receives the snapshot that `peer` has offered. One for an earlier offer may arrive first. Asking anew then would make this one
-/// arrive first in the next attempt, and so on for ever.
+/// Receives the snapshot that `peer` has offered. One for an earlier offer may arrive first, and is skipped unless it fits. If
+/// the repair asked again instead, each attempt would get the snapshot of the attempt before it.
 async fn receive_offered<S: RepairServices>(
     around: &S,
     peer: MemberId,
@@ -254,6 +257,7 @@ async fn receive_offered<S: RepairServices>(
             }
         };
         let at = message.get_snapshot().get_metadata();
+        // A fresh snapshot has the entry that the leader appended for this request, and was committed in the same term.
         let is_fresh = message.term == offer.term.0 && at.term == offer.term.0;
         let is_wanted = match wanted {
             WantedPiece::Snapshot { floor, .. } => at.index >= floor.0,

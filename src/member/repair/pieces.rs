@@ -77,6 +77,7 @@ pub struct Pieces {
 }
 
 impl Pieces {
+    /// The record or log entry that a repair asks for, if it is intact here. A member under repair sends no snapshots.
     pub fn get(&self, wanted: WantedPiece) -> Option<Bytes> {
         match wanted {
             WantedPiece::Change(id) => self.store.as_ref()?.record(id).map(Bytes::copy_from_slice),

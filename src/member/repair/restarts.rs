@@ -51,7 +51,8 @@ pub struct RestartFacts {
 }
 
 impl RestartFacts {
-    /// The marker for the next start.
+    /// The marker file that tells the next start how to repair. If checking the files has not helped in several restarts, a
+    /// member with peers has all its data replaced.
     pub fn marker_for(self, cause: RepairCause) -> Marker {
         let has_check_failed =
             self.failures >= FAILURES_TO_REPLACE && self.stage != StartStage::Serving;

@@ -47,6 +47,7 @@ pub(crate) async fn accept_snapshot(
         }
         (PeerFrameKind::Resume, Some((next, header))) => {
             let link = Link { reader, writer, next: u64::from_le_bytes(*next) };
+            // The connection goes to the reader of the newest transfer, if that has the same sender and header, and still runs.
             let newest = shared.resumable.0.borrow().clone();
             let refused =
                 match newest.filter(|(from, known, _)| *from == peer.id && known == header) {

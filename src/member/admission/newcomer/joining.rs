@@ -13,12 +13,14 @@ use crate::admission::messages::RunningMember;
 use crate::admission::rejoin::{RejoinRequest, with_urls};
 
 impl Newcomer {
-    /// Why this newcomer cannot join the log of `member`. Such a member counts like one that does not respond.
+    /// Why this newcomer cannot join the log of the running `member`. Such a member counts like one that does not respond.
     pub(super) fn why_foreign(&self, member: &RunningMember) -> Option<String> {
         let own = self.plan.identity;
         if self.cluster().is_some_and(|cluster| cluster != member.cluster) {
             return Some(wait::other_cluster(member.cluster));
         }
+        // An empty directory fits any log. One with restored data (`seed`) fits only a log that began with the same data, and
+        // that knows no other disk of this member.
         let seed = self.record.seed?;
         let has_same_data = member.founding.as_ref().is_some_and(|it| it.seed == Some(seed));
         let is_known = member.card.disks.get(&own.member).is_some_and(|it| *it != self.record.disk);
@@ -32,12 +34,16 @@ impl Newcomer {
         ))
     }
 
+    /// Decides how this process, whose directory belongs to no raft log yet, enters the cluster of the `running` members. It
+    /// takes the id that they list for it, unless that id has run on another disk, whose votes and entries are lost. Then it is
+    /// refused, or with `--auto-rejoin` asks the leader to replace that member. `find_own` finds an added member in a list.
     pub(super) fn join(
         &mut self,
         running: Vec<RunningMember>,
         find_own: impl FnOnce(&RunningMember) -> Option<MemberId>,
     ) -> NewcomerStep {
         let Some(members) = of_one_log(running) else { return NewcomerStep::Wait(Wait::Histories) };
+        // A member that has joined lists no members until it has its snapshot.
         let listing = members.iter().filter(|member| !member.members.is_empty());
         let Some(newest) = listing.max_by_key(|member| member.card.marks.applied) else {
             return NewcomerStep::Wait(Wait::Snapshot);
@@ -50,6 +56,7 @@ impl Newcomer {
             return NewcomerStep::Unknown(Box::new(newest.clone()));
         };
         let id = MemberId(own.id);
+        // The disks that the running members know for this id. An earlier release records none, so then `has_run` decides.
         let known: Vec<DiskId> =
             members.iter().filter_map(|member| member.card.disks.get(&id).copied()).collect();
         let is_own = |disk: &DiskId| *disk == self.record.disk;
@@ -63,7 +70,9 @@ impl Newcomer {
         let can_record = Version(newest.version).has(Feature::Histories);
         if known.is_empty() && self.plan.rejoins && can_record && !all_respond(id, newest, &members)
         {
-            // A silent member may have met a former disk of this id. The entry of a leader shows that a majority has all entries.
+            // The id seems unused, but a silent voter may know a former disk of it, whose acknowledged entries are lost. So the
+            // leader must first write this disk to the log. That entry is committed without this member, which proves that a
+            // majority of the voters has all committed entries.
             let request = RejoinRequest { member: id.0, is_first_disk: true, ..Default::default() };
             return self.ask_leader(newest, request);
         }
@@ -74,7 +83,8 @@ impl Newcomer {
         self.plan.founders.iter().find(|founder| founder.id == self.plan.identity.member.0)
     }
 
-    /// This member in the list of `running`.
+    /// This member in the list of `running`. With restored data (`seed`) only its id counts. Otherwise `--auto-rejoin` looks for
+    /// its peer URLs first, since a member gets a new id when it is replaced.
     fn own_record<'a>(
         &self,
         running: &'a RunningMember,
@@ -95,6 +105,8 @@ impl Newcomer {
         }
     }
 
+    /// Completes `request` with this process's name, peer URLs and disk. It goes to all other members that `running` lists, since
+    /// only the leader grants it, and the leader is not known here.
     fn ask_leader(&self, running: &RunningMember, request: RejoinRequest) -> NewcomerStep {
         let Some(own) = self.own() else { return NewcomerStep::Unknown(Box::new(running.clone())) };
         let urls = running.members.iter().map(|member| member.peer_ur_ls.clone());
@@ -109,6 +121,8 @@ impl Newcomer {
         NewcomerStep::Rejoin { peers, request }
     }
 
+    /// Binds this directory to the log of the running `members`, as the member `id`, and decides whether it needs a snapshot.
+    /// `newest` is the member that has applied the most entries.
     fn admit(
         &mut self,
         id: MemberId,
@@ -121,6 +135,7 @@ impl Newcomer {
         // A founder makes the first state itself, from the flags or from its restored data, if the log began with that state.
         let began_alike = match &founding {
             Some(founding) => founding.seed == self.record.seed,
+            // A log of an earlier release or of etcd has no record of its founding, and gets its id late, from an entry.
             None => log.is_none_or(|log| log.is_late),
         };
         let is_founder = self.plan.role != NewcomerRole::Joiner && identity == self.plan.identity;

@@ -57,6 +57,7 @@ impl ApplyQueue {
     pub(super) fn new(last_term: Term, last_index: Index) -> Self {
         Self {
             limit: Index(u64::MAX),
+            // Applying has no limit until `set_work` sets one.
             work: usize::MAX,
             spent: usize::MAX,
             turn: usize::MAX,
@@ -142,6 +143,7 @@ impl ApplyQueue {
         }
     }
 
+    /// Applies as much of `entry` as the current slice of work (`turn`) allows. `Pending` if the entry has to go on later.
     fn apply_slice(
         &mut self,
         state: &mut AppliedState,
@@ -166,6 +168,8 @@ impl ApplyQueue {
             }
         };
         let members: *const Members = state.store().members();
+        // Nothing is published while an entry pauses, so it may pause only if all entries before it are published. Otherwise it
+        // runs to its end if that certainly fits into a slice, or waits for the next pass.
         let given = if state.store().applied() == state.published().applied() {
             self.turn
         } else if prepared.batch.work_max() <= self.turn_max() {
@@ -179,6 +183,7 @@ impl ApplyQueue {
         let mut left = given;
         let outcomes = state.apply(entry, &mut prepared, &mut left)?;
         self.spend(if outcomes.is_pending() { given } else { given - left });
+        // A change of the members replaces their table, so its address shows the change.
         self.has_changed_members |= !std::ptr::eq(members, state.store().members());
         if outcomes.is_pending() {
             self.first = Some(prepared);
@@ -243,6 +248,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(())
     }
 
+    /// Adds the effects of a completely applied entry to `output`. The first entry of a term also ends this member's proposals of
+    /// earlier terms, since all entries of those terms were applied before it.
     fn end_entry(
         &mut self,
         entry: &Entry,

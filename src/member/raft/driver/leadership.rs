@@ -43,7 +43,7 @@ enum Reason {
 }
 
 impl Reason {
-    /// `None` unless `other` is the higher rank.
+    /// The first respect in which a voter with the rank `other` would lead better than `own`. `None` unless `other` is higher.
     fn between(own: Rank, other: Rank) -> Option<Self> {
         if other <= own {
             None
@@ -104,7 +104,8 @@ pub(super) struct Leadership {
 }
 
 impl Leadership {
-    /// On a leader, transfers leadership if another voter has ranked higher for long enough.
+    /// On a leader, transfers leadership if another voter has ranked higher for long enough: by its disk, its space, the voters
+    /// that it reaches, or its `--leader-priority`. `now` is in ticks.
     pub(super) fn tick(
         &mut self,
         node: &mut RaftNode,
@@ -166,6 +167,8 @@ impl Leadership {
         best.map(|(.., id)| id)
     }
 
+    /// Keeps `expected` at the commit index of one to two election timeouts ago. A voter that lacks that entry lags too far to
+    /// lead.
     fn sample_commit(&mut self, committed: Index, now: u64, timeout: u64) {
         match self.sample {
             Some((_, taken)) if now < taken + timeout => return,
@@ -180,6 +183,8 @@ impl Leadership {
         Rank::new(condition, self.surroundings.priority)
     }
 
+    /// How well the follower `id` would lead. Its disk counts with the worse of its report and this leader's measurement. Without
+    /// a report, it is assumed to have space, and to reach as many voters as the leader.
     fn rank_of(&self, id: MemberId, progress: &Progress, disks: &Disks, node: &RaftNode) -> Rank {
         let PeerSurvey { own, priority, reached, .. } = &self.surroundings;
         let (priority, reported) = reached.get(&id).copied().unwrap_or((*priority, None));
@@ -199,12 +204,15 @@ impl Leadership {
             && !unreached.contains(&id)
     }
 
+    /// Whether to transfer leadership to a voter that has ranked higher for `reason` from the tick `since` on. `timeout` is the
+    /// election timeout in ticks.
     fn is_due(&self, reason: Reason, since: u64, now: u64, timeout: u64) -> bool {
         let wait = match reason {
             // A shared disk that recovers may complete a follower's write just before the leader's.
             Reason::StuckDisk => 1,
             // The voters notice the loss of a member at different times.
             Reason::Reach => timeout.div_ceil(2),
+            // The wait doubles with each such transfer, so that leadership does not flap. A leader of priority 0 does not wait.
             Reason::Priority if self.surroundings.priority > 0 => {
                 (PRIORITY_WAIT * timeout) << self.doublings
             }

@@ -25,7 +25,8 @@ impl Marking {
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
-    /// Marks a leader's term, unless it has a mark. Call it after each step of raft-rs that can win an election.
+    /// Gives a leader's term its mark, unless it has one: a random number by which members notice that their logs have forked.
+    /// Call it after each step of raft-rs that can win an election.
     ///
     /// raft-rs begins a term with an empty entry, and has queued the appends for it. The mark becomes the data of that entry, so
     /// no log has an entry of the term without the mark. The term in which the cluster version is raised gets a further entry.

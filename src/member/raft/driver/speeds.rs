@@ -56,6 +56,7 @@ impl Speed {
                 }
             }
         }
+        // A disk that has become slow stays so until all its lateness is gone.
         let is_slow = self.is_late(timeout) || self.is_slow && self.late > 0;
         std::mem::replace(&mut self.is_slow, is_slow) != is_slow
     }

@@ -103,6 +103,7 @@ impl Disks {
         progress: &Progress,
         node: &RaftNode,
     ) -> DiskState {
+        // While the leader's disk is stuck, only a later entry is proof: an earlier acknowledgement may precede a stall of both.
         let is_better = match self.oldest_write.stuck_at {
             Some(stuck_at) => progress.matched > stuck_at.0 && self.speeds.is_in_time(id.0),
             None => self.speeds.is_proven(id.0, node),
@@ -111,8 +112,8 @@ impl Disks {
         if is_better { measured } else { measured.max(self.state_as_leader(node)) }
     }
 
-    /// Ticks raft-rs, unless a WAL write stalls. During a stall a leader only sends heartbeats. `unreached` are the peers that do
-    /// not respond to pings.
+    /// Ticks raft-rs, unless a WAL write stalls: members may share the disk, and then an election would not help. During a stall
+    /// a leader only sends heartbeats. `unreached` are the peers that do not respond to pings.
     pub(super) fn tick(
         &mut self,
         node: &mut RaftNode,
@@ -130,6 +131,7 @@ impl Disks {
         self.speeds.observe(node, writer.durable(), self.oldest_write.ticks, unreached);
     }
 
+    /// Counts the ticks for which the oldest log write has been in flight. After half an election timeout the disk is stuck.
     fn observe_oldest_write(&mut self, node: &mut RaftNode, writer: &LogWriter<impl Disk>) {
         let oldest = writer.oldest();
         if oldest != Some(self.oldest_write.write) {
