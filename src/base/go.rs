@@ -69,6 +69,7 @@ pub fn quote(bytes: &[u8]) -> String {
     text
 }
 
+/// Appends one character as Go's `%q` writes it: unchanged if it is printable, and otherwise escaped.
 fn quote_character(character: char, text: &mut String) {
     match character {
         '"' => text.push_str("\\\""),

@@ -122,6 +122,7 @@ impl ClusterHistory {
         self.branches.last()
     }
 
+    /// Encodes the origin, the timeline and each branch as little-endian numbers of 8 bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();

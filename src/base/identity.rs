@@ -43,6 +43,7 @@ pub fn added_member_id(peer_urls: &[impl AsRef<str>], seconds: u64) -> MemberId 
     hashed(peer_urls, seconds)
 }
 
+/// A member's id as etcd computes it. `salt` is the cluster token for an initial member, and the Unix time for an added one.
 fn hashed(peer_urls: &[impl AsRef<str>], salt: impl Display) -> MemberId {
     let mut urls: Vec<&str> = peer_urls.iter().map(AsRef::as_ref).collect();
     urls.sort_unstable();

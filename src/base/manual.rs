@@ -56,6 +56,7 @@ impl ManualCommand {
             ManualCommand::Completion { shell } => {
                 let own = program.get_name();
                 let mut script = Vec::new();
+                // Under etcd's name, as through a link `etcdctl`, the script must complete that name.
                 let of_etcd = own.replace("urd", "etcd");
                 let name = if is_called(&of_etcd) { of_etcd } else { own.to_owned() };
                 clap_complete::generate(*shell, &mut program, name, &mut script);

@@ -3,6 +3,7 @@
 /// Revisions, counters and file numbers that the engine reads must be below this, so that adding to them cannot overflow.
 pub const NUMBER_LIMIT: u64 = 1 << 63;
 
+/// Appends `number` as protobuf's varint: seven bits in each byte, the lowest first. The high bit means that more follow.
 #[inline]
 pub fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
@@ -16,6 +17,7 @@ pub fn put_varint(out: &mut Vec<u8>, mut number: u64) {
 pub struct ByteReader<'a>(pub &'a [u8]);
 
 impl<'a> ByteReader<'a> {
+    /// Reads a varint of protobuf. `None` if the bytes end within it, or it has more than ten.
     #[inline(always)]
     pub fn varint(&mut self) -> Option<u64> {
         let mut number = 0;

@@ -43,6 +43,7 @@ pub fn explain(path: &Path, error: &(dyn Error + 'static)) -> String {
     )
 }
 
+/// Whether `error`, or one of its sources, is the system's "permission denied".
 fn is_denied(error: &(dyn Error + 'static)) -> bool {
     let system = error.downcast_ref::<io::Error>();
     system.is_some_and(|error| error.kind() == io::ErrorKind::PermissionDenied)

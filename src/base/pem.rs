@@ -48,6 +48,7 @@ pub struct PemBlock {
 }
 
 impl<'a> PemFile<'a> {
+    /// Splits a file into its PEM blocks. As in Go, other text and damaged blocks are skipped; `damage` has the last reason.
     pub fn parse(bytes: &'a [u8]) -> Self {
         const NO_END: &str = "a PEM block has no end";
         let mut file = Self { bytes, blocks: Vec::new(), damage: None };

@@ -34,6 +34,7 @@ pub fn replay<R: Runner>(folder: &str, runner: impl Fn() -> R) {
     }
 }
 
+/// Runs the commands of a test script, its lines after `>`. Returns the script with their current output in place of the old.
 fn replay_one<R: Runner>(script: &str, mut runner: R) -> String {
     let mut replayed = String::new();
     let mut lines = script.lines().peekable();

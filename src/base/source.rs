@@ -30,6 +30,8 @@ pub struct Timing {
 }
 
 impl Default for Timing {
+    /// Timeouts for a client whose caller sets none. It pings after 6 s of silence, since etcd closes a connection that pings
+    /// more often than every 5 s. So it notices a dead endpoint after 9 s, and skips one that does not connect after 2 s.
     fn default() -> Self {
         Self {
             dial_timeout: Duration::from_secs(2),

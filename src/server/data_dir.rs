@@ -76,6 +76,8 @@ impl DataDir {
         Self::existing(path, false)
     }
 
+    /// Locks a data directory that must exist. Refuses one whose move from release 0.1.0 was interrupted: a server must finish
+    /// that.
     fn existing(path: &Path, is_shared: bool) -> Result<Self, DataDirError> {
         fs::read_dir(path).map_err(|source| io_error("read the directory", path, source))?;
         let data_dir = Self::locked(path, is_shared)?;
@@ -85,6 +87,7 @@ impl DataDir {
         }
     }
 
+    /// Locks the directory and the lock files of all releases in it, and then finds out which release's layout it has.
     fn locked(path: &Path, is_shared: bool) -> Result<Self, DataDirError> {
         let layout = DataDirLayout::Current;
         let locks = Vec::new();
@@ -115,6 +118,7 @@ impl DataDir {
         self.lock_file(&state_dir(&self.path))
     }
 
+    /// Locks the file `LOCK` in `directory`, which on NFS also excludes other machines. Only an exclusive lock creates the file.
     fn lock_file(&mut self, directory: &Path) -> Result<(), DataDirError> {
         let path = directory.join(LOCK);
         let writes = !self.is_shared;
@@ -161,6 +165,7 @@ impl DataDir {
 
     /// The directory of the member's log, for the value of `--wal-dir`.
     pub fn log_dir(&self, wal_dir: Option<&Path>) -> PathBuf {
+        // Earlier releases keep the log inside the state directory, and so does a member until its log is moved out.
         let packed = log_move::packed(&self.state_dir());
         if wal_dir.is_none() && (self.is_of_earlier_release() || packed.exists()) {
             return packed;
@@ -194,7 +199,8 @@ impl DataDir {
         Err(DataDirError::NoLog { directory, other })
     }
 
-    /// Moves the files of an earlier release to the state directory, or continues an interrupted move. The log is packed then.
+    /// Moves the files of an earlier release to the state directory, or continues an interrupted move. The log is then inside
+    /// that directory, until `log_move::unpack` moves it out.
     pub(super) fn move_files(&mut self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
         let path = self.path.clone();
         if self.layout != DataDirLayout::Nested {

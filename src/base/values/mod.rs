@@ -95,6 +95,7 @@ pub fn nanoseconds(text: &str) -> Result<i64, String> {
     go_nanoseconds(text).ok_or_else(|| format!("{PARSE_ERROR}; {}", hints::for_duration(text)))
 }
 
+/// Parses a duration in the syntax of Go's `time.ParseDuration`, where only `0` needs no unit.
 fn go_nanoseconds(text: &str) -> Option<i64> {
     let rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     let total = match rest {

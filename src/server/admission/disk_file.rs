@@ -24,7 +24,8 @@ struct Contents<R> {
     record: R,
 }
 
-/// Reads the record in the directory `state`. `None` if no file has one.
+/// Reads the ids of this member's disk, its log and its peers' disks from the directory `state`. Two files have the same record,
+/// and the first intact one counts. `None` if neither is.
 ///
 /// # Errors
 /// A file cannot be read, or a newer release has written it.
@@ -83,6 +84,7 @@ fn encode(record: &DiskRecord) -> Vec<u8> {
     data_dir::with_checksum(&line).into_bytes()
 }
 
+/// Decodes a line of JSON that is followed by its CRC-32. `None` if the checksum or the JSON is wrong.
 fn decode<R: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Option<Contents<R>> {
     let (line, _) = str::from_utf8(bytes).ok()?.split_once('\n')?;
     if bytes != data_dir::with_checksum(line).as_bytes() {

@@ -16,7 +16,8 @@ use crate::start::context::StartContext;
 /// The other members are usually gone. A start does not wait longer for them.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Asks the members that the directory knows, apart from `own`.
+/// Refuses `--force-new-cluster` while the cluster runs without this member, `own`: there would be two clusters then. Asks the
+/// members that the data directory lists. One that does not respond in time counts as gone.
 ///
 /// # Errors
 /// A majority of `log` runs, or a signal has arrived.

@@ -32,6 +32,8 @@ pub struct Rejoins {
 }
 
 impl Rejoins {
+    /// Creates the service for processes that ask to come back with an empty disk. `replaces` is this member's `--auto-rejoin`:
+    /// as the leader it may then replace their former member. Without it, it only records the disk of a member that had none.
     pub fn new(shard: &Rc<Shard>, roster: &Rc<Roster>, replaces: bool) -> Self {
         Self {
             shard: Rc::clone(shard),
@@ -43,7 +45,8 @@ impl Rejoins {
         }
     }
 
-    /// Handles a newcomer's request. Returns the list of members after the change, or the reason for refusing it.
+    /// Handles the request of a process with an empty disk to take a member's place, one request at a time. Returns the list of
+    /// members after the change, or the reason for refusing it, in which "it" is this member.
     pub async fn respond(self: Rc<Self>, body: Bytes) -> Result<Bytes, String> {
         let _turn = self.turn.try_lock().map_err(|_| "it replaces a member now")?;
         let mut request = RejoinRequest::decode(body).map_err(|error| error.to_string())?;
@@ -71,6 +74,7 @@ impl Rejoins {
         Ok(member_list::response(self.shard.state().identity.cluster, members))
     }
 
+    /// Chooses the change of the members for `request`, from this member's current state. Fails unless this member leads.
     fn decide(&self, request: &RejoinRequest) -> Result<RejoinChange, String> {
         let published = self.shard.published();
         let own = self.shard.state().identity.member;
@@ -83,6 +87,7 @@ impl Rejoins {
             leads: published.leader == Some(own),
             rejoins: self.replaces,
             members,
+            // Tells for which members a disk is known already.
             card: &self.roster.card(),
             connected: &connected,
             unix_seconds: self.shard.unix_seconds(),
@@ -90,6 +95,8 @@ impl Rejoins {
         leader.decide(request)
     }
 
+    /// Adds the learner that replaces a removed member, where the cluster version needs two entries for that. The learner stays
+    /// in `to_add` until it is added, so that a repeated request completes a replacement that has failed halfway.
     async fn add_again(&self, peer_urls: &[String]) -> Result<(), String> {
         let add = self.to_add.borrow().get(peer_urls).cloned();
         let add = add.ok_or("no member has these peer URLs: add it with `member add`")?;
@@ -98,6 +105,7 @@ impl Rejoins {
         Ok(())
     }
 
+    /// Proposes `command`, and waits for its outcome. `Identify` only records a disk; the others are changes of the members.
     async fn propose(&self, command: &Command) -> Result<(), String> {
         let response = if let Command::Identify(request) = command {
             let message = request.encode_to_vec().into();

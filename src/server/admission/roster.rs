@@ -38,7 +38,8 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// `record` must be durable in `state_dir`.
+    /// Keeps the `record` of which disk each member has, for the handshakes with peers. It must be durable in `state_dir`
+    /// already. `member` is `None` during a repair, when no store is open.
     pub fn new(
         own: MemberId,
         state_dir: PathBuf,
@@ -59,7 +60,8 @@ impl Roster {
         if member == self.own { Some(record.disk) } else { record.disks.get(&member).copied() }
     }
 
-    /// Takes over what the store records, and stores it in the background. Nothing waits for that: the log has it, too.
+    /// Adopts the ids of the log and of the disks that the store has `recorded`, and writes them to the file `disk` in the
+    /// background. Nothing waits for that write: the log has them, too.
     pub fn learn(self: &Rc<Self>, recorded: &Recorded) {
         self.record.borrow_mut().learn(recorded);
         let roster = Rc::clone(self);
@@ -71,6 +73,7 @@ impl Roster {
         .detach();
     }
 
+    /// Makes the record of the members' disks durable, unless the files have it already. One write runs at a time.
     async fn store(&self) -> Result<(), String> {
         let _writing = self.writing.lock().await;
         let record = self.record();
@@ -91,6 +94,8 @@ impl DiskRecords for Roster {
         self.record.borrow().card(self.own, marks.unwrap_or_default())
     }
 
+    /// Records the disk that `peer` has shown in its handshake (`card`), and ends any conflict with it. The future completes once
+    /// that record is durable, which must come before the peer's first message.
     fn meet(self: Rc<Self>, peer: MemberId, card: &Card) -> DiskRecorded {
         if let Some(member) = &self.member {
             member.metrics.conflicts.end(peer);

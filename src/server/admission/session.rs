@@ -55,7 +55,7 @@ pub enum Decision {
     Runs(bool),
 }
 
-/// The plan of an empty directory, from the flags.
+/// The settings from the flags with which an empty data directory looks for its cluster. `role` says what it does if none runs.
 pub fn plan(config: &Config, role: NewcomerRole) -> NewcomerPlan {
     NewcomerPlan {
         identity: config.identity(),
@@ -76,7 +76,8 @@ pub fn cluster_runs(config: &Config, start: StartContext<'_>) -> Result<bool, Ru
     Ok(!matches!(decision, Decision::Runs(false)))
 }
 
-/// Runs attempts until one decides.
+/// Finds the cluster of a data directory that belongs to no raft log yet. Asks the other members, and responds to them, until
+/// this member has joined or founded a cluster. For a member that would restore a backup, only finds out whether one runs.
 ///
 /// # Errors
 /// The member must not join, a port or the directory fails, or a signal has arrived.
@@ -88,6 +89,7 @@ pub fn run(
 ) -> Result<Decision, RunError> {
     let StartContext { certificates, stop, manager, .. } = start;
     let is_alone = plan.founders.len() == 1;
+    // A member that only joins takes no part in founding, so nobody needs its responses.
     let is_asked = plan.role != NewcomerRole::Joiner;
     let random = random::unpredictable().map_err(RunError::Random)?;
     let newcomer = Newcomer::new(plan, record, random);
@@ -130,7 +132,7 @@ struct Session {
 }
 
 impl Session {
-    /// A sole founder has nobody to ask, so it needs no executor and stores no vote.
+    /// Decides for the only initial member of a cluster. It has nobody to ask, so it needs no executor and stores no vote.
     fn decide_alone(&self, mut newcomer: Newcomer) -> Result<Decision, RunError> {
         let mut step = newcomer.begin();
         while let NewcomerStep::Ask { .. } = step {
@@ -145,11 +147,13 @@ impl Session {
         }
     }
 
+    /// Serves the peer port for other starting members, while `newcomer` finds out which cluster this one belongs to.
     async fn run(
         self,
         newcomer: Newcomer,
         listeners: Vec<Listening>,
     ) -> Result<Decision, RunError> {
+        // Id 0 stands for a process that is not a member yet.
         let identity =
             MemberIdentity { cluster: newcomer.cluster().unwrap_or_default(), member: MemberId(0) };
         let service = Rc::new(Service {
@@ -164,6 +168,8 @@ impl Session {
         decided
     }
 
+    /// Does the I/O of each step that the newcomer, a process without a cluster yet, asks for. Begins a new attempt after a
+    /// pause, until the newcomer is admitted or refused.
     async fn decide(&self, service: &Service) -> Result<Decision, RunError> {
         let begun = Instant::now();
         let mut warnings = Warnings {
@@ -177,6 +183,7 @@ impl Session {
         loop {
             match step {
                 NewcomerStep::Ask { peers, request } => {
+                    // The other requests belong to the founders' Paxos, whose state must be durable before they are sent.
                     if request != AdmissionRequest::Status {
                         service.store()?;
                     }
@@ -257,6 +264,8 @@ impl Session {
         bootstrap::find_own(&list(running), &self.config, &Resolver::new(&self.stop))
     }
 
+    /// Logs why this starting member still waits for the others, unless the wait is brief or was logged recently. With the first
+    /// warning, a thread checks whether the others run etcd.
     fn warn(&self, wait: &Wait, warnings: &mut Warnings) {
         let is_first = warnings.last.is_none();
         let text = format!("this member waits: {wait}");
@@ -290,6 +299,7 @@ struct Warnings {
 }
 
 impl Warnings {
+    /// Whether to log `text` now: warnings keep a minimum distance, and the same text a longer one. If so, records it as logged.
     fn is_due(&mut self, text: &str) -> bool {
         let now = Instant::now();
         let is_repeated =
@@ -313,11 +323,14 @@ impl Service {
         disk_file::write(&self.state_dir, self.newcomer.borrow().record())
     }
 
+    /// Responds to another process that looks for its cluster. All other requests are refused, since this one is not a member
+    /// yet.
     fn respond(&self, kind: u8, body: &[u8]) -> Result<Bytes, String> {
         if PeerRequestKind::from_byte(kind) != Some(PeerRequestKind::Admission) {
             return Err("this member has not joined the cluster yet".to_owned());
         }
         let response = self.newcomer.borrow_mut().respond(&wire::decode_request(body)?);
+        // The response has this founder's vote on the new cluster, which must be durable before it is sent.
         if let AdmissionResponse::Founder(_) = response {
             self.store().map_err(|error| error.to_string())?;
         }

@@ -15,6 +15,7 @@ use crate::start::member_list::{self, MemberList};
 /// How long a newcomer waits for a response.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 
+/// Encodes the response to a process that looks for its cluster: a line of JSON, and then a running member's list of members.
 #[must_use]
 pub fn encode_response(response: &AdmissionResponse) -> Bytes {
     let mut bytes = serde_json::to_vec(response).expect("invariant: numbers and maps are JSON");
@@ -105,6 +106,7 @@ pub(super) async fn send(
         let address = member_list::address(&url);
         outcome =
             request_once(&address, Some(certificate), kind as u8, body.clone(), PATIENCE).await;
+        // `Failed` is the peer's own refusal, so another of its URLs would not help.
         if matches!(outcome, Ok(_) | Err(RequestError::Failed(_))) {
             break;
         }

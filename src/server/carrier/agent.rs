@@ -76,11 +76,13 @@ impl Agent {
         }
     }
 
-    /// Publishes the report, and reads the order.
+    /// Publishes this member's report in the cluster's keys, reads the order to switch between etcd and Urd, and returns the
+    /// member's next step.
     pub(super) fn round(&mut self, local: &LocalReport) -> Advice {
         let timeout = if local.report.is_prepared { TIMEOUT_WHILE_PREPARED } else { CALL_TIMEOUT };
         match self.exchange(local, timeout) {
             Ok(board) => self.decide(local, &board),
+            // A majority was prepared, so the cluster has probably stopped responding because the others have switched.
             Err(_) if self.prepared_at.is_some() => Advice::Switch(Switch { served: self.served }),
             Err(status) => {
                 self.warn(&status);
@@ -93,6 +95,8 @@ impl Agent {
         }
     }
 
+    /// Reads the order to switch and all members' reports (the `Board`) from the cluster's keys, and publishes this member's
+    /// report.
     fn exchange(&mut self, local: &LocalReport, timeout: Duration) -> Result<Board, Status> {
         let endpoints = endpoints(local);
         self.session.take_if(|session| session.endpoints != endpoints);
@@ -116,6 +120,9 @@ impl Agent {
         Ok(board)
     }
 
+    /// Decides whether this member stays, prepares or switches to the other program, etcd or Urd. It switches once it and a
+    /// majority are prepared, and no other ready member is still preparing, or `PREPARATION_MAX` has passed. Also gives the order
+    /// of `--takeover-after`, and withdraws an order that no majority confirms.
     fn decide(&mut self, local: &LocalReport, board: &Board) -> Advice {
         let runs = local.report.runs;
         let order = board.order.filter(|order| order.program != runs);
@@ -129,6 +136,7 @@ impl Agent {
             tracing::info!("all members have been ready for --takeover-after: ordering the switch");
             self.order(local, board, MemberProgram::Urd);
         }
+        // An order up to `spent` is older than this member's last revert, and must not undo it.
         let obeys = order.is_some_and(|it| it.revision > local.spent) && local.report.is_ready();
         let may_switch = obeys && local.report.is_prepared && is_confirmed;
         let has_waited = is_due(&mut self.prepared_at, may_switch, PREPARATION_MAX);
@@ -139,7 +147,7 @@ impl Agent {
         if obeys { Advice::Prepare } else { Advice::Stay }
     }
 
-    /// Whether most voters run `wanted`, or are prepared for it.
+    /// Whether most voters run `wanted`, or are prepared for it. Their reports on the `board` tell, or else their peer URLs.
     fn is_confirmed(&self, local: &LocalReport, board: &Board, wanted: MemberProgram) -> bool {
         if has_majority(local, board, |it| it.runs == wanted || it.is_prepared) {
             return true;
@@ -166,6 +174,8 @@ impl Agent {
         }
     }
 
+    /// Logs a failed call to the cluster, with a remedy if the login is the cause. Brief failures, as in an election, are not
+    /// logged.
     fn warn(&mut self, status: &Status) {
         let delayed = || Throttle::starting_at(Instant::now() + WARNING_DELAY, WARNING_INTERVAL);
         if !self.warnings.get_or_insert_with(delayed).admit() {
@@ -193,7 +203,7 @@ fn is_due(since: &mut Option<Instant>, holds: bool, time: Duration) -> bool {
     since.get_or_insert_with(Instant::now).elapsed() >= time
 }
 
-/// Whether most voters have a report that `counts`.
+/// Whether most voters have published a report on their switch between etcd and Urd for which `counts` is true.
 fn has_majority(
     local: &LocalReport,
     board: &Board,

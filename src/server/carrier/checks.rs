@@ -19,7 +19,7 @@ const CONVERSION_BYTES_MIN: u64 = 30 * MEGABYTE;
 /// Free space that etcd needs for its log.
 const LOG_BYTES: u64 = 200 * MEGABYTE;
 
-/// Whether Urd would start with the member's flags on this machine.
+/// Whether Urd would start with the member's flags on this machine. `refusal` is Urd's error about these flags, if any.
 pub(super) fn flags(config: &Config, refusal: Option<&str>) -> TakeoverCheck {
     let outcome = match refusal {
         Some(refusal) => Err(refusal.to_owned()),
@@ -51,7 +51,7 @@ pub(super) fn certificates(
     TakeoverCheck::new("certificates", outcome())
 }
 
-/// Whether a conversion fits into the memory beside an etcd that uses `etcd_bytes`.
+/// Whether converting etcd's database to Urd's files fits into the memory beside an etcd that uses `etcd_bytes`.
 pub(super) fn memory(config: &Config, etcd_bytes: u64, database_bytes: u64) -> Result<(), String> {
     let needed = (CONVERSION_BYTES_MIN + 2 * database_bytes).min(CONVERSION_BYTES_MAX);
     let limit = memory_limit::of(config.memory_limit);

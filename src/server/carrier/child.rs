@@ -28,6 +28,7 @@ pub(super) struct EtcdBinary {
 }
 
 impl EtcdBinary {
+    /// The command that runs etcd with this process's arguments and environment, except for Urd's own flags and variables.
     fn command(&self) -> Command {
         let mut command = Command::new(&self.path);
         command.arg0("etcd").args(arguments_of_etcd(env::args_os().skip(1)));
@@ -44,6 +45,7 @@ impl EtcdBinary {
         let output = output.map_err(|error| format!("cannot run {path}: {error}"))?;
         let printed = String::from_utf8_lossy(&output.stdout);
         match printed.lines().find_map(|line| line.strip_prefix("etcd Version: ")) {
+            // Urd prints etcd's line too, and must not be taken for an etcd.
             Some(version) if !printed.contains("urd Version") => Ok(version.to_owned()),
             _ => {
                 let complaint = String::from_utf8_lossy(&output.stderr);
@@ -59,6 +61,7 @@ impl EtcdBinary {
         let mut signals = Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2])?;
         let mut value = std::ffi::OsString::from(format!("{} ", process::id()));
         value.push(&self.path);
+        // The child is this binary again, which asks to be killed with its parent and then becomes etcd.
         let mut command = urd_system::process::again();
         command.env(BECOME, value);
         if env::var_os(NOTIFY_SOCKET).is_some() {

@@ -50,6 +50,7 @@ pub(super) struct Converter<'a> {
 }
 
 impl<'a> Converter<'a> {
+    /// Creates the converter of the running etcd's data to Urd's files. `report` has the member's checks that do not change.
     pub(super) fn new(config: &'a Config, report: TakeoverReport) -> Self {
         let spent = back::reverted_revision(&config.data_dir);
         Self {
@@ -67,7 +68,8 @@ impl<'a> Converter<'a> {
         self.ahead.take_if(|ahead| ahead.has_caught_up())
     }
 
-    /// Does a part of the work. `is_ordered` says whether the switch is near.
+    /// Converts a further part of the data of the running etcd, `child`. `is_ordered` says whether the switch to Urd is near.
+    /// After a failure it pauses until the time to retry, or until the disk has more free space.
     pub(super) fn step(&mut self, child: &RunningEtcd, is_ordered: bool) -> ConversionProgress {
         if self.look.as_ref().is_none_or(|look| look.at.elapsed() >= LOOK_INTERVAL) {
             self.look_again();
@@ -95,6 +97,7 @@ impl<'a> Converter<'a> {
         })
     }
 
+    /// Records that the check `name` has failed, for the member's report, and stops the conversion for `pause`.
     fn fail(&mut self, name: &str, text: String, pause: Duration) {
         tracing::warn!(check = name, "this member cannot switch to Urd: {text}");
         self.failure = Some(Failure {
@@ -104,6 +107,8 @@ impl<'a> Converter<'a> {
         });
     }
 
+    /// Reads the members and the database's size from the running etcd's files. Keeps the former values if that fails, as when
+    /// etcd has not written its files yet or commits during the read.
     fn look_again(&mut self) {
         let owner = match &self.look {
             Some(look) => look.owner,
@@ -125,6 +130,8 @@ impl<'a> Converter<'a> {
         }
     }
 
+    /// Converts the next piece of etcd's database, and runs one job of the engine. `owner` has the ids of the member and its
+    /// cluster. Once the switch `is_ordered`, also removes the files of earlier take-overs.
     fn convert(
         &mut self,
         owner: Owner,
@@ -152,7 +159,7 @@ impl<'a> Converter<'a> {
         Ok(if job == ConversionProgress::Busy { job } else { progress })
     }
 
-    /// The state for the agent. `None` until etcd has written its files.
+    /// The member's state and checks, from which it decides on the switch to Urd. `None` until etcd has written its files.
     pub(super) fn local(&self, is_ordered: bool) -> Option<LocalReport> {
         let look = self.look.as_ref()?;
         let mut report = self.report.clone();

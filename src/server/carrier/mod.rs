@@ -55,7 +55,8 @@ const FAILED: &str = "_URD_SWITCH_FAILED";
 pub struct Carrier(CarrierSetup);
 
 impl Carrier {
-    /// `None` if the member carries no etcd.
+    /// Finds the etcd that this member carries, that is, runs as a child until the cluster switches to Urd. `None` if no flag
+    /// names one and none lies beside this binary. `refusal` is Urd's error about the flags, which etcd may still accept.
     pub fn of(config: &Config, refusal: Option<String>) -> Option<Self> {
         let beside =
             || Some(env::current_exe().ok()?.with_file_name(CARRIED)).filter(|it| it.exists());
@@ -72,6 +73,7 @@ impl Carrier {
     /// Runs etcd or Urd, and switches between them, until a signal or until the program ends.
     pub fn run(mut self) -> Result<ExitCode, Error> {
         let stop = Stop::on_signals().map_err(SystemError::Signals)?;
+        // The data that were converted while etcd ran. The start of Urd completes them.
         let mut ahead = None;
         if let Some(lock) = self.lock_for_etcd(&stop)? {
             match with_etcd::run(&self.0, &stop)? {
@@ -88,6 +90,7 @@ impl Carrier {
         match start::run_with(&self.0.config, &stop, ahead, &|identity, publication| {
             watch.start(identity, publication)
         }) {
+            // The take-over has failed and left etcd's data, so a new process runs etcd again.
             Err(error) if takes_over && self.has_data_of_etcd() => restart(&stop, Some(&error)),
             Err(error) => Err(error.into()),
             Ok(()) => match watch.switch() {
@@ -100,7 +103,7 @@ impl Carrier {
         }
     }
 
-    /// Locks the data directory if the member has to run etcd.
+    /// Locks the data directory if the member has to run etcd. `None` if it has to run Urd. The files decide, or else the peers.
     fn lock_for_etcd(&mut self, stop: &Stop) -> Result<Option<DataDir>, RunError> {
         let config = &mut self.0.config;
         if !config.is_data_dir_given && !config.data_dir.exists() {

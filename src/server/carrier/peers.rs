@@ -8,9 +8,10 @@ use urd_proto::etcdserverpb::Member;
 use crate::start::discovery::etcd::ask_versions;
 use crate::start::member_list::peer_urls;
 
-/// The program at the first of `urls` that responds, or why none does.
+/// Whether etcd or Urd runs at the first of the peer URLs `urls` that responds, or why none does.
 pub(super) fn program(config: &Config, urls: Vec<Url>) -> Result<MemberProgram, String> {
     let mut tls = config.tls.peer.clone();
+    // With `--peer-auto-tls`, certificates are self-signed and cannot be verified.
     tls.skip_server_verification |= config.tls.peer_auto && !tls.has_certificate();
     let mut reasons = Vec::new();
     for (url, versions) in ask_versions(urls, tls)? {

@@ -62,6 +62,7 @@ pub(super) struct CarrierSession {
 }
 
 impl CarrierSession {
+    /// Starts a client of the member's own cluster, for the keys through which the members agree to switch between etcd and Urd.
     pub(super) fn start(
         config: &Config,
         local: &LocalReport,
@@ -81,6 +82,7 @@ impl CarrierSession {
         Ok(Self { client, endpoints, lease: None })
     }
 
+    /// Reads the order to switch, the roll call of `urdctl takeover` and each member's report, in one linearizable read.
     pub(super) fn read(&self, local: &LocalReport, timeout: Duration) -> Result<Board, Status> {
         let keys = TakeoverKeys(local.identity.cluster);
         let [key, range_end] = keys.range().map(Into::into);
@@ -106,7 +108,8 @@ impl CarrierSession {
         })
     }
 
-    /// Puts the member's report unless `board` has it already. Otherwise renews its lease if that is due.
+    /// Puts the member's report into the cluster's keys, unless `board`, the last read of them, has it already. Then only renews
+    /// its lease, if that is due. The report repeats the newest roll call, which shows `urdctl` that the member runs.
     pub(super) fn publish(
         &mut self,
         local: &LocalReport,

@@ -36,9 +36,11 @@ struct Shared {
     advice: Advice,
 }
 
+/// Runs etcd as a child, and converts its data meanwhile. Returns when etcd ends, or after killing it for the switch to Urd.
 pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, Error> {
     let config = &setup.config;
     let failed = |source| Error::Etcd { path: setup.etcd.path.clone(), source };
+    // The version is only reported. An etcd that cannot run fails at its start below.
     let version = setup.etcd.version().unwrap_or_default();
     let log_check = takeover::try_log(config, stop).map(|()| "Urd can replay it".to_owned());
     if stop.is_set() {
@@ -86,7 +88,8 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, Error> {
     }
 }
 
-/// Runs the agent until it advises the switch.
+/// Publishes this member's report and reads the cluster's order in a loop, and passes the resulting advice to the main thread.
+/// Returns once the advice is to switch to Urd: after an order, or because etcd has lost its majority to members that run Urd.
 fn advise(config: &Config, shared: &Mutex<Shared>) {
     let mut agent = Agent::new(config);
     let mut certificates: Option<(TakeoverCheck, Instant)> = None;

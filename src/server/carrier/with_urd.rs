@@ -33,6 +33,7 @@ impl RevertWatch {
         Self { setup: setup.clone(), stop: stop.clone(), switch: Arc::default() }
     }
 
+    /// Starts the thread that waits for an order to switch back to etcd.
     pub(super) fn start(&self, identity: MemberIdentity, publication: &Arc<Publication>) {
         let watch = self.clone();
         let publication = Arc::clone(publication);
@@ -47,6 +48,7 @@ impl RevertWatch {
         self.switch.get().copied()
     }
 
+    /// Publishes this member's report and reads the cluster's order in a loop. Stops Urd when it is time to switch back to etcd.
     fn run(&self, identity: MemberIdentity, publication: &Publication) {
         let config = &self.setup.config;
         let version = self.setup.etcd.version();
@@ -72,6 +74,8 @@ impl RevertWatch {
         }
     }
 
+    /// The member's state, with the checks of whether it could switch back to etcd. `version` is that of the carried etcd, or why
+    /// it refuses the flags. `is_prepared` says whether the member has read the order, and waits only for the others.
     fn local(
         &self,
         identity: MemberIdentity,

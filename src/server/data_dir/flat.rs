@@ -35,7 +35,7 @@ pub(super) fn is_moving(data_dir: &Path) -> bool {
     data_dir.join(STAGING).exists() && is_left(data_dir, IDENTITY)
 }
 
-/// Whether the data directory itself has the files of a member.
+/// Whether the data directory itself has the files of a member, as release 0.1.0 keeps them.
 pub(super) fn has_member(data_dir: &Path) -> Result<bool, DataDirError> {
     let path = data_dir.join(IDENTITY);
     // Test the link `tree`, too: if release 0.1.0 rewrites `identity.json` in another format, a file replaces that link.
@@ -141,7 +141,8 @@ fn move_part(from: &Path, staging: &Path, name: &str, wal_dir: Option<&Path>) ->
     symlink(outward(name), to)
 }
 
-/// Replaces the links in the former places by [`MARKER`]. Release 0.1.0 would take links that dangle for an empty directory.
+/// Removes the links at the paths of release 0.1.0, and leaves an `identity.json` with `MARKER`, which that release refuses. It
+/// would take links that dangle for an empty directory.
 pub(super) fn unlink(data_dir: &Path) -> Result<(), DataDirError> {
     if !was_moved(data_dir) {
         return Ok(());

@@ -86,6 +86,7 @@ pub fn refuse_first_release(directory: &Path) -> Result<(), DataDirError> {
     store(directory, &StoredIdentity { format: FORMAT_NEWER, ..identity })
 }
 
+/// Parses `identity.json` in any known format, and checks its ids. `path` is only for errors.
 pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<StoredIdentity, DataDirError> {
     let malformed = |what: String| DataDirError::Identity { path: path.to_owned(), what };
     let unreadable = |error| malformed(format!("not readable: {error}"));
@@ -94,6 +95,7 @@ pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<StoredIdentity, DataDir
     if let Some(found) = format.filter(|found| *found > u64::from(FORMAT_NEWER)) {
         return Err(DataDirError::Newer { path: path.to_owned(), found, known: FORMAT_NEWER });
     }
+    // The oldest format has only the ids of the voters, without names and URLs.
     let identity = if format == Some(u64::from(FORMAT_ALONE)) {
         let Alone { cluster_id, member_id, voters } =
             serde_json::from_value(value).map_err(unreadable)?;

@@ -24,6 +24,7 @@ pub enum DataDirLayout {
 }
 
 impl DataDirLayout {
+    /// Finds out from its files which release has laid out `data_dir`. A directory without a member counts as `Current`.
     pub(super) fn of(data_dir: &Path) -> Result<Self, DataDirError> {
         Ok(if flat::is_moving(data_dir) {
             Self::Moving

@@ -38,6 +38,7 @@ impl Record {
         format!("{line} {:08x}\n", crc32fast::hash(line.as_bytes()))
     }
 
+    /// Parses the line of the file `log-end`. `None` if it is damaged: encoding it again must give the same text and checksum.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let text = str::from_utf8(bytes).ok()?;
         let mut fields = text.strip_prefix(MAGIC)?.split_whitespace();
@@ -66,6 +67,7 @@ pub fn read(state_dir: &Path) -> Result<KnownEnd, String> {
     let reason = match fs::read(&path).map(|bytes| Record::decode(&bytes)) {
         Ok(Some(Record { end, file })) => {
             let own = fs::metadata(&path).ok().as_ref().map(file_id);
+            // A running server records the id of this file in it. Another id shows a copy that was taken before an orderly stop.
             let is_of_live_copy = file.is_some_and(|file| file != CLOSED && Some(file) != own);
             return Ok(KnownEnd { position: end, is_of_live_copy });
         }
@@ -76,7 +78,8 @@ pub fn read(state_dir: &Path) -> Result<KnownEnd, String> {
     Err(format!("{}: {reason}: cannot check whether the end of the log is lost", path.display()))
 }
 
-/// Rewrites `log-end` in the format of release 0.2.0. That format cannot describe a live copy, whose record becomes position 0.
+/// Rewrites `log-end` in the format of release 0.2.0. That format cannot say that the files were copied from a running member, so
+/// the record of such a copy becomes position 0, which any log reaches.
 pub(super) fn write_for_0_2(state_dir: &Path) -> Result<(), DataDirError> {
     let path = state_dir.join(LOG_END);
     let known = read(state_dir).unwrap_or_default();

@@ -70,7 +70,8 @@ fn copy(from: &Path, to: &Path) -> Result<(), DataDirError> {
     sync(to)
 }
 
-/// Moves a [`packed`] log to `member/wal`. Does nothing if the state directory has none.
+/// Moves a log from inside the state directory, where earlier releases and new members have it, to `member/wal`. Does nothing if
+/// there is none. A later call completes an interrupted move.
 pub(crate) fn unpack(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
     let state = state_dir(data_dir);
     let from = packed(&state);

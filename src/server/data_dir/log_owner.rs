@@ -49,13 +49,14 @@ fn files(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     found
 }
 
-/// The token of a file of either directory: `OLD-NEW` during a renewal.
+/// The random token that pairs a log with its state directory, from a file of either: `OLD-NEW` during a renewal.
 fn token(file: &Path) -> String {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let of_log = name.strip_prefix(OWNER_PREFIX).and_then(|it| it.strip_suffix(OWNER_SUFFIX));
     if let Some(token) = of_log.or(name.strip_prefix(PAIRED)) {
         return token.to_owned();
     }
+    // Release 0.2.0 has the token in the file's contents, not in its name.
     let contents = fs::read(file).unwrap_or_default();
     let first_line = contents.iter().take_while(|byte| byte.is_ascii_hexdigit());
     first_line.take(16).copied().map(char::from).collect()
@@ -69,7 +70,8 @@ fn path_line(data_dir: &Path) -> Vec<u8> {
     [b"\n", path.as_encoded_bytes()].concat()
 }
 
-/// Gives the state directory and the directory `log` a new token. After a kill at any step, the two still match.
+/// Gives the state directory and the directory `log` a new random token, by which a start sees that they belong together. The
+/// token is in the name of a file in each. After a kill at any step, the two still match.
 pub(crate) fn renew(state: &Path, log: &Path, data_dir: &Path) -> Result<(), DataDirError> {
     let failed = |source| io_error("get a random number for", state, source);
     let new = format!("{:016x}", random::unpredictable().map_err(failed)?);
@@ -90,6 +92,7 @@ pub(crate) fn renew(state: &Path, log: &Path, data_dir: &Path) -> Result<(), Dat
     written.map_err(|source| io_error("write", &owner, source))
 }
 
+/// Durably renames `old` to `new`, or creates an empty `new` if there is no `old`.
 fn rename_or_create(old: Option<PathBuf>, new: &Path) -> Result<(), DataDirError> {
     let done = match old {
         Some(old) => fs::rename(old, new),
@@ -99,7 +102,7 @@ fn rename_or_create(old: Option<PathBuf>, new: &Path) -> Result<(), DataDirError
     new.parent().map_or(Ok(()), sync)
 }
 
-/// Removes the tokens of both directories, for a release that does not know them.
+/// Removes the tokens that pair the state directory with its log, for a release that does not know them.
 pub(super) fn unpair(state: &Path, log: &Path) -> Result<(), DataDirError> {
     // The log's file goes first: a log without a token fits any member, but a member without a token fits no log that has one.
     for (directory, files) in [(log, owners(log)), (state, pairings(state))] {
@@ -116,7 +119,8 @@ pub(crate) fn has_had_log(state: &Path) -> bool {
     !pairings(state).is_empty()
 }
 
-/// Whether the directory `log` has the token of the member in `state`, and no other.
+/// Whether the directory `log` belongs to the member in `state`: each has one token file, and their tokens match. During a
+/// renewal, the member's token is `OLD-NEW`, and either part matches.
 pub(crate) fn is_paired(state: &Path, log: &Path) -> bool {
     match (&pairings(state)[..], &owners(log)[..]) {
         ([pairing], [owner]) => token(pairing).split('-').any(|it| it == token(owner)),

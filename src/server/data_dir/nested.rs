@@ -43,7 +43,8 @@ fn is_mount_point(path: &Path) -> bool {
     }
 }
 
-/// Makes `member/urd` the state directory, with the log packed in it. The state directory must be missing, or have no member.
+/// Moves the files of release 0.2.0 from `member/urd` to the state directory, with the log still inside it. The state directory
+/// must be missing, or have no member.
 pub(super) fn move_files(data_dir: &Path) -> Result<(), DataDirError> {
     let from = directory(data_dir);
     let to = state_dir(data_dir);
@@ -72,6 +73,7 @@ pub(super) fn move_back(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), D
     log_owner::unpair(&state, if is_packed { &packed } else { &default })?;
     wal_dir.map_or(Ok(()), |log| log_owner::unpair(&state, log))?;
     log_end::write_for_0_2(&state)?;
+    // Release 0.2.0 expects the log inside its state directory. A log that cannot move there is linked.
     if !is_packed && default.exists() {
         let is_given = wal_dir.is_some_and(|log| is_same(log, &default));
         if is_given || default.is_symlink() || is_mount_point(&default) {

@@ -45,6 +45,7 @@ impl CompactionHashes {
         }
     }
 
+    /// Starts the thread that hashes compacted revisions, and returns its queue. Without the thread, no hashes are saved.
     fn start(&self, cpus: &[usize], restarter: &Arc<Restarter>) -> SyncSender<HashScan> {
         let (sender, receiver) = sync_channel(KEPT);
         let hashes = Arc::clone(&self.hashes);
@@ -64,6 +65,7 @@ impl CompactionHashes {
     }
 }
 
+/// Completes each of the `scans` at a low priority, and keeps the newest `KEPT` hashes. Damage restarts the process for a repair.
 fn run(
     scans: &Receiver<HashScan>,
     hashes: &Mutex<Vec<HashKv>>,

@@ -46,6 +46,7 @@ pub fn start(shard: &Rc<Shard>, comparer: &Comparer, stop: &Stop, config: &Confi
     }
 }
 
+/// While this member leads, compares the members' hashes in each `interval`, at the newest or the last compacted revision.
 async fn run(shard: Rc<Shard>, comparer: Comparer, stop: Stop, which: Which, interval: Duration) {
     let mut compared = Revision(0);
     loop {
@@ -102,6 +103,7 @@ async fn request_replacement(comparer: &Comparer, member: MemberId) -> bool {
     comparer.transport.request(member, kind, Bytes::new(), comparer.request_timeout).await.is_ok()
 }
 
+/// Proposes the alarm CORRUPT for `member`, after which the cluster refuses writes.
 fn raise(shard: &Rc<Shard>, member: MemberId) {
     let request = AlarmRequest {
         action: AlarmAction::Activate.into(),

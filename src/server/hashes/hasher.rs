@@ -31,6 +31,7 @@ impl Hasher {
         view: View,
         revision: Revision,
     ) -> impl Future<Output = Result<HistoryHash, Error>> + use<> {
+        // The future owns `waiter`. The thread checks before each slice that it still exists.
         let waiter = Arc::new(());
         let is_awaited = Arc::downgrade(&waiter);
         let hashed = HashScan::new(view, revision).map(|mut scan| {

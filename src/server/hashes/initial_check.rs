@@ -97,6 +97,7 @@ pub async fn run(shard: &Rc<Shard>, comparer: &Comparer, opened: View) -> Result
             }
             break tally;
         }
+        // Too few peers could be compared at the start's revision. Begin again once this member has caught up.
         if tally.different.is_empty() && opened.take().is_some() {
             attempt = 1;
             continue;

@@ -19,6 +19,8 @@ pub struct Certificates {
 }
 
 impl Certificates {
+    /// Loads the certificates for clients and peers, and reloads them when their files change. With `--auto-tls` or
+    /// `--peer-auto-tls` and no given certificate, uses a self-signed one in the data directory.
     pub fn load(config: &Config, is_first_start: bool) -> Result<Self, RunError> {
         let flags = &config.tls;
         let load = |purpose, settings: &tls::Settings, is_auto, urls: &[&[ListenUrl]]| {

@@ -28,6 +28,7 @@ pub struct Frontend {
 }
 
 impl Frontend {
+    /// Starts the tasks of `shard`, and prepares it to serve connections and to count them in the metrics.
     pub fn start(shard: Rc<Shard>, options: net::Options) -> Rc<Self> {
         start_shard(&shard);
         let connections = net::Connections::new(options);
@@ -56,6 +57,7 @@ impl Frontend {
                 .detach();
             }
             ToShard::Listeners(listeners) => {
+                // The probe shard is an extra one that serves only `--listen-metrics-urls`.
                 assert!(self.is_probe_shard(), "invariant: only the probe shard gets listeners");
                 self.accepting.replace(net::accept_all(
                     listeners,
@@ -68,6 +70,7 @@ impl Frontend {
                 self.accepting.take();
                 self.connections.drain();
             }
+            // The member begins or ceases to send its clients to other members.
             ToShard::Shed(sheds) => {
                 self.connections.set_shedding(sheds);
                 self.shard.end_overdue(Instant::now());

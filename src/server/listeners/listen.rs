@@ -59,6 +59,7 @@ pub fn open(
         Scope::Metrics => &config.listen_metrics_urls,
         Scope::Peers => &config.listen_peer_urls,
     };
+    // A twin has the same address, and differs only in whether it uses TLS.
     let has_twin = |url: &ListenUrl| urls.iter().any(|other| url.is_twin(other));
     let open = |url: &ListenUrl| {
         // Retry an address that is in use: the kernel closes a killed process's listener only after it has removed that

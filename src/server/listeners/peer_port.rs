@@ -75,6 +75,7 @@ enum Protocol {
 }
 
 impl PeerPort {
+    /// Serves a connection to the peer port by the protocol that its first bytes show: TLS, the frames of members, or HTTP.
     async fn serve(&self, stream: TcpStream) {
         // Close the connection if it ends, or sends too few bytes in time to show its protocol.
         let Some(protocol) = in_time(recognize(&stream)).await.flatten() else { return };
@@ -95,6 +96,8 @@ impl PeerPort {
         }
     }
 
+    /// Does the TLS handshake, and passes the connection to the transport if it asks for the members' protocol, or else to HTTP.
+    /// If the certificate does not name the remote host, HTTP is closed, and the transport gets that objection.
     async fn serve_encrypted(&self, stream: TcpStream, identity: &TlsIdentity) {
         let Ok(permit) = self.handshakes.try_acquire() else {
             tracing::debug!(
@@ -153,6 +156,7 @@ fn protocol(bytes: [u8; PROTOCOL_BYTES]) -> Protocol {
         // A TLS handshake record. No unencrypted peer connection begins like this: its first bytes are the little-endian length
         // of its first frame, which is below 0x0316.
         [0x16, 0x03, ..] => Protocol::Tls,
+        // A frame's length is far below 2^24, so its fourth byte is zero. In HTTP that byte is text.
         [.., 0] => Protocol::Frames,
         _ => Protocol::Http,
     }

@@ -39,6 +39,8 @@ impl Placement {
     }
 }
 
+/// The shard for a new connection, given the `open` connections of each. The first few go to shard 0, the log shard, where a put
+/// needs no message between threads. Later ones go to the least loaded shard; raft counts as a load of the log shard.
 fn choose(open: &[usize]) -> usize {
     if open.iter().sum::<usize>() < FEW_CONNECTIONS {
         return 0;

@@ -31,7 +31,8 @@ pub struct Accepting {
 }
 
 impl Accepting {
-    /// Passes the listeners for metrics and probes to their shard. The connections of clients wait in the backlog.
+    /// Passes the listeners for metrics and health probes to the extra shard that serves only them. The connections of clients
+    /// wait in the backlog until `admit_clients`.
     pub fn start(listeners: Listeners, ports: &Rc<[Port]>, shared: &Arc<MemberShared>) -> Self {
         assert_eq!(ports.len(), shared.shards.count(), "invariant: every shard has a port");
         if let Some(id) = shared.shards.probe_shard() {
@@ -48,6 +49,7 @@ impl Accepting {
         }
     }
 
+    /// Begins to accept clients once the member is ready, and ends the task that served only the console and probes until then.
     pub fn admit_clients(&self) {
         let was_waiting = self.apart.take().is_some();
         assert!(was_waiting, "invariant: clients are admitted once, and not after the stop");
@@ -61,6 +63,7 @@ impl Accepting {
     }
 }
 
+/// Spawns a task for each listener, which hands each accepted connection to a shard through that shard's channel in `ports`.
 fn spawn(
     listeners: Vec<Listening>,
     ports: &Rc<[Port]>,
@@ -79,8 +82,8 @@ fn spawn(
     accepting.collect()
 }
 
-/// Serves the console and the probes at the clients' addresses, once this member refuses another one, or has waited for long
-/// with a console. Such a member may never be ready, and an operator must see why.
+/// Serves only the console and health probes at the clients' addresses, once this member refuses a peer whose data conflict with
+/// its own, or has waited for long with a console. Such a member may never be ready, and an operator must see why.
 fn spawn_apart(
     listeners: &[Listening],
     ports: &Rc<[Port]>,

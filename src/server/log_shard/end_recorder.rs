@@ -64,6 +64,8 @@ impl EndRecorder {
     }
 }
 
+/// Writes the newest of the log's durable `ends` to the file `log-end`, until the channel closes. It syncs only in a new segment
+/// and at the end: the file is a lower bound, so a stale one is safe. Warns once for each series of failures.
 fn run(file: LogEndFile, mut recorded: LogPosition, ends: &Receiver<LogPosition>) {
     let mut is_failing = false;
     while let Ok(end) = ends.recv() {

@@ -129,6 +129,7 @@ impl LogExecutor {
         ended
     }
 
+    /// Bundles all I/O through which the member acts: its event queue, the channels to the shards (`ports`), peers and disk.
     fn world(
         &self,
         inbox: Rc<Inbox>,
@@ -156,6 +157,8 @@ impl LogExecutor {
         }
     }
 
+    /// Opens the checkpoint and the log. With `--force-new-cluster`, this member becomes the only one, with the URLs of its
+    /// flags.
     async fn open_data(&self, archive: Option<ArchiveQueue>) -> Result<OpenedData, RunError> {
         let config = &self.config;
         let alone = if config.force_new_cluster {
@@ -168,7 +171,8 @@ impl LogExecutor {
         OpenedData::open(config, &self.raft, &self.claim, archive, alone, cpus).await
     }
 
-    /// Brings the directory's record up to date with its store. A directory without a record gets one.
+    /// Brings the directory's record of its log's id and the members' disks up to date with the store, or creates it. The
+    /// returned `Roster` keeps that record for the handshakes with peers.
     fn open_roster(&self, driver: &MemberDriver) -> Result<Rc<Roster>, RunError> {
         let own = self.shared.identity.member;
         let state_dir = self.config.state_dir();
@@ -209,6 +213,7 @@ impl LogExecutor {
         }
     }
 
+    /// Builds the handler of the other members' messages, requests and snapshots. `local` is the shard of this executor.
     fn peer_service(
         &self,
         inbox: &Rc<Inbox>,
@@ -250,6 +255,7 @@ impl LogExecutor {
         let roster = Rc::clone(&service.roster);
         let transport = Transport::start(options, Rc::new(service), roster);
         rejoins.transport.get_or_init(|| Rc::downgrade(&transport));
+        // A member that joins has no members in its store yet, so it uses the list that the running cluster has sent.
         let peers = match &self.claim.running {
             Some(running) if driver.members().is_empty() => {
                 member_list::peers(running.members.iter(), own)

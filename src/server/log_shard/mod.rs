@@ -76,6 +76,8 @@ impl Heartbeat {
         Self { interval, last: Instant::now(), counted: Instant::now() }
     }
 
+    /// Runs at each raft tick. Updates the metrics, the log's durable parts for the scrubber, and the age of a pending log write
+    /// for systemd's watchdog.
     fn beat(&mut self, member: &Member<ServerWorld>) {
         let now = Instant::now();
         let world = member.world();

@@ -48,11 +48,14 @@ impl Handler for PeerService {
         self.inbox.push_peer(PeerEvent::Unreachable(peer));
     }
 
+    /// Routes a request on the peer port by its `kind`. `from` is `None` for a process that is not a member, which may only ask
+    /// for the list of members, for the cluster's state, or to rejoin.
     fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
         let response = match (PeerRequestKind::from_byte(kind), from) {
             (Some(PeerRequestKind::Members), _) => self.list_members(&body),
             (Some(PeerRequestKind::Admission), _) => Ok(self.describe()),
             (Some(PeerRequestKind::Rejoin), _) => return self.rejoin(body),
+            // The leader has found that this member's data differ from a majority's.
             (Some(PeerRequestKind::Differs), Some(_)) => {
                 divergence::replace_own(&self.shared.restarter, &self.stop);
                 Ok(Bytes::new())
@@ -114,6 +117,7 @@ impl PeerService {
         Box::pin(async { response.await.map_err(|_| "this member is stopping")? })
     }
 
+    /// Queues a peer's request for the member's loop, and returns the future of its response.
     fn hand_over(&self, kind: PeerRequestKind, body: Bytes) -> ResponseFuture {
         let Some(request) = PeerRequest::decode(kind, body) else {
             return refuse("malformed request");
@@ -126,6 +130,7 @@ impl PeerService {
         })
     }
 
+    /// Responds to a peer that compares data: hashes the keys' history up to the revision in `body`.
     fn hash(&self, body: &[u8]) -> ResponseFuture {
         let Some(revision) = body.first_chunk::<8>().map(|bytes| i64::from_le_bytes(*bytes)) else {
             return refuse("malformed request for a hash");

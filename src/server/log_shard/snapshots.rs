@@ -121,6 +121,7 @@ impl SnapshotReceiver {
             begun.set(Instant::now());
             chunk
         };
+        // Pause after each piece as long as writing it took, which leaves the disk to clients' writes.
         let pause = async || {
             writing.set(writing.get() + begun.get().elapsed());
             runtime::sleep(begun.get().elapsed().min(RECEIVER_PAUSE_MAX)).await;
@@ -157,12 +158,15 @@ impl SnapshotSender {
         .detach();
     }
 
+    /// Sends `view` as a snapshot to the member `to`, in a format that its release reads. Pauses between chunks to leave disk and
+    /// network to clients' writes, but never falls below `BYTES_PER_SECOND_MIN` for that.
     async fn stream(&self, to: MemberId, header: Bytes, view: View) -> Result<(), String> {
         let Self { inbox, transport, disk, restarter } = self;
         let version = transport.highest_version(to).unwrap_or(view.members().version());
         if SnapshotExport::needs_conversion(version) {
             tracing::info!(%to, "converting the snapshot for a member that runs an earlier release");
         }
+        // A random number for the name of a converted snapshot's file.
         let number = random::unpredictable().map_err(|error| error.to_string())?;
         let export = SnapshotExport::for_version(disk, &view, version, number).await;
         if let Err(EngineError::Damaged(damage)) = &export {

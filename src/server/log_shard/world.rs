@@ -129,6 +129,7 @@ impl World for ServerWorld {
         }
     }
 
+    /// Whether the store's pages do not fit into memory, so that the member must prefetch them. Read-ahead is off meanwhile.
     fn is_under_memory_pressure(&self, view: &View) -> bool {
         let prefetcher = &self.inbox.prefetcher;
         if prefetcher.look(Instant::now(), view.revision()) {
@@ -149,6 +150,8 @@ impl World for ServerWorld {
         port.post(ToShard::Response(response));
     }
 
+    /// Makes a new state visible to the readers on all shards, and notifies the parts that its changes concern: peers, metrics,
+    /// shards and watchers.
     fn publish(&self, published: Published) {
         let shared = &self.shared;
         let view = &published.view;
@@ -181,6 +184,7 @@ impl World for ServerWorld {
         if now.recorded != last.recorded {
             self.roster.learn(recorded);
         }
+        // The card tells peers this member's log, the disks that it knows, and the random marks of its newest terms.
         if now.recorded != last.recorded || now.logged_mark != last.logged_mark {
             self.transport.show_card();
         }
@@ -210,6 +214,7 @@ impl World for ServerWorld {
         }
     }
 
+    /// Sends all shards the auth tokens of newly applied logins, and whether disabling authentication has ended the earlier ones.
     fn update_tokens(&self, changes: Vec<TokenChange>) {
         let published = self.shared.publication.load();
         let (tokens, has_ended) = tokens::after(changes, published.view.auth(), Instant::now());
@@ -238,6 +243,8 @@ impl World for ServerWorld {
         }
     }
 
+    /// Sends `request` to the leader `to` in a task. The response comes back as an event with `id`, and is `None` after any
+    /// failure.
     fn request(&self, to: MemberId, id: RequestId, request: PeerRequest) {
         let transport = Rc::clone(&self.transport);
         let timeout = self.shared.limits.request_timeout();
@@ -274,6 +281,8 @@ impl World for ServerWorld {
         self.roster.disk_of(member)
     }
 
+    /// Connects to the current `members` after they have changed. If this member `leads`, counts promoted learners for the
+    /// metrics.
     fn update_connections(&self, members: &Members, leads: bool) {
         let own = self.shared.identity.member;
         self.transport.set_peers(&member_list::peers(members.iter(), own));
@@ -312,6 +321,7 @@ impl ServerWorld {
         }
     }
 
+    /// Warns that applying entries took too long, and describes the first request. Silent if they had no requests.
     #[cold]
     fn warn_of_slow_apply(&self, applied: &PassResults, took: Duration) {
         let requests = applied.outcomes().map(Vec::len).sum();

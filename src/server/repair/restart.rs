@@ -50,6 +50,7 @@ pub struct Restarter {
 impl Restarter {
     /// Starts the thread that restarts the process. Call it on the main thread: the next process inherits its CPUs and priority.
     pub fn start(directory: PathBuf, stop: &Stop) -> io::Result<Arc<Self>> {
+        // A former process of this member passes on the count of its restarts, and whether it had opened the data.
         let inherited = env::var(VARIABLE).unwrap_or_default();
         let (failures, has_opened) = inherited.split_once(' ').unwrap_or_default();
         let facts = RestartFacts { failures: failures.parse().unwrap_or(0), ..Default::default() };
@@ -68,6 +69,7 @@ impl Restarter {
             let mut signal = [0];
             // Blocks until a byte requests a restart. There is no EOF, since this thread owns the pipe's writing end.
             reader.read_exact(&mut signal).ok();
+            // The handler of SIGBUS sends 1: it cannot record the damage itself.
             if signal != [0] {
                 let reason = "a mapped file was cut short, or the disk cannot read it";
                 own.record(RepairCause::Damaged, reason);
@@ -165,6 +167,7 @@ impl Restarter {
     }
 }
 
+/// The repair that may fix the `error` which has ended the member. `None` if the error does not come from damaged files.
 fn cause(error: &RunError, has_peers: bool) -> Option<RepairCause> {
     match error {
         RunError::Failed(failure) => RepairCause::of_failure(failure, has_peers),
@@ -187,7 +190,8 @@ fn wake(signal: u8) {
     unsafe { libc::write(pipe, std::ptr::from_ref(&signal).cast(), 1) };
 }
 
-/// Calls [`wake`], and blocks for ever. Async-signal-safe.
+/// Wakes the thread that restarts the process, and blocks this one until then: the caller must not go on with damaged data, and a
+/// read that has raised SIGBUS would only raise it again. `signal` is 1 after SIGBUS, else 0. Async-signal-safe.
 #[allow(unsafe_code)]
 fn wake_and_block(signal: u8) -> ! {
     wake(signal);
@@ -197,6 +201,7 @@ fn wake_and_block(signal: u8) -> ! {
     }
 }
 
+/// Makes SIGBUS restart the process for a repair. A mapped file raises it if it was cut short, or the disk cannot read it.
 #[allow(unsafe_code)]
 fn handle_bus_errors() -> io::Result<()> {
     extern "C" fn handler(_: c_int) {

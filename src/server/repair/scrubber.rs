@@ -53,10 +53,13 @@ pub struct Scrubber {
 }
 
 impl Scrubber {
+    /// Restores the times of the last scrub and repair from their files. Then, for as long as the member runs, scrubs (reads all
+    /// files to find damage) when that is due, and stops a damaged member for its repair.
     pub async fn run(self) {
         let state = self.config.state_dir();
         let scrubs = &self.shard.state().scrubs;
         let time = |name| fs::metadata(state.join(name)).and_then(|it| it.modified()).ok();
+        // The interval counts from the first start. An empty file would mean that a scrub has run.
         if time(SCRUBBED).is_none() {
             let path = state.join(SCRUBBED);
             self.pool.run(move || fs::write(path, "not yet\n").ok()).await;
@@ -103,6 +106,7 @@ impl Scrubber {
         &self.shard.host().shared.restarter
     }
 
+    /// The members and this member's identity, to be saved for a repair. `None` while a joining member has no list yet.
     fn known(&self) -> Option<KnownMembers> {
         let published = self.shard.published();
         let members = published.view.members();
@@ -112,6 +116,8 @@ impl Scrubber {
         Some(KnownMembers::new(&self.identity, members.iter()))
     }
 
+    /// Reads all files to find damage, in each scrub interval after `last` and on request. If they are intact, also compares the
+    /// data with those of the other members.
     async fn scrub_when_due(&self, mut last: SystemTime) {
         let scrubs = &self.shard.state().scrubs;
         let interval = self.config.scrub_interval;
@@ -149,6 +155,7 @@ impl Scrubber {
         }
     }
 
+    /// Verifies each file of the store, and adds the bytes read to `bytes`. The error describes the first damage.
     async fn scrub_store(&self, bytes: &mut u64) -> Result<(), String> {
         let files = || self.shard.published().view.snapshot().files();
         let mut all = Vec::new();
@@ -185,6 +192,7 @@ impl Scrubber {
         Ok(())
     }
 
+    /// Verifies the durable part of each log segment, and adds the bytes read to `bytes`. The error describes the first damage.
     async fn scrub_log(&self, bytes: &mut u64) -> Result<(), String> {
         let parts = || self.inbox.log_parts.borrow().clone();
         for end in parts() {
@@ -212,11 +220,13 @@ impl Scrubber {
     /// Compares the hash of the newest revision with the other members', and stops for a repair if a majority differs.
     async fn compare_data(&self) {
         let view = self.shard.published().view.clone();
+        // With fewer than three members, the others cannot be a majority.
         if view.members().len() > 2 && self.comparer.is_outvoted(&view).await {
             divergence::replace_own(self.restarter(), &self.stop);
         }
     }
 
+    /// After a scrub without damage, records its time, and rewrites the files `members` and `identity.json` if they are wrong.
     async fn write_small_files(&self) {
         let known = self.known();
         let state = self.config.state_dir();
@@ -229,6 +239,8 @@ impl Scrubber {
         }
     }
 
+    /// Stops a member with known damage for its repair, as soon as the cluster can do without it. A member without peers stops
+    /// only for a damaged index, which it can rebuild.
     async fn stop_when_damaged(&self) {
         let mut has_warned = false;
         loop {

@@ -89,6 +89,7 @@ pub fn run(
     data_dir::make_private(&config.log_dir())?;
     keep_differing_files(config)?;
     let mut members = known_members(config, identity);
+    // Without the saved list, the initial members may be outdated. They still serve if no peer sends a newer list.
     if KnownMembers::read(&config.state_dir()).is_none()
         && let Ok(list) = discovery::members(config, &certificates.peer, stop)
         && list.cluster.0 == identity.cluster_id
@@ -115,7 +116,8 @@ pub fn run(
     start.run_on_executor("urd-repair", move || session.run(listeners), report)
 }
 
-/// If this member's data differ from the majority's, hard-links or copies its files to a directory that `urdutl` reads.
+/// If this member's data differ from the majority's, keeps its files for inspection in a directory that `urdutl` reads. Then
+/// renames the marker file, so that the repair replaces the data, and a later start does not overwrite the kept files.
 fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     let state = config.state_dir();
     let marker = config.engine_dir().join(Marker::Differs.file_name());
@@ -162,6 +164,8 @@ struct Session {
 }
 
 impl Session {
+    /// Finds the damage in the member's files, and repeats attempts to repair it with the peers' data. Returns `None` once the
+    /// files are whole, or `Removed` if the cluster has removed this member. Without peers, the first failed attempt is an error.
     async fn run(self, listeners: Vec<Listening>) -> Result<Option<MemberEnd>, RunError> {
         let files = self.files().await?;
         let begun = Instant::now();
@@ -210,6 +214,7 @@ impl Session {
         ended
     }
 
+    /// The ids of the log and of the members' disks, for the handshakes with peers. Empty if the directory has no record of them.
     fn records(&self) -> Result<Rc<dyn DiskRecords>, RunError> {
         let state_dir = self.config.state_dir();
         Ok(match disk_file::read(&state_dir)? {
@@ -218,6 +223,7 @@ impl Session {
         })
     }
 
+    /// Opens the directories of the store and the log for the repair.
     async fn files(&self) -> Result<RepairFiles<runtime::Disk>, RunError> {
         let open = async |path: PathBuf| {
             let opened = runtime::open_disk(&path, &self.cpus).await;
@@ -227,6 +233,7 @@ impl Session {
         let log = open(self.config.log_dir()).await?;
         let salt = self.options.seed;
         let log_options = urd_wal::LogOptions { segment_bytes: limits::SEGMENT_BYTES, salt };
+        // The recorded end is only a lower bound, so an unreadable record counts as position 0.
         let known_end = log_end::read(&self.config.state_dir()).unwrap_or_default().position;
         let engine_sizes = urd_engine::EngineSizes::PRODUCTION;
         Ok(RepairFiles { store, log, log_options, engine_sizes, known_end, first: self.first })
@@ -271,6 +278,8 @@ impl Handler for Service {
 
     fn unreachable(&self, _: MemberId) {}
 
+    /// Serves another damaged member the intact record or entry that it wants; an empty response means that this member lacks it.
+    /// Refuses all other requests during the repair.
     fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
         let request =
             PeerRequestKind::from_byte(kind).and_then(|kind| PeerRequest::decode(kind, body));
@@ -347,13 +356,17 @@ impl RepairServices for RepairPeers {
         self.peers.borrow().len() > 1 && Instant::now() < self.leader_due
     }
 
+    /// Asks `peer` for a piece of intact data. `None` if it does not respond or lacks the piece.
     async fn request(&self, peer: MemberId, wanted: WantedPiece) -> Option<Bytes> {
+        // Drop a snapshot that an earlier request has caused.
         self.service.snapshot.take();
         let (kind, body) = PeerRequest::Repair(self.own, wanted).encode();
         let response = self.transport.request(peer, kind as u8, body, REQUEST_TIMEOUT).await;
         response.ok().filter(|body| !body.is_empty())
     }
 
+    /// Waits for the snapshot that was requested from `peer`, and writes it to disk. A failed transfer doubles the pause before
+    /// the next attempt, since the disk may be full.
     async fn receive(&self, peer: MemberId) -> Result<ArrivedSnapshot<runtime::Disk>, String> {
         let give_up = Instant::now() + limits::PEER_STALL_MAX;
         let (header, mut reader) = loop {

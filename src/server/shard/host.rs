@@ -46,6 +46,7 @@ pub struct ServerHost {
 }
 
 impl ServerHost {
+    /// Creates the host of shard `id`, with its helper threads. `uplink` carries its requests to the log shard.
     pub(super) fn new(id: usize, shared: Arc<MemberShared>, uplink: Uplink) -> Self {
         assert_eq!(
             id == 0,
@@ -107,6 +108,8 @@ impl ShardHost for ServerHost {
         now
     }
 
+    /// Runs `read` on a helper thread while reads of the store may wait for the disk, so that the shard goes on. Else runs it
+    /// here.
     fn aside<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,

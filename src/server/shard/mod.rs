@@ -51,6 +51,7 @@ pub fn start_shard(shard: &Rc<Shard>) {
     shard.spawn(async move { measured.host().measure_answers().await });
 }
 
+/// Builds the state of the API's services for the shard with this number: its own watchers and logins, and shared settings.
 fn state(shard: usize, shared: &MemberShared) -> ShardState {
     let mut hub = WatchHub::new(shared.limits.request_bytes + limits::REQUEST_OVERHEAD_BYTES);
     hub.count_in(Arc::clone(&shared.memory));

@@ -87,6 +87,8 @@ impl Pace {
         Self { pause: PAUSE_MIN, looked: now, waited: Duration::MAX, committed: Index(0) }
     }
 
+    /// Adapts the pause between slices of large reads. It doubles while writes are committed and the thread has to wait for its
+    /// CPU, so that puts are not delayed, and else shrinks. `waited` is the thread's total wait for a CPU so far.
     fn look(&mut self, now: Instant, waited: Duration, committed: Index) {
         let passed = now.duration_since(self.looked);
         let is_shared = waited.saturating_sub(self.waited) > passed / WAITED_PART;

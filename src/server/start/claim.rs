@@ -63,6 +63,7 @@ impl IdentityClaim {
         !self.is_first && self.running.is_none()
     }
 
+    /// Completes the stored `identity` of a directory that has a member. `record` has the ids of its disk and its raft log.
     fn of_later_start(
         config: &Config,
         mut identity: StoredIdentity,
@@ -74,6 +75,7 @@ impl IdentityClaim {
             tracing::info!("ignoring the flags for discovery, which count for a first start only");
         }
         identity.complete(&config.name, &url::texts(&config.initial_advertise_peer_urls));
+        // A `seed` marks restored data whose members have not agreed on their new cluster yet. They do that now.
         if let Some(restored) = record.take_if(|it| it.seed.is_some() && !config.force_new_cluster)
         {
             let plan = NewcomerPlan {
@@ -96,6 +98,8 @@ impl IdentityClaim {
         Ok(Self { identity, record, running, first_flags, is_first: false })
     }
 
+    /// Finds the identity of an empty data directory: this member joins the cluster if that runs, or founds it with the other
+    /// initial members. `record` has the disk's id and vote if an earlier attempt has stored them.
     fn of_first_start(
         config: &Config,
         record: Option<DiskRecord>,
@@ -144,6 +148,7 @@ impl IdentityClaim {
     }
 }
 
+/// Asks the other members until this one has joined or founded a cluster. Returns its ids, and the disk's record to store.
 fn admit(
     config: &Config,
     plan: NewcomerPlan,
@@ -156,6 +161,7 @@ fn admit(
     }
 }
 
+/// Waits for a peer's list of members, which a member needs that has joined the cluster and has no data yet.
 fn await_members(config: &Config, start: StartContext<'_>) -> Result<MemberList, RunError> {
     let config = match config.discovery {
         Some(Discovery::Dns(_)) => {

@@ -72,6 +72,7 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
         return Err(DataDirError::BesideMember { state: config.state_dir(), other });
     }
     log_move::unpack(&config.data_dir, wal_dir)?;
+    // The member was restored without `--wal-dir`, so its log will move there. That place must be free.
     if let Some(log) = wal_dir.filter(|log| log_move::brings_log(&config.data_dir, log)) {
         if log_owner::is_paired(&config.state_dir(), log) {
             // An earlier start was killed while it copied the log there.
@@ -159,6 +160,8 @@ pub fn create(
     Ok(())
 }
 
+/// Creates and locks the directories of the log and the store. At a first start, sets a former log aside and stores the identity
+/// `fresh`. Later, moves the log of a member that was restored without `--wal-dir` there.
 fn create_directories(
     config: &Config,
     data_dir: &mut DataDir,

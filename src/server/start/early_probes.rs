@@ -29,7 +29,8 @@ const GRACE: Duration = Duration::from_millis(250);
 pub struct EarlyProbes(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl EarlyProbes {
-    /// Starts the thread that answers probes. `None` without listeners, or if creating a descriptor or the thread fails.
+    /// Starts the thread that answers health probes while the member starts; a failed probe shows `reason`. It waits for `DELAY`
+    /// first, so a quick start needs no executor. `None` without listeners, or if creating a descriptor or the thread fails.
     pub fn start(listeners: &[Listening], reason: &'static str, cpus: &[usize]) -> Option<Self> {
         if listeners.is_empty() {
             return None;
@@ -66,6 +67,7 @@ impl Drop for EarlyProbes {
     }
 }
 
+/// Answers health probes with `reason` until the sender of `ended` is dropped. Open connections then get `grace` to finish.
 async fn serve(
     listeners: Vec<Listening>,
     reason: &'static str,

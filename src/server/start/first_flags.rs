@@ -100,6 +100,8 @@ impl FirstFlags {
     }
 }
 
+/// How `--initial-cluster` or its token differs from the first start's. `None` if nothing does, if the flag has its default, or
+/// if this member has joined a running cluster and so stores no initial members.
 fn difference(config: &Config, stored: &StoredIdentity) -> Option<Difference> {
     let given = config.initial_members();
     let first = &stored.initial_members;
@@ -110,6 +112,7 @@ fn difference(config: &Config, stored: &StoredIdentity) -> Option<Difference> {
     }
     let first = as_flag(first);
     let given = as_flag(&given);
+    // With equal names and URLs, only the ids differ, and they are hashes of the URLs and the token.
     Some(if first == given { Difference::Token } else { Difference::Members { given, first } })
 }
 

@@ -39,6 +39,7 @@ pub fn is_request(bytes: &[u8]) -> bool {
     bytes == REQUEST
 }
 
+/// Encodes the list of members for a process that starts: a format byte, and etcd's `MemberListResponse`.
 #[must_use]
 pub fn response(cluster: ClusterId, members: Vec<Member>) -> Bytes {
     let header = Some(ResponseHeader { cluster_id: cluster.0, ..ResponseHeader::default() });

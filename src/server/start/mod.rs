@@ -65,7 +65,8 @@ pub fn run(config: &Config) -> Result<(), RunError> {
     run_with(config, &stop, None, &|_, _| {})
 }
 
-/// Runs a member, which may have converted the keys of its etcd `ahead`. Calls `on_start` before the executors start.
+/// Runs a member until it ends, and restarts the process if its files need a repair. `ahead` has the keys that were converted
+/// while a carried etcd still ran. Calls `on_start` before the executors start.
 pub(super) fn run_with(
     config: &Config,
     stop: &Stop,
@@ -75,8 +76,10 @@ pub(super) fn run_with(
     runtime::keep_free_memory();
     let manager = ServiceManager::of_environment();
     let mut config = contents::with_data_dir(config);
+    // `--survivor-file` may name this member as the one that continues the cluster alone.
     config.force_new_cluster |= survivor::is_due(&config);
     let restarter = Restarter::start(config.engine_dir(), stop).map_err(SystemError::Signals)?;
+    // A restart for a repair must not force a new cluster again.
     config.force_new_cluster &= !restarter.was_opened_before();
     let ended = start(&config, stop, &manager, &restarter, ahead, on_start);
     match &ended {
@@ -106,6 +109,7 @@ pub(super) fn run_with(
             manager.stopping("stopped during the start");
             tracing::info!("stopped during the start");
         }
+        // The cluster runs without this member. Disarm `--survivor-file`, so that the next start is a normal one.
         Err(RunError::MajorityRuns) if survivor::is_due(&config) => {
             survivor::spend(&config);
             return Err(RunError::MajorityRuns);
@@ -115,6 +119,8 @@ pub(super) fn run_with(
     Ok(())
 }
 
+/// Takes all steps of a start in their order, and then runs the member until it ends. `ahead` has the keys that were converted
+/// while a carried etcd still ran. Calls `on_start` before the executors start.
 fn start(
     config: &Config,
     stop: &Stop,
@@ -241,7 +247,7 @@ fn create_member(
     data_dir: &mut DataDir,
     claim: &IdentityClaim,
 ) -> Result<(), DataDirError> {
-    // The record comes before `identity.json`, with which the directory becomes a member.
+    // The record of the disk's id comes before `identity.json`, with which the directory becomes a member.
     if let Some(record) = &claim.record {
         disk_file::write(&config.state_dir(), record)?;
     }
@@ -271,7 +277,7 @@ fn status(takes_over: bool, repairs: bool, restores: bool) -> &'static str {
     }
 }
 
-/// Returns the CPUs of the shards.
+/// Raises and checks the process's limits, and chooses io_uring or epoll. Returns the CPUs of the shards.
 pub(super) fn prepare_system(config: &Config) -> Result<Vec<usize>, SystemError> {
     resources::raise_limits();
     let cpus = cpus::of(config)?;
@@ -358,7 +364,7 @@ fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<MemberEnd
     Ok(ended)
 }
 
-/// Starts the executor of shard `id` on its CPU.
+/// Starts the executor of shard `id` on its CPU. The extra shard for metrics and health probes shares the last one.
 fn spawn_shard<T: Future<Output = ()> + 'static>(
     name: &str,
     id: usize,

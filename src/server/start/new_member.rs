@@ -205,6 +205,7 @@ impl NewMember {
         Ok(!store.view().fits_first_release())
     }
 
+    /// Writes the checkpoint of `store`, a log with the `entries` after it, and last the member's identity.
     async fn write(
         &self,
         store: Option<Store>,
@@ -219,6 +220,7 @@ impl NewMember {
             Error::Log { directory, reason }
         })?;
         self.lock.claim(&self.target.identity)?;
+        // Urd's first release cannot read this checkpoint, and must ask for an upgrade instead of reporting damage.
         if is_for_newer {
             data_dir::refuse_first_release(&self.lock.state_dir())?;
         }

@@ -69,6 +69,7 @@ impl OpenedData {
             "opened checkpoint and log"
         );
         bootstrap::begin(&mut store, &claim.identity, &log.entries())?;
+        // The first state of a new cluster gets the id of the log on which its initial members have agreed.
         if let Some(record) = &claim.record {
             record.found(&mut store)?;
         }
@@ -91,6 +92,8 @@ impl OpenedData {
     }
 }
 
+/// Opens the raft log in `path`. Fails if it ends before the position that the file `log-end` records as durable. Retries on a
+/// full disk, since the kernel frees a killed process's files only after a delay.
 async fn open_log(
     path: &Path,
     state_dir: &Path,

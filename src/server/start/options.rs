@@ -27,7 +27,9 @@ use crate::shard::table::ShardTable;
 use crate::tasks::console::ConsoleData;
 use crate::tasks::observers::CallMonitors;
 
-/// Builds the state that all shards of the member share.
+/// Builds the state that all shards of the member share, and starts the threads of the audit log and the tracer. `cpus` has one
+/// CPU for each shard that serves clients. `etcd` is the client of the cluster that `--migrate-from` copies. `restarter` restarts
+/// the process for a repair when a shard meets damaged files.
 pub fn shared(
     config: &Config,
     identity: MemberIdentity,
@@ -35,6 +37,7 @@ pub fn shared(
     etcd: Option<Client>,
     restarter: &Arc<Restarter>,
 ) -> Result<MemberShared, RunError> {
+    // An extra shard serves only metrics and health probes, so that they are answered while the others wait for the disk.
     let has_probe_shard = !config.listen_metrics_urls.is_empty();
     let shards = ShardTable::new(cpus, has_probe_shard);
     let metrics = Arc::new(Metrics::new(shards.count(), config.features()));
@@ -83,11 +86,14 @@ fn api_limits(config: &Config) -> ServiceLimits {
     }
 }
 
+/// The settings of raft for this start, with timeouts in ticks of the heartbeat interval.
 pub fn raft(config: &Config, member: MemberId) -> Result<raft::DriverOptions, RunError> {
     Ok(raft::DriverOptions {
         member,
+        // raft-rs needs an election timeout above the heartbeat's one tick.
         election_ticks: usize::try_from(config.election_ticks()).unwrap_or(usize::MAX).max(2),
         pre_vote: config.pre_vote,
+        // A reluctant member draws longer election timeouts, so that others campaign first.
         is_reluctant: config.leader_priority == 0,
         force_new_cluster: config.force_new_cluster,
         start_id: random::unpredictable().map_err(RunError::Random)?,
@@ -101,6 +107,7 @@ pub fn raft(config: &Config, member: MemberId) -> Result<raft::DriverOptions, Ru
     })
 }
 
+/// The settings of the connections with other members. `seed` is for the jitter of the pauses between attempts to connect.
 pub fn peer(
     config: &Config,
     identity: MemberIdentity,

@@ -109,6 +109,7 @@ impl From<new_member::Error> for RunError {
     }
 }
 
+/// Opens the backup of `--restore-from`: a file is a snapshot, and any other place an archive.
 fn open(restore: &Restore) -> Result<Backup, RunError> {
     let Restore { place, identity, timeline, target } = restore;
     if !Path::new(place).is_file() {
@@ -125,6 +126,7 @@ fn open(restore: &Restore) -> Result<Backup, RunError> {
     Ok(Backup::Snapshot(Box::new(database)))
 }
 
+/// Builds the store of the new `member` from an archive: a copy of the data, and the log after it up to the `wanted` moment.
 fn from_archive(
     member: &NewMember,
     source: &ArchiveSource,
@@ -136,6 +138,8 @@ fn from_archive(
     {
         return Err(RunError::Restore(format!("--restore-to {time} lies in the future")));
     }
+    // An archive may have several timelines, as after an earlier restore. This only logs which one is taken: `restore` below
+    // chooses again, and reports any error.
     if let Ok(choice) = source.choice() {
         tracing::info!(timeline = %choice.series.id(), "chose a timeline of the archive");
         for skipped in &choice.skipped {
@@ -145,6 +149,7 @@ fn from_archive(
     let disk = PlainDisk::open(&member.engine_dir());
     let disk = disk.map_err(|source| io_error("open", &member.engine_dir(), source))?;
     let restored = block_on(restore::restore(source, wanted.target, disk));
+    // The errors' texts are written for `urdutl restore`, so add the advice that fits a server's flags.
     let restored = restored.map_err(|error| match error {
         restore::RestoreError::NotArchived(error @ NotArchived::Incomplete { .. }) => {
             RunError::Restore(format!(
@@ -161,6 +166,7 @@ fn from_archive(
     Ok(restored.store)
 }
 
+/// Builds the store of the new `member` from a snapshot in etcd's format, after verifying its hash. `file` is only for errors.
 fn from_snapshot(member: &NewMember, database: &Database, file: &str) -> Result<Store, RunError> {
     let failed = |error: etcd::Error| RunError::Restore(format!("{file}: {error}"));
     if !snapshot::has_hash(database) {
@@ -169,6 +175,7 @@ fn from_snapshot(member: &NewMember, database: &Database, file: &str) -> Result<
     snapshot::verify(database).map_err(failed)?;
     let mut store =
         member.build(|write| etcd::restore::build(database, 0, write).map_err(failed))?;
+    // If Urd took the snapshot, record where the restored data branch off from their cluster's history.
     history::restore(database, &mut store).map_err(failed)?;
     Ok(store)
 }

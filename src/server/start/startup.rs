@@ -23,6 +23,8 @@ pub struct Startup {
 }
 
 impl Startup {
+    /// Fixes the values that last for this start: the name and URLs to publish, a seed for lease ids, and the time.
+    ///
     /// # Errors
     /// The kernel gives no random number.
     pub fn begin(config: &Config, own: MemberId) -> io::Result<Self> {

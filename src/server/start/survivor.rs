@@ -34,7 +34,7 @@ pub(super) fn is_due(config: &Config) -> bool {
     is_named(config) == Some(true) && !config.state_dir().join(SPENT).exists()
 }
 
-/// Records that the name in the file is spent.
+/// Records that `--survivor-file` has had its one effect, so that a name which stays in it cannot split the cluster later.
 pub(super) fn spend(config: &Config) {
     match data_dir::replace(&config.state_dir(), SPENT, b"") {
         Ok(()) => tracing::warn!(
@@ -46,7 +46,8 @@ pub(super) fn spend(config: &Config) {
     }
 }
 
-/// Starts a thread that reads the file, and stops the member when it is due to force a new cluster.
+/// Starts a thread that reads `--survivor-file`. If the file names this member and there is no leader for some seconds, the
+/// thread stops the member, whose next start forces a new cluster. Once there is a leader, the name is spent: it has no effect.
 pub(super) fn watch(
     config: &Config,
     publication: &Arc<Publication>,

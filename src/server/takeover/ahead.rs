@@ -65,6 +65,8 @@ impl Ahead {
         Self::begin_with(TakeOverPaths::of(config), owner, Orphans::default())
     }
 
+    /// Begins to convert a running etcd's database into a new member with the ids of `owner`. `orphans` are the keys that an
+    /// earlier attempt has found to name a missing lease; they are kept without one.
     fn begin_with(files: TakeOverPaths, owner: Owner, orphans: Orphans) -> Result<Self, Error> {
         let member = files.begin_building(owner)?;
         Ok(Self {
@@ -103,9 +105,12 @@ impl Ahead {
         }
     }
 
+    /// Converts the next piece of the running etcd's database. A read is void if etcd commits meanwhile, so the size of the
+    /// pieces halves after such a read, and doubles after a good one.
     fn add_piece(&mut self) -> Result<ConversionProgress, ConversionFailure> {
         let read = live::read(&self.database(), |database| {
             let piece = self.conversion.read(database, self.piece_bytes)?;
+            // Reading all leases may always take longer than etcd's commits. After some attempts, only the take-over checks them.
             let checks_leases =
                 piece.is_last && !self.has_caught_up && self.lease_checks < LEASE_CHECKS_MAX;
             self.lease_checks += u32::from(checks_leases);
@@ -132,6 +137,7 @@ impl Ahead {
     /// Runs the engine's next checkpoint, merge or compaction, if one is due. Only checkpoints run unless `has_time`.
     pub fn run_job(&mut self, has_time: bool) -> Result<ConversionProgress, Error> {
         let path = self.files.member.clone();
+        // The running etcd shares the disk, so the conversion fails before it takes the space that etcd needs.
         let spare = SPARE_BYTES + self.database_bytes / 10;
         let free = free_bytes(&path);
         if free < spare {

@@ -68,7 +68,8 @@ pub struct RevertedMember {
 }
 
 impl RevertedMember {
-    /// `store` has applied the committed entries of `log`.
+    /// Collects the data of a stopped member for their conversion to etcd's files. `store` has applied the committed entries of
+    /// `log`, and the later ones become the `tail`.
     ///
     /// # Errors
     /// The log is damaged, or does not belong to the store.
@@ -180,6 +181,8 @@ impl Revert {
             })
     }
 
+    /// Writes a data directory for etcd beside Urd's files: the store as its database, and the possibly uncommitted entries as
+    /// its log. An entry that etcd's log has no form for is an error, unless `options` allow cutting the log there.
     fn export(&self, member: RevertedMember, options: RevertOptions) -> Result<(), Error> {
         let RevertedMember { identity, hard_state, mut store, tail } = member;
         let view = store.view();

@@ -96,6 +96,7 @@ impl TakeOverPaths {
         self.kept_logs().find(|log| etcd_paths::has_log(log))
     }
 
+    /// Completes a take-over of etcd's files, or a revert to them, if a process was killed after the rename that decides it.
     pub(super) fn finish_interrupted(&self) -> Result<(), DataDirError> {
         if self.member.join(REVERTING).exists() {
             return self.finish_revert();
@@ -129,7 +130,7 @@ impl TakeOverPaths {
         self.kept_logs().chain(directories).try_for_each(|path| remove(&path))
     }
 
-    /// Moves etcd's files aside, and the data that were converted from them to the state directory. The log is packed then.
+    /// Moves etcd's files aside, and the data that were converted from them to the state directory, with the log inside it.
     pub(super) fn switch_to_urd(&self) -> Result<(), DataDirError> {
         // First remove the leftovers of an earlier take-over. If this one is interrupted, the next start would mistake an old
         // `member/etcd/snap` for proof that etcd's current files were moved there.
@@ -144,6 +145,8 @@ impl TakeOverPaths {
         self.finish_takeover()
     }
 
+    /// Takes the steps after etcd's `snap` has moved aside: moves etcd's log aside too, and Urd's converted files into place.
+    /// Each step can be repeated after a kill.
     fn finish_takeover(&self) -> Result<(), DataDirError> {
         etcd_paths::fill(&self.data_dir)?;
         let default = self.default_log();
@@ -170,6 +173,8 @@ impl TakeOverPaths {
         self.finish_revert()
     }
 
+    /// Takes the steps after Urd's state directory has moved aside: moves Urd's log aside too, and etcd's files into place. These
+    /// are the exported ones, or else etcd's originals. Each step can be repeated after a kill.
     fn finish_revert(&self) -> Result<(), DataDirError> {
         let (snap, from) = match self.exported().join(MEMBER) {
             exported if exported.exists() => (exported.join("snap"), Some(exported.join("wal"))),

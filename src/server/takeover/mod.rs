@@ -161,6 +161,8 @@ impl<'a> TakeOver<'a> {
         Ok(())
     }
 
+    /// Builds Urd's files beside etcd's, with the same ids, term and vote. Committed entries go into the checkpoint, and later
+    /// ones into the log. `ahead` has the keys that were converted while etcd still ran; without it, all are converted now.
     fn build(&self, ahead: Option<Ahead>, stop: &Stop) -> Result<(), Error> {
         let open = if ahead.is_some() { EtcdFiles::open_lazily } else { EtcdFiles::open };
         let source = open(&self.config.data_dir, Some(&self.files.etcd_log()))?;
@@ -232,7 +234,8 @@ impl<'a> TakeOver<'a> {
         Ok((member, store))
     }
 
-    /// Gives the member its former disk and log again, if etcd [has not used](unused) its files since a revert.
+    /// Gives the member its former ids of disk and log, if it was reverted to etcd and raft's state `end` has not changed since.
+    /// The other members may still run Urd, and know it by these ids.
     fn keep_disk(&self, end: &RaftEnd, member: &NewMember, store: &mut Store) -> Result<(), Error> {
         let Some(record) = end.record(&self.files.reverted())? else { return Ok(()) };
         if let Some(log) = record.log {
@@ -263,6 +266,7 @@ impl<'a> TakeOver<'a> {
         log.is_some() && log != device(&self.files.member)
     }
 
+    /// The error for a conversion that has run out of disk space, with an estimate of the space that it needs.
     fn no_space(&self) -> Error {
         // Remove the incomplete store first, so that its space counts as free.
         self.files.remove_building().ok();

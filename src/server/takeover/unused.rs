@@ -23,6 +23,8 @@ pub(super) struct RaftEnd {
 }
 
 impl RaftEnd {
+    /// The ids, term, vote and last entry as a line of text. A take-over compares it with the line that the last revert has
+    /// saved.
     fn text(&self) -> String {
         let Self { owner, term, vote, last } = self;
         format!(
@@ -36,7 +38,8 @@ impl RaftEnd {
         replace(state, FILE, self.text().as_bytes())
     }
 
-    /// The record of the disk in the kept directory `reverted`, if its member was reverted at this end.
+    /// The ids of the disk and the log that the member had before its revert to etcd, from Urd's files in `reverted`. `None`
+    /// unless raft's state is still the one of that revert.
     pub(super) fn record(&self, reverted: &Path) -> Result<Option<DiskRecord>, DataDirError> {
         if !fs::read_to_string(reverted.join(FILE)).is_ok_and(|found| found == self.text()) {
             return Ok(None);

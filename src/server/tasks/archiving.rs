@@ -62,6 +62,7 @@ pub fn start(
     let publication = Arc::clone(&shared.publication);
     let started = Archiver::start(destination, options, status, begin, move || {
         let published = publication.load();
+        // The role is unsettled until this member knows a leader, and has applied an entry of its term.
         let role = match published.leader {
             _ if published.view.term() != published.term => UploaderRole::Unsettled,
             Some(leader) if leader == member => UploaderRole::Leader,

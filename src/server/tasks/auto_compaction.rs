@@ -59,6 +59,8 @@ struct Plan {
 }
 
 impl Plan {
+    /// The schedule of automatic compactions, or `None` if they are off. As in etcd, the periodic mode notes the store's revision
+    /// `NOTES` times in each period or hour, whichever is shorter, and keeps the notes of one period.
     fn new(mode: AutoCompaction) -> Option<Self> {
         let (interval, notes_max, retention) = match mode {
             AutoCompaction::Off => return None,

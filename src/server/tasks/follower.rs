@@ -58,6 +58,7 @@ impl MigratingMember for Link {
         self.proposals.is_closed()
     }
 
+    /// Queues a step of the migration from etcd for the log shard to propose. The returned channel gets its outcome.
     fn propose(&self, step: Step) -> oneshot::Receiver<Outcome> {
         let (sender, receiver) = oneshot::channel();
         let message = Bytes::from(MirrorRequest { step: Some(step) }.encode_to_vec());

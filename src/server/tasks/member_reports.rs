@@ -76,6 +76,7 @@ pub fn own(shared: &MemberShared) -> MemberReport {
     }
 }
 
+/// The part of a status report about background work: scrubs, repairs, the archive and a migration.
 fn upkeep(shared: &MemberShared) -> UpkeepReport {
     let scrubs = shared.metrics.scrubs.get();
     let archive = &shared.metrics.archive;

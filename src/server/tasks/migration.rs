@@ -46,6 +46,7 @@ pub fn connect(config: &Config) -> Result<Option<Client>, RunError> {
 pub fn begin(shard: &Rc<Shard>, view: &View, data_dir: &Path) -> Result<(), RunError> {
     let migration = &shard.host().shared.migration;
     check(migration, view, data_dir)?;
+    // A hold outlasts the migration: the copied leases must not expire here while etcd may still renew them.
     if let Some(client) = migration.client()
         && (migration.is_on() || view.hold().is_some())
     {
@@ -56,9 +57,12 @@ pub fn begin(shard: &Rc<Shard>, view: &View, data_dir: &Path) -> Result<(), RunE
     Ok(())
 }
 
+/// Refuses `--migrate-from` on data that are not from a migration, and marks an empty member as the target of one. Warns if the
+/// flag is missing during a migration, or is left after it.
 fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunError> {
     migration.update_progress(view);
     let mark = data_dir.join(MIGRATED);
+    // The mirror is the store's record of a migration in progress.
     let Some(mirror) = view.mirror() else {
         if view.hold().is_some() {
             warn_of_hold(migration, view)?;
@@ -98,6 +102,7 @@ fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunE
     Ok(())
 }
 
+/// Warns that a finished migration still holds etcd's leases: they do not expire here while etcd may still renew them.
 fn warn_of_hold(migration: &Migration, view: &View) -> Checked<()> {
     let leases = view.held_leases()?.len();
     if migration.client().is_some() {

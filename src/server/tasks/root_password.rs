@@ -55,8 +55,10 @@ pub fn is_due(shared: &MemberShared) -> bool {
         && !shared.migration.is_on()
 }
 
+/// Enables authentication with `password` for `root` whenever it is disabled, for as long as the member runs.
 async fn run(shard: Rc<Shard>, password: Secret<String>) {
     loop {
+        // A failure does not count if another member has enabled authentication meanwhile.
         if is_due(&shard.host().shared)
             && !shard.is_leaderless()
             && let Err(status) = enable(&shard, &password).await
@@ -69,6 +71,7 @@ async fn run(shard: Rc<Shard>, password: Secret<String>) {
     }
 }
 
+/// Creates or replaces the user `root`, and enables authentication, in one raft entry.
 async fn enable(shard: &Rc<Shard>, Secret(password): &Secret<String>) -> Result<(), Status> {
     let hashed_password = hash(shard, password.clone()).await?;
     let mut preparations = Vec::new();

@@ -21,6 +21,7 @@ const SERVICE: &str = "etcd-server";
 /// Timeout of the SRV lookups, for all domains in the resolver's search list together.
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// Finds the initial cluster in the SRV records of `domain` (`--discovery-srv`). Fails unless one of them is this member's.
 pub fn members(
     config: &Config,
     domain: &Domain,
@@ -76,6 +77,7 @@ fn cluster(name: &str, own: &[Url], urls: Vec<Url>) -> InitialCluster {
     let mut groups: Vec<Vec<Url>> = Vec::new();
     for host in urls.chunk_by(|one, other| one.host() == other.host()) {
         match host {
+            // A host with one URL with TLS and one without is a single member. Otherwise each URL is a member.
             [one, other] if one.is_encrypted() != other.is_encrypted() => {
                 groups.push(vec![one.clone(), other.clone()]);
             }
@@ -83,6 +85,7 @@ fn cluster(name: &str, own: &[Url], urls: Vec<Url>) -> InitialCluster {
         }
     }
     let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
+    // DNS has no names of members, so the others get numbers.
     let mut numbers = (0_usize..).map(|number| number.to_string()).filter(|it| it != name);
     for group in groups {
         let is_own = group.iter().any(|url| own.contains(url));

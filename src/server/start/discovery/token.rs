@@ -76,6 +76,7 @@ struct Registration {
 }
 
 impl Registration {
+    /// Registers this member at the discovery cluster, and waits for the others. The first ones to register become the cluster.
     async fn run(self) -> Result<InitialCluster, TokenError> {
         let size = self.size().await?;
         // A member must not register if the cluster is full already.
@@ -106,6 +107,7 @@ impl Registration {
         }
     }
 
+    /// Reads the number of initial members, which an operator has written to the discovery cluster.
     async fn size(&self) -> Result<usize, TokenError> {
         let key = format!("{}/_config/size", self.prefix);
         let request = pb::RangeRequest { key: key.clone().into(), ..pb::RangeRequest::default() };
@@ -166,6 +168,7 @@ impl Registration {
                 }
             }
         }
+        // The watch has failed or ended. The caller reads the members again, and the pause keeps that from spinning.
         std::thread::sleep(PAUSE_MIN);
     }
 
@@ -218,6 +221,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).trim().to_owned()
 }
 
+/// Joins the members' registrations, each `NAME=URL,...`, into the initial cluster. Fails if one is malformed or repeats a name.
 fn cluster(records: &[KeyValue]) -> Result<InitialCluster, TokenError> {
     let mut members = BTreeMap::new();
     for record in records {
