@@ -292,6 +292,7 @@ pub fn verified(endpoints: Vec<String>, ca: Option<&Path>) -> Result<Vec<String>
     if valid.is_empty() { Err(reasons.join("; ")) } else { Ok(valid) }
 }
 
+/// Connects to the `https://` URL `endpoint`, to check its certificate in the TLS handshake. Sends no request.
 async fn verify(endpoint: &str, config: Arc<ClientConfig>) -> Result<(), String> {
     let url = Url::parse(endpoint)?;
     let name = ServerName::try_from(url.host().to_owned()).map_err(|error| error.to_string())?;

@@ -182,6 +182,8 @@ impl<P: Policy> Failover<P> {
         called.await?.parse().map_err(CallFailure::Refused)
     }
 
+    /// Sends an encoded request. Repeats it after a new login, or at the next endpoint if a member refuses to run it. After a
+    /// broken connection only a read (`is_read`) is repeated, because a write may have been carried out.
     async fn call_raw(
         &self,
         timeout: Timeout,
@@ -289,6 +291,8 @@ impl<P: Policy> Failover<P> {
         }
     }
 
+    /// Makes `link`, a new connection to the endpoint with index `at`, the one that all calls use. `skipped` has the endpoints
+    /// that failed before it, with their errors.
     async fn make_current(
         &self,
         at: usize,

@@ -114,6 +114,8 @@ impl Client {
         Client::start_with(source, true, Timing::default())
     }
 
+    /// Starts the client's thread, which runs tokio and owns the connections. `passes`: the client forwards the calls of other
+    /// clients for a proxy, so all its streams share one connection.
     fn start_with(
         source: &SourceCluster,
         passes: bool,
@@ -193,6 +195,7 @@ impl Client {
         let login = self.unary(AUTHENTICATE, AuthenticateRequest::default());
         match login.await {
             Err(status) if status.message().contains(AUTH_NOT_ENABLED) => Ok(false),
+            // A refusal of the empty name shows that authentication is enabled. Any other error shows nothing.
             Err(status) if !status.message().contains("authentication failed") => Err(status),
             Ok(AuthenticateResponse { .. }) | Err(_) => Ok(true),
         }
@@ -272,6 +275,7 @@ impl Client {
         Ok((requests, responses))
     }
 
+    /// Opens a streaming call on the client's thread. A task there forwards the responses to the returned receiver.
     async fn open<Q, A>(
         &self,
         path: &'static str,

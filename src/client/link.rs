@@ -99,7 +99,8 @@ pub(super) struct ServerPolicy {
 }
 
 impl ServerPolicy {
-    /// Prepares the endpoints of `source`, and reads the certificates if one of them uses TLS.
+    /// Prepares the endpoints of `source`, and reads the certificates if one of them uses TLS. `passes`: the client forwards the
+    /// calls of other clients for a proxy.
     pub(super) fn new(
         source: &SourceCluster,
         passes: bool,
@@ -134,6 +135,7 @@ impl ServerPolicy {
     /// Connects to an endpoint, logs in, and checks by `Status` that it is usable, such as having a leader. Has no timeout.
     async fn open(&self, target: &Arc<Target>) -> Result<TargetLink, Unusable<Status>> {
         let endpoint = target.connector.endpoint(self.timing).map_err(unusable)?;
+        // A proxy's streams share one connection, whose window must be so large that an unread stream blocks no other.
         let endpoint = match self.passes {
             true => endpoint
                 .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -304,6 +306,8 @@ impl Endpoints {
         requests: impl Stream<Item = Q> + Send + 'static,
     ) -> Result<(Streaming<A>, TargetLink), Status> {
         let deadline = Instant::now() + timeout;
+        // A stream gets its own connection, so that a slow reader cannot fill the window of all calls. `LeaseKeepAlive` has only
+        // short messages, and uses the shared one.
         let (shared, link) = if path == KEEP_ALIVE {
             let shared = self.link_for_stream(Deadline(deadline)).await?;
             (shared.clone(), shared)

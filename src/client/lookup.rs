@@ -32,6 +32,7 @@ pub async fn check_host(names: &CertificateNames, remote: IpAddr) -> Result<(), 
     };
     let reverse = |address: IpAddr| Ok(vec![dns_lookup::lookup_addr(&address)?]);
     let resolver = Resolver { forward, reverse };
+    // In these cases the check makes no DNS lookup, so it needs no thread.
     if names.dns.is_empty() || names.include(&remote.to_string()) {
         return check_remote(names, remote, &resolver);
     }

@@ -54,6 +54,7 @@ impl Client {
             };
             match opened {
                 Ok((responses, link)) => {
+                    // `forward` returns true if the member has ended the stream because it knows no leader.
                     if forward(responses, link.clone(), sender).await {
                         endpoints.leave(&link, NO_LEADER);
                     }
@@ -67,6 +68,8 @@ impl Client {
 }
 
 impl Endpoints {
+    /// Forwards a unary call for a proxy. Repeats it only if that is safe: it is a read, it was not sent, or the member has
+    /// refused it without running it. `CALL_TIMEOUT` limits connecting and retries, but not the wait for a response.
     async fn pass(
         &self,
         path: &'static str,
@@ -107,6 +110,8 @@ impl Endpoints {
         }
     }
 
+    /// Opens a stream for a proxy on the shared connection, without retries. If the connection breaks or the member cannot serve
+    /// the stream, later calls go to the next endpoint.
     async fn pass_stream(
         &self,
         path: &'static str,

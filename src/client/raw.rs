@@ -27,6 +27,7 @@ impl Message for Raw {
         buffer.put_slice(&self.0);
     }
 
+    /// `Message` requires this method, but `decode` takes the bytes whole and does not call it.
     fn merge_field(
         &mut self,
         tag: u32,

@@ -26,6 +26,7 @@ pub(super) struct Conf {
 }
 
 impl Default for Conf {
+    /// The defaults of resolv.conf(5).
     fn default() -> Conf {
         Conf {
             servers: Vec::new(),

@@ -52,6 +52,7 @@ pub(super) async fn query(conf: &Conf, name: &Name<'static>) -> Result<Vec<u8>, 
     Err(failure)
 }
 
+/// Asks one name server for the SRV records of `name`: by UDP, and by TCP if that response is truncated or `conf` forbids UDP.
 async fn query_one(conf: &Conf, server: SocketAddr, name: Name<'_>) -> Result<Vec<u8>, DnsFailure> {
     let mut query = Packet::new_query(urd_base::random::unpredictable()? as u16);
     query.set_flags(PacketFlag::RECURSION_DESIRED);

@@ -101,6 +101,8 @@ pub fn find(kind: &str, suffix: &str, domain: &str) -> SrvLookup {
     found
 }
 
+/// Tries `name` with the resolver's search list, and returns the first SRV records found, in the order in which clients should
+/// try them. `is_encrypted`: `name` is that of the servers with TLS.
 async fn look_up(
     conf: &Conf,
     name: String,
@@ -159,6 +161,7 @@ fn read<'a>(response: &Packet<'a>, name: &Name<'a>, is_encrypted: bool) -> Vec<R
         // An SRV record with the root domain as its target means that the service does not exist.
         RData::SRV(srv) if !srv.target.get_labels().is_empty() => Some(Ranked {
             priority: srv.priority,
+            // Sorting by `random ^ (1 / weight)` gives a weighted random order. The 0.001 keeps a weight of 0 from dividing by 0.
             chance: fastrand::f64().powf(1.0 / f64::from(srv.weight).max(0.001)),
             server: SrvTarget {
                 is_encrypted,

@@ -88,6 +88,8 @@ struct Worker {
 }
 
 impl Worker {
+    /// Sends the requests in `jobs` one at a time. Between them, drops the kept connection once the server closes it or it has
+    /// been idle for `IDLE_TIMEOUT`.
     async fn run(mut self, mut jobs: mpsc::UnboundedReceiver<Job>) {
         loop {
             let expired = async { Some(timeout(IDLE_TIMEOUT, self.idle.as_mut()?.closed()).await) };
@@ -111,6 +113,7 @@ impl Worker {
         };
         let sending = session.send(&request, self.limits.response_bytes);
         let answer = unless_stalled(self.timeouts.response, sending).await;
+        // Keep the connection only after a success: a server may leave the body of a refused request unread.
         if answer.as_ref().is_ok_and(|it| it.status < 300 && it.keeps_alive()) {
             self.idle = Some(session);
         }
@@ -133,6 +136,7 @@ async fn unless_stalled<T>(
     let mut work = pin!(work);
     let mut stall = pin!(sleep(time));
     poll_fn(|context| {
+        // A wake-up that is not the timer's comes from the socket, so the time starts again.
         if !stall.is_elapsed() {
             stall.set(sleep(time));
         }

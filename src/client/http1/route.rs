@@ -77,6 +77,7 @@ impl Route {
     }
 }
 
+/// The proxy through which `url` is reached, if any. `proxy` and `exceptions` have the forms of `HTTPS_PROXY` and `NO_PROXY`.
 fn proxy_for(url: &Uri, proxy: &str, exceptions: &str) -> Option<Intercept> {
     let host = url.host()?.to_lowercase();
     // `Matcher` knows the domains and networks in `NO_PROXY`, but not patterns such as `*.example.com`, `10.*` and `10.`.

@@ -102,6 +102,7 @@ impl Authority {
         Ok(Self { issuer, serial })
     }
 
+    /// The parameters of a CA's own certificate. It is valid for ten years: nine more than a request's default.
     fn params(common_name: &str, serial: &[u8]) -> Result<CertificateParams, AuthorityError> {
         let request = CertificateRequest::new(common_name, &[]);
         let mut params = request.params(serial)?;

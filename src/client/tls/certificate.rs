@@ -78,6 +78,7 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
+    /// Splits a DER certificate into the fields of RFC 5280, 4.1. `None` if one is missing or has a wrong tag or length.
     fn split(bytes: &'a [u8]) -> Option<Self> {
         let mut whole = DerReader::new(bytes);
         let mut parts = whole.enter(SEQUENCE)?;
@@ -155,6 +156,8 @@ impl Certificate {
             .map_err(|reason| CertificateViolation::new(&title, &reason))
     }
 
+    /// Validates and decodes the `fields` of the certificate `der`. `title` is its name in errors. An error text continues the
+    /// sentence "the certificate TITLE".
     fn of(
         fields: &Fields<'_>,
         der: &[u8],

@@ -66,6 +66,7 @@ impl<'a> Search<'a> {
         let trusted = self.trusted.iter().map(|issuer| (issuer, true));
         let all = trusted.chain(self.sent.iter().map(|issuer| (issuer, false)));
         let mut candidates: Vec<_> = all.filter(|(it, _)| it.subject == last.issuer).collect();
+        // Try trusted issuers first, and in each group those with the key id that `last` names.
         candidates.sort_by_key(|(issuer, is_trusted)| {
             (!is_trusted, issuer.extensions.key_id != last.extensions.issuer_key_id)
         });
@@ -169,9 +170,11 @@ fn check_issuer(
     }
 }
 
+/// Checks the certificate policies (RFC 5280, 6.1) of `chain`, which runs from the leaf to a trusted certificate.
 fn check_policies(chain: &[&Certificate]) -> Result<(), CertificateViolation> {
     let [leaf, intermediates @ .., _trusted] = chain else { return Ok(()) };
     let downwards = intermediates.iter().rev();
+    // The flag marks a self-issued certificate.
     let downwards = downwards.map(|it| (&it.extensions.policies, it.subject == it.issuer));
     if policies::are_valid(downwards, &leaf.extensions.policies) {
         return Ok(());

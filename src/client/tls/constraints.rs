@@ -44,6 +44,8 @@ impl Name {
         })
     }
 
+    /// Whether Go accepts this name in a CA's name constraints. A domain may begin with a dot. An IP range is an IPv4 or IPv6
+    /// address, followed by a mask of the same length whose ones all come first.
     fn is_valid_constraint(&self) -> bool {
         let is_base = |text: &str| text != "." && is_domain(text.strip_prefix('.').unwrap_or(text));
         match self {
@@ -121,6 +123,7 @@ impl NameConstraints {
         Some(constraints)
     }
 
+    /// Parses the permitted or the excluded `subtrees` of a name constraint into their base names. `None` if one is invalid.
     fn bases(&mut self, subtrees: &[u8]) -> Option<Vec<Name>> {
         let mut bases = Vec::new();
         for base in DerReader::new(subtrees).each(|list| list.enter(SEQUENCE)?.any())? {

@@ -82,12 +82,14 @@ impl<'a> DerReader<'a> {
         self.0.first() == Some(&tag)
     }
 
+    /// Reads the next value, whatever its tag is. `None` if it is cut short, or is not valid DER.
     pub(super) fn any(&mut self) -> Option<DerValue<'a>> {
         let &[tag, first, ref rest @ ..] = self.0 else { return None };
         // These bits announce a tag of several bytes.
         if tag & 0x1f == 0x1f {
             return None;
         }
+        // A first byte below 0x80 is the length. Otherwise it counts the bytes of the length, which must be in its shortest form.
         let digits = match first {
             0..=0x7f => &[],
             0x81..=0x84 => rest.get(..usize::from(first & 0x7f))?,
@@ -155,6 +157,7 @@ impl<'a> DerReader<'a> {
     /// The bytes of an integer of any size, in two's complement. There is at least one.
     pub(super) fn integer(&mut self, tag: u8) -> Option<&'a [u8]> {
         match self.content(tag)? {
+            // DER forbids a first byte that only repeats the sign.
             [] | [0, 0..0x80, ..] | [0xff, 0x80..=0xff, ..] => None,
             bytes => Some(bytes),
         }
@@ -172,6 +175,7 @@ impl<'a> DerReader<'a> {
         Some(bytes.iter().fold(sign, |sum, byte| sum << 8 | i64::from(*byte)))
     }
 
+    /// Reads a `BIT STRING`. Its first byte counts the unused bits at the end, which must be zeros.
     pub(super) fn bits(&mut self) -> Option<Bits<'a>> {
         let &[unused @ 0..8, ref bytes @ ..] = self.content(BIT_STRING)? else { return None };
         let zeros = bytes.last().map_or(0, |last| last.trailing_zeros());

@@ -91,16 +91,19 @@ impl Extensions {
     fn add(&mut self, id: &str, mut value: DerReader<'_>) -> Option<bool> {
         match id {
             "2.5.29.14" => self.key_id = value.content(OCTET_STRING)?.to_vec(),
+            // Key usage. As in Go, one without any bit restricts nothing.
             "2.5.29.15" => {
                 let bytes = value.bits()?.bytes;
                 let first_two = [0, 1].map(|index| bytes.get(index).copied().unwrap_or(0));
                 let usage = u16::from_be_bytes(first_two) & KEY_USAGE_BITS;
                 self.forbids_issuing = usage != 0 && usage & KEY_CERT_SIGN == 0;
             }
+            // Subject alternative names. They count as understood only if one is of a known kind.
             "2.5.29.17" => {
                 self.names = Name::alternatives(value.enter(SEQUENCE)?)?;
                 return Some(!self.names.is_empty());
             }
+            // Basic constraints.
             "2.5.29.19" => {
                 let mut fields = value.enter(SEQUENCE)?;
                 self.is_ca = Some(fields.flag()?);
@@ -112,6 +115,7 @@ impl Extensions {
                 let constraints = self.constraints.insert(NameConstraints::parse(value)?);
                 return Some(!constraints.has_unknown_kinds);
             }
+            // CRL distribution points here, and authority information access below, are only checked for their form, as in Go.
             "2.5.29.31" => _ = value.enter(SEQUENCE)?.each(skip_distribution_point)?,
             "2.5.29.32" => self.policies.read_asserted(value)?,
             "2.5.29.33" => self.policies.read_mappings(value)?,

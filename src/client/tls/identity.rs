@@ -120,6 +120,7 @@ impl Loaded {
         })
     }
 
+    /// The defects of the loaded files. A file with several CAs is out of date only if none of them is valid now.
     fn warnings(&self) -> Vec<Warning> {
         let now = CertificateTime::now();
         let mut warnings = Vec::new();
@@ -140,6 +141,8 @@ impl Loaded {
     }
 }
 
+/// The configuration for incoming connections. `own` is the certificate to present. Clients' certificates, if required, must come
+/// from the CAs in `trusted` (`None`: the system's), and must not have a serial number in `revoked`.
 fn server(
     settings: &Settings,
     own: Option<Arc<CertifiedKey>>,
@@ -164,6 +167,8 @@ fn server(
     Ok(config)
 }
 
+/// The configuration for outgoing connections. `own` is the certificate to present. Servers' certificates must come from the CAs
+/// in `trusted` (`None`: the system's), unless the settings skip that check.
 fn client(
     settings: &Settings,
     own: Option<Arc<CertifiedKey>>,
@@ -176,6 +181,7 @@ fn client(
         Some(trusted) => Servers::IssuedBy(trusted),
         None => Servers::IssuedBySystem(OnceLock::new()),
     };
+    // With DNS discovery, a server's certificate may or must name the discovery's domain instead of the host.
     let domain = settings.server_domain.as_ref().map(|domain| {
         let name = domain.name.trim_end_matches('.').to_owned();
         let name = ServerName::try_from(name).map_err(|_| {

@@ -1,7 +1,7 @@
 //! TLS: certificates, keys, checks of the other side's certificate, and the encrypted stream.
 //!
 //! ```text
-//! flags ─> Settings ─> Identity::load ─> rustls configurations ─> Stream::accept, Stream::connect
+//! flags ─> Settings ─> TlsIdentity::load ─> rustls configurations ─> MaybeTlsStream::accept, MaybeTlsStream::connect
 //!                          └─ reads the files again when they change
 //! ```
 //!

@@ -65,6 +65,7 @@ pub(super) fn authorities(path: &Path) -> Result<(Vec<Certificate>, Option<Flaw>
                 Err(violation) if block.label == CERTIFICATE => {
                     return Err(TlsFileCause::Invalid(violation.to_string()));
                 }
+                // A block with another label may be something else, such as a key.
                 Err(_) => {}
             }
         }

@@ -20,6 +20,7 @@ impl CertificateTime {
     fn parse(value: DerValue<'_>) -> Option<Self> {
         let text = str::from_utf8(value.content).ok()?;
         let (digits, zone) = text.split_at(text.find(|it: char| !it.is_ascii_digit())?);
+        // A `UTCTime` has a year of two digits, which means 1950 to 2049.
         let century = if digits < "50" { "20" } else { "19" };
         let whole = match (value.tag, digits.len()) {
             (UTC_TIME, 10) => format!("{century}{digits}00"),

@@ -120,6 +120,7 @@ pub(super) fn are_valid<'a>(
             *left = left.saturating_sub(u32::from(!is_self_issued)).min(limit.unwrap_or(u32::MAX));
         }
     }
+    // The leaf counts too, so a countdown of 1 reaches 0 with it.
     let is_required = explicit <= 1 || leaf.require_explicit == Some(0);
     !is_required || !leaf.narrow(&expected, any > 0).is_empty()
 }

@@ -231,6 +231,7 @@ fn curve(parameters: &[u8], point: &[u8]) -> Result<usize, String> {
         "1.3.132.0.35" => 521,
         id => return Err(format!("has a key on the unsupported curve {id}; {SUPPORTED_KEYS}")),
     };
+    // The first byte 4 marks an uncompressed point, with both coordinates.
     if !matches!(point, [4, coordinates @ ..] if coordinates.len() == 2 * bits.div_ceil(8)) {
         return Err("has an ECDSA key that is compressed or invalid".to_owned());
     }

@@ -93,8 +93,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
         Self::handshake(stream, tls.into()).await
     }
 
+    /// Runs the TLS handshake for either side, and keeps the names in the other side's certificate.
     async fn handshake(stream: S, mut tls: Connection) -> io::Result<Self> {
         tls.set_buffer_limit(Some(UNSENT_BYTES_MAX));
+        // A server inspects the client's first bytes: whether they are TLS at all, and the server name in the `ClientHello`.
         let is_new = matches!(tls, Connection::Server(_));
         let undecrypted = Vec::new();
         let hello = if is_new { Some(Vec::new()) } else { None };
@@ -299,6 +301,7 @@ impl<S: AsyncWrite + Unpin> Write for Socket<'_, '_, S> {
         }
     }
 
+    /// Joins the records, so that one system call sends them all.
     fn write_vectored(&mut self, records: &[IoSlice<'_>]) -> io::Result<usize> {
         if let [record] = records {
             return self.write(record);

@@ -57,6 +57,8 @@ macro_rules! check_signatures {
     };
 }
 
+/// Checks that the key of `certificate` has signed the handshake's `message`, with a scheme that was offered and that this TLS
+/// version allows for the key.
 pub(super) fn check_signature(
     version: TlsVersion,
     message: &[u8],
@@ -191,6 +193,7 @@ impl ServerCertVerifier for ServerVerifier {
         let sent = parse_all(intermediates)?;
         chain::verify(&leaf, &sent, trusted, Purpose::Server, now)?;
         let names = CertificateNames::of(&leaf);
+        // With DNS discovery the certificate must name the discovery's domain. If the flag is false, the host will do too.
         match &self.domain {
             Some((_, false)) if names.include(&server_name.to_str()) => {}
             Some((domain, _)) => names.check_server(domain)?,

@@ -62,6 +62,8 @@ struct WebVerifier {
 }
 
 impl WebVerifier {
+    /// Checks a web server's chain by the rules of Go's `crypto/x509`. As in curl, a serial number may be negative, and the
+    /// common name counts if the certificate has no alternative name for a host.
     fn verify_as_go(
         &self,
         leaf: &CertificateDer<'_>,
@@ -86,6 +88,7 @@ impl WebVerifier {
 }
 
 impl ServerCertVerifier for WebVerifier {
+    /// Accepts a certificate that passes the rules of `rustls` or those of Go: neither alone accepts all that curl does.
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -102,6 +105,7 @@ impl ServerCertVerifier for WebVerifier {
         self.verify_as_go(leaf, sent, host, now)
     }
 
+    /// Falls back to Urd's own check, because `rustls` cannot parse every accepted certificate, such as one of X.509 version 1.
     fn verify_tls12_signature(
         &self,
         message: &[u8],
@@ -119,6 +123,7 @@ impl ServerCertVerifier for WebVerifier {
         })
     }
 
+    /// Falls back to Urd's own check, because `rustls` cannot parse every accepted certificate, such as one of X.509 version 1.
     fn verify_tls13_signature(
         &self,
         message: &[u8],

@@ -75,6 +75,7 @@ impl Archiver {
         begin: impl FnOnce() + Send + 'static,
         state: impl Fn() -> (View, UploaderRole) + Send + 'static,
     ) -> io::Result<(Self, ArchiveQueue)> {
+        // The progress is the newest archive file that is known to have this member's entries. A first start has none.
         let progress = fs::read_to_string(&options.progress).unwrap_or_default();
         let settings = UploaderSettings {
             interval: options.interval,
@@ -114,12 +115,15 @@ impl Archiver {
 }
 
 impl Work {
+    /// The loop of the archiver's thread: gives the queued entries to the uploader, and saves how far the archive has got. Ends
+    /// when the member stops, after at most `LAST_BASE_TIMEOUT` more for an unfinished base (a snapshot).
     fn run(mut self, destination: ArchiveDestination) {
         let mut recorded = self.settings.progress;
         let storage: Box<dyn ArchiveStorage> = match destination {
             ArchiveDestination::Bucket(address, recipients) => bucket::storage(address, recipients),
             ArchiveDestination::Directory(path, opened) => {
                 let Some(directory) = self.open(&path, opened) else { return };
+                // Without a saved progress, use the newest file that this member wrote there with a release up to 0.2.0.
                 self.settings.progress = recorded.or(directory.own_numbered);
                 Box::new(directory)
             }
@@ -154,6 +158,7 @@ impl Work {
             }
             let took = started.elapsed() - seen.now;
             drop(seen);
+            // While a base is being written and entries arrive, rest as long as the step took.
             self.queue.pause(match has_base {
                 true if is_busy => took.min(REST_MAX),
                 true => Duration::ZERO,
@@ -162,12 +167,13 @@ impl Work {
         }
     }
 
-    /// Updates the file with the progress, which has `recorded`. A failure is ignored: at worst, the member begins a new series
-    /// after a restart.
+    /// Saves the name of `progress`, the newest archive file with this member's own entries. `recorded` is the one saved last. A
+    /// failure is ignored: at worst, the member begins a new series of files after a restart.
     fn record(&self, progress: Option<ArchiveFile>, recorded: &mut Option<ArchiveFile>) {
         match progress {
             _ if progress == *recorded => return,
             Some(progress) => fs::write(&self.options.progress, progress.name() + "\n").ok(),
+            // Keep the name of a file of releases up to 0.2.0: it shows that such files are this cluster's.
             None if recorded.is_some_and(|recorded| recorded.is_numbered()) => return,
             // The file is one of other data. It must not be trusted once these data have passed its index.
             None => fs::remove_file(&self.options.progress).ok(),

@@ -23,7 +23,9 @@ pub struct SeriesChoice<'a> {
     pub skipped: Vec<String>,
 }
 
-/// Chooses among the series that `name` names, or among all.
+/// Chooses the series (the files of one timeline that continue each other) that a restore takes. `name` is the user's `TIMELINE`,
+/// `TIMELINE-NUMBER`, or `TIMELINE-NUMBER-LINK`, which ends the series at the file with that hash. Fails unless exactly one
+/// candidate is left.
 pub fn choose<'a>(
     catalogue: &'a Catalogue,
     name: Option<&str>,
@@ -57,7 +59,7 @@ pub fn choose<'a>(
     Ok(SeriesChoice { series, ancestors, skipped })
 }
 
-/// Splits `TIMELINE-NUMBER-LINK` before its link. Other names have none.
+/// Splits a timeline's name `TIMELINE-NUMBER-LINK` before LINK, the hash of a file's last entry. Other names have no link.
 fn split_link(name: &str) -> (&str, Option<EntryLink>) {
     if let Some((series, link)) = name.rsplit_once('-')
         && series.contains('-')
@@ -68,7 +70,7 @@ fn split_link(name: &str) -> (&str, Option<EntryLink>) {
     (name, None)
 }
 
-/// Whether a restore without a name gives the data of the series `id`.
+/// Whether a restore that names no timeline gives the data of the series `id`.
 pub(super) fn is_default(catalogue: &Catalogue, id: SeriesId) -> bool {
     let all = catalogue.series();
     let Some(own) = catalogue.get(id) else { return false };
@@ -86,6 +88,8 @@ fn begins_at_end_of(series: &Series, parent: &Series) -> bool {
         && series.descent().is_some_and(|descent| descent.parent.is_some() && descent.branch >= end)
 }
 
+/// The series in `among` that a restore may take: those with the highest standing (empty, not written to by clients, or used),
+/// without those that a descendant has replaced. `all` has all series of the archive, oldest first.
 fn candidates<'a>(all: &[&'a Series], among: &[&'a Series]) -> Vec<&'a Series> {
     let standing = |series: &Series| match series.newest().standing {
         Standing::Unused if extends_parent(all, series) => Standing::Used,
@@ -100,6 +104,8 @@ fn candidates<'a>(all: &[&'a Series], among: &[&'a Series]) -> Vec<&'a Series> {
     let mut replaced = Vec::new();
     for series in &best {
         for ancestor in ancestors(all, series) {
+            // Of two series with one raft log, the one that reaches further wins. Any other ancestor is replaced unless it went
+            // on after its descendant began.
             if share_a_log(ancestor, series) {
                 let is_ahead = ancestor.newest().end.index > series.newest().end.index;
                 replaced.push(if is_ahead { series.id() } else { ancestor.id() });
@@ -113,7 +119,7 @@ fn candidates<'a>(all: &[&'a Series], among: &[&'a Series]) -> Vec<&'a Series> {
     if left.is_empty() { best } else { left }
 }
 
-/// Whether `series` left its parent after the parent's last archived entry. Then it alone has the entries in between.
+/// Whether the timeline of `series` branched off after its parent's last archived entry, so that it alone has those in between.
 fn extends_parent(all: &[&Series], series: &Series) -> bool {
     let Some(descent) = series.descent() else { return false };
     let has_left = |parent: &&&Series| {
@@ -128,10 +134,13 @@ fn share_a_log(ancestor: &Series, series: &Series) -> bool {
     ancestor.id() == SeriesId::NUMBERED && series.id().timeline == UNNAMED
 }
 
+/// Whether the series `child` descends from the older series `parent`: it has branched off that timeline, has the same timeline,
+/// or was begun by a member that had applied the last entry of `parent`.
 fn is_parent(parent: &Series, child: &Series) -> bool {
     let id = parent.id();
     let descent = child.descent().unwrap_or_default();
     let has_left_it = match descent.parent {
+        // Data of etcd or of an earlier release have no timeline of their own.
         Some(UNNAMED) => id == SeriesId::NUMBERED || id.timeline == UNNAMED,
         Some(timeline) => id.timeline == timeline && id.origin == child.id().origin,
         None => false,
@@ -156,6 +165,8 @@ fn ancestors<'a>(all: &[&'a Series], series: &'a Series) -> Vec<&'a Series> {
     all.iter().zip(found).filter(|(_, is_found)| *is_found).map(|(it, _)| *it).collect()
 }
 
+/// A sentence that tells the user why a restore of the series `chosen` leaves out the data of `other`. `None` for `chosen`
+/// itself, and for its `ancestors`, except for a parent that has entries after the branch.
 fn why_skipped(other: &Series, chosen: &Series, ancestors: &[&Series]) -> Option<String> {
     let why = match other.newest().standing {
         _ if other.id() == chosen.id() => return None,
@@ -199,6 +210,7 @@ impl SeriesChoice<'_> {
                 RestoreTarget::Time(time) => time < begin.time,
             }
         };
+        // A target before the first file of the series is looked for in its ancestors, newest first.
         let mut series = &self.series;
         for ancestor in self.ancestors.iter().rev() {
             if is_before(series) {
@@ -222,7 +234,8 @@ impl SeriesChoice<'_> {
         }
     }
 
-    /// The spans of the ancestors and of the series, oldest first, without those that a rival has passed.
+    /// The restorable ranges of the ancestors and of the series, oldest first. Omits a range whose last entry a later file covers
+    /// without continuing it, as after two simultaneous uploads, unless it is the newest of its series.
     pub fn spans(&self) -> Vec<RestorableSpan> {
         let mut all = Vec::new();
         for series in self.ancestors.iter().copied().chain([&self.series]) {

@@ -91,6 +91,7 @@ impl ArchiveDirectory {
         }
         output::remove_drafts(path).map_err(unusable("remove incomplete files from"))?;
         last::remove(path).map_err(unusable("remove the file `last` from"))?;
+        // Files of releases up to 0.2.0 have numbered names, which do not show their writer. `owner.json` does.
         let mut own_numbered = None;
         if former == Some(owner) {
             let catalogue = Catalogue::read(path).map_err(unusable("list"))?;
@@ -99,6 +100,7 @@ impl ArchiveDirectory {
         Ok(Self { path: path.to_owned(), own_numbered, _lock: lock })
     }
 
+    /// Lists the archive files in `scope` with their sizes in bytes. Skips a file that is removed meanwhile.
     fn read(&self, scope: ListingScope) -> io::Result<Vec<(ArchiveFile, u64)>> {
         let (prefix, bound) = scope.names();
         let mut listed = Vec::new();

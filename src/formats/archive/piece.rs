@@ -68,7 +68,7 @@ impl SeriesId {
     /// All files with numbered names.
     pub const NUMBERED: Self = Self { origin: Origin(0), timeline: Timeline(0), number: 0 };
 
-    /// The series `number` of data with this history.
+    /// The id of the series `number` for data with this `history`, their origin and timeline. Without a timeline it is `UNNAMED`.
     pub fn of(history: Option<&ClusterHistory>, number: u32) -> Self {
         match history {
             Some(ClusterHistory { origin, timeline, .. }) if *timeline != Timeline::PENDING => {
@@ -175,6 +175,8 @@ impl ArchiveFile {
         self.series == SeriesId::NUMBERED
     }
 
+    /// The file's name, which has all its fields, so that a listing alone describes an archive. A numbered file has the shorter
+    /// form of releases up to 0.2.0.
     pub fn name(&self) -> String {
         let Self { series, number, first, term, link, before, keys, .. } = self;
         let index = self.end.index;
@@ -247,6 +249,7 @@ impl Fields<'_> {
         Some(Moment { index, revision, time: self.time()? })
     }
 
+    /// Parses a name of releases up to 0.2.0: `number-first-index-revision-time`. A base's first entry must be its last.
     fn numbered(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
         let number = self.decimal()?;
         let first = Index(self.decimal()?);
@@ -257,6 +260,8 @@ impl Fields<'_> {
         Some(ArchiveFile { number, kind, first, end, ..ArchiveFile::default() })
     }
 
+    /// Parses a name in the form that `ArchiveFile::name` writes today. It has links: hashes of the file's last entry and of the
+    /// entry that the file continues.
     fn linked(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
         let origin = Origin(self.hexadecimal()?);
         let timeline = Timeline::unless_zero(self.hexadecimal()?)?;
@@ -275,6 +280,7 @@ impl Fields<'_> {
             piece.descent.follows = self.short()?;
             piece.descent.since = self.time()?;
         }
+        // The number 0 is reserved for the files of releases up to 0.2.0.
         if series.number == 0 {
             return None;
         }

@@ -74,7 +74,8 @@ pub fn check_files(archive: &ArchiveSource) -> Result<(), RestoreError> {
     }
 }
 
-/// Several candidates are no fault of the files.
+/// Checks that the archive has the files of its newest state. Passes if no timeline is named and several may be meant, because
+/// that is no fault of the files.
 fn check_newest(archive: &ArchiveSource) -> Result<(), RestoreError> {
     if archive.timeline.is_none() && choose(archive.catalogue(), None).is_err() {
         return Ok(());
@@ -82,6 +83,7 @@ fn check_newest(archive: &ArchiveSource) -> Result<(), RestoreError> {
     plan(archive, RestoreTarget::Newest).map(drop)
 }
 
+/// Checks that no file of the archive is truncated: a log must have its trailer, and a base must end with a whole chunk.
 fn check_lengths(archive: &ArchiveSource) -> Result<(), RestoreError> {
     for piece in archive.catalogue().pieces() {
         let checked = archive.read(piece).and_then(|(mut reader, _)| match piece.kind {
@@ -203,7 +205,8 @@ impl<D: Disk> Restored<D> {
         Ok(reader)
     }
 
-    /// Replays an archived entry's requests, but stops at revision `until`. Returns true if that revision is reached.
+    /// Replays an archived entry's requests, but stops at revision `until`. Returns true if that revision is reached. The inner
+    /// error describes an invalid entry; the outer one is damage in the store.
     fn apply(&mut self, record: &ArchivedEntry, until: Revision) -> Checked<Result<bool, String>> {
         let ArchivedEntry { moment, term, batch } = record;
         let index = moment.index;
@@ -229,7 +232,8 @@ impl<D: Disk> Restored<D> {
         Ok(Ok(is_done))
     }
 
-    /// Ends a migration that is under way in the restored state, so that the store takes writes and its leases expire.
+    /// Ends a migration from etcd that is under way in the restored state, so that the store takes writes and its leases expire.
+    /// Fails if the first copy of etcd's data was incomplete.
     fn end_migration(&mut self) -> Result<(), RestoreError> {
         let steps = match (self.store.mirror(), self.store.hold()) {
             (Some(&Mirror { revision, .. }), _) => vec![
@@ -237,6 +241,7 @@ impl<D: Disk> Restored<D> {
                 Step::Settled(Settled {}),
                 Step::Finish(Finish { revision, holds_leases: false }),
             ],
+            // The migration has ended, but a hold still keeps the leases that came from etcd from expiring.
             (None, Some(_)) => vec![Step::Release(Release { leases: Vec::new(), ends_hold: true })],
             (None, None) => return Ok(()),
         };

@@ -162,7 +162,8 @@ impl Series {
         self.descent().map(|descent| descent.since).or(oldest).unwrap_or_default()
     }
 
-    /// The ranges of history that can be restored, ordered by their ends.
+    /// The ranges of history that can be restored, ordered by their ends. Each is a base (a snapshot) with the logs that follow
+    /// it without a gap, and ends with a file that no log continues.
     pub fn spans(&self) -> Vec<RestorableSpan> {
         if self.newest().is_numbered() {
             return self.numbered_spans();
@@ -174,7 +175,7 @@ impl Series {
         ends.into_iter().map(|end| reached.span_to(*end)).collect()
     }
 
-    /// The part of the series that leads to the file with `link`. `None` if that file cannot be restored.
+    /// The part of the series that leads to the file whose last entry has the hash `link`. `None` if that cannot be restored.
     pub(super) fn up_to(&self, link: EntryLink) -> Option<Self> {
         let end = end_of(self.pieces.iter().find(|piece| piece.link == link)?);
         let reached = Reached::of(&self.pieces);
@@ -195,7 +196,8 @@ impl Series {
         })
     }
 
-    /// Numbered files have no links. Those with one number follow each other by their indexes.
+    /// The restorable ranges among the numbered files of releases up to 0.2.0. Their names have no hashes of entries, so files
+    /// with the same number follow each other by their indexes alone.
     fn numbered_spans(&self) -> Vec<RestorableSpan> {
         let mut spans: Vec<RestorableSpan> = Vec::new();
         for (place, base) in self.pieces.iter().enumerate() {
@@ -274,8 +276,8 @@ impl Series {
         }
     }
 
-    /// The highest [`ArchiveFile::number`] whose files span `revision`, even if some are missing: files with lower numbers have
-    /// other data at that revision.
+    /// The highest `ArchiveFile::number`, a branch of history in releases up to 0.2.0, whose files span `revision`, even if some
+    /// are missing: files with lower numbers have other data at that revision.
     fn number_of(&self, revision: Revision) -> Option<u64> {
         let mut numbers = self.pieces.chunk_by(|one, other| one.number == other.number);
         let found = numbers.rfind(|pieces| {
@@ -294,6 +296,8 @@ struct Reached<'a> {
 }
 
 impl<'a> Reached<'a> {
+    /// Finds the files that can be restored: each base (a snapshot), and each log that continues such a file. `pieces` must be
+    /// ordered by their last entries.
     fn of(pieces: &'a [ArchiveFile]) -> Self {
         let mut reached = Self::default();
         for piece in pieces {
@@ -310,7 +314,8 @@ impl<'a> Reached<'a> {
         self.logs.contains_key(&node) || self.bases.contains_key(&node)
     }
 
-    /// Follows the logs back from `node`, which must be reached.
+    /// The restorable range that ends at `node`, the index and hash of an entry. Follows the logs backwards, and collects the
+    /// bases on the way. A restorable file must end at `node`.
     fn span_to(&self, mut node: Node) -> RestorableSpan {
         let mut span = RestorableSpan { bases: Vec::new(), logs: Vec::new() };
         loop {

@@ -65,7 +65,8 @@ impl ArchiveSource {
         Self { timeline, ..self }
     }
 
-    /// The series that a restore takes.
+    /// The series (the files of one timeline that continue each other) that a restore takes. If the series that the member wrote
+    /// last has clients' data and is missing, the user must name another one.
     pub fn choice(&self) -> Result<SeriesChoice<'_>, NotArchived> {
         let catalogue = self.catalogue();
         let choice = choose(catalogue, self.timeline.as_deref())?;

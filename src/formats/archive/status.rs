@@ -47,6 +47,7 @@ impl ArchiveStatus {
         let Moment { index, revision, time } = newest.unwrap_or_default();
         self.revision.store(revision.0, Relaxed);
         self.time.store(time.0, Relaxed);
+        // `covered` is the time up to which the archive has all entries. It goes back only if the restorable index does.
         if self.index.swap(index.0, Relaxed) <= index.0 {
             self.covered.fetch_max(time.0, Relaxed);
         } else {

@@ -117,7 +117,8 @@ impl Conversion {
         Ok(piece)
     }
 
-    /// Adds the piece that [`Conversion::read`] has returned last.
+    /// Adds the changes that `Conversion::read` has returned last. Fails as `Outdated` if etcd's revision has gone back, or if a
+    /// compaction has run beyond the added revisions: it may have removed a deletion, whose key would then stay.
     pub fn add(&mut self, piece: &CopiedChanges) -> Result<(), ConversionFailure> {
         let first_compacted = *self.first_compacted.get_or_insert(piece.compacted);
         let is_unchanged = piece.compacted == first_compacted && !piece.is_compacting;
@@ -134,6 +135,7 @@ impl Conversion {
             key.clone_into(&mut self.last);
             let Some(change) = restore::change(key, value)? else { continue };
             self.loader.add::<Error>(&change).map_err(Error::from)?;
+            // This revision may have further changes, so only the one before is complete.
             self.complete = self.complete.max(Revision(change.revision.0 - 1));
         }
         if piece.is_last {

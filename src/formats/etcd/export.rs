@@ -173,7 +173,7 @@ impl ExportPlan {
         }
     }
 
-    /// Computes the snapshot's layout in one go, and returns the pieces of its stream.
+    /// Computes the snapshot's layout in one go, and then calls `write` with each piece of its stream.
     pub(super) fn write_pieces(
         mut self,
         mut write: impl FnMut(&[u8]) -> io::Result<()>,

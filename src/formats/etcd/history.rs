@@ -48,7 +48,8 @@ impl Taken {
     }
 }
 
-/// Gives a store that was built from `database` a pending timeline, which branches where the snapshot was taken.
+/// Gives a store that was built from `database` a new timeline, which branches where the snapshot was taken. It is pending until
+/// the members agree on its number. Does nothing if the snapshot records no timeline.
 pub fn restore(database: &Database, store: &mut Store) -> Result<(), Error> {
     let Some(Taken { history, index, revision }) = Taken::read(database)? else { return Ok(()) };
     if history.timeline == Timeline::PENDING {

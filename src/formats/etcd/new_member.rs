@@ -84,6 +84,8 @@ fn is_free(directory: &Path) -> bool {
     fs::symlink_metadata(directory).map_or(true, |found| found.is_dir() && is_empty())
 }
 
+/// Writes and syncs the files of an etcd that has just made a snapshot of `view`: the database, a `.snap` file, and a log with
+/// the entries after it. `has_v2`: the `.snap` file gets the clients' v2 keys too.
 fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::Result<()> {
     let snap = directory.join("member/snap");
     let wal = directory.join("member/wal");
@@ -111,6 +113,7 @@ fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::R
     [&snap, &wal, &member, directory].into_iter().try_for_each(sync_path)
 }
 
+/// Writes `view` as etcd's database file: a snapshot without Urd's own buckets, and without the hash at its end.
 fn database(view: &View, path: &Path) -> io::Result<()> {
     let mut file = create_new_private(path)?;
     ExportPlan::new(view.clone())

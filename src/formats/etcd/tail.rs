@@ -31,6 +31,8 @@ pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Checke
         Some(plain) => Cow::Owned(plain),
         None => Cow::Borrowed(command),
     });
+    // Keep the requests that change data. etcd publishes the names of members again, and a lease without a checkpoint gets its
+    // whole TTL. An expiry becomes a revocation below.
     let writes = accepted.filter(|command| match &**command {
         Command::DeleteRange(_) | Command::Txn(_) => has_changed_keys,
         Command::LeaseExpiry(_)
@@ -49,6 +51,7 @@ pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Checke
         _ => None,
     });
     let writes: Vec<Cow<'_, Command>> = writes.chain(expiries).collect();
+    // The entry came from etcd's log, and changes the members or the cluster version.
     if batch.origin().is_some_and(|origin| origin.v2_changes > 0) {
         return Ok(None);
     }

@@ -74,6 +74,7 @@ impl BucketAddress {
                 }
             }
         }
+        // Only a check, so that an invalid endpoint is reported now and not at the first request.
         address.resolve(&Variables::of_process())?;
         Ok(address)
     }

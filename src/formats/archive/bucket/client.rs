@@ -171,6 +171,7 @@ impl BucketClient {
         }
     }
 
+    /// Parses one response of S3's `ListObjectsV2`. Skips keys outside of the archive's prefix.
     fn read_page(&self, answer: &HttpAnswer) -> Result<Page, String> {
         let result = Element::parse_as("ListBucketResult", &answer.body)?;
         let is_encoded = result.value("EncodingType") == Some("url");
@@ -211,6 +212,7 @@ impl BucketClient {
         Ok(response.body)
     }
 
+    /// Uploads the object `name` in one request. Succeeds only if an ETag or a listing confirms that the bucket has it.
     pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
         let call = self.upload_call(name, bytes);
         let sign = |keys: &Credentials| call.sign(self.bucket.put_object(Some(keys), &call.key));

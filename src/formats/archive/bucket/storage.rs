@@ -65,6 +65,7 @@ impl ArchiveStorage for Bucket {
         upload.finish()
     }
 
+    /// Uploads a base (a snapshot) with its own thread and connection, so that a slow part delays no log file.
     fn begin(&mut self, piece: &ArchiveFile, bytes: u64) -> Result<Box<dyn FileTransfer>, Error> {
         let client = BucketClient::new(&self.address)?;
         let recipients = self.recipients.clone();
@@ -124,10 +125,12 @@ enum State {
 }
 
 impl FileTransfer for Background {
+    /// Gives `part` to the uploading thread, unless it has it already, and waits up to `PART_WAIT` for the result.
     fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, Error> {
         if self.state != State::Sending
             && let Some(parts) = &self.parts
         {
+            // After a failure the thread still has the bytes, so an empty part makes it try again.
             let bytes = if self.state == State::Idle { part.to_vec() } else { Vec::new() };
             // If the thread has ended, the other channel reports that.
             parts.send(Part { bytes, is_last }).ok();
@@ -151,6 +154,8 @@ impl FileTransfer for Background {
 }
 
 impl Drop for Background {
+    /// Tells the uploading thread to end. Unless it is in the middle of a part, waits a moment for it to remove its parts from
+    /// the bucket, since the process may end next.
     fn drop(&mut self) {
         self.parts = None;
         if self.state != State::Sending {

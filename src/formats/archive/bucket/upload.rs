@@ -120,6 +120,7 @@ impl Upload {
         Ok(())
     }
 
+    /// Uploads the first `bytes` pending bytes as the next part. The first part begins S3's multipart upload.
     fn send_part(&mut self, bytes: usize) -> Result<(), Error> {
         let (id, tags) = match &mut self.parts {
             Some(parts) => parts,

@@ -25,6 +25,8 @@ impl Backlog {
         Self { sizes, records: VecDeque::new(), links: VecDeque::new(), bytes: 0 }
     }
 
+    /// Adds an applied entry with its link, the hash by which a member recognizes its entries in an archive. Ignores an entry
+    /// that is not newer than the known ones. Drops the oldest entries beyond `backlog_bytes`.
     pub(super) fn push(&mut self, AppliedRecord { record, proposal }: AppliedRecord) {
         let index = record.moment.index;
         let newest_record = self.records.back().map(|last| last.moment.index);
@@ -32,6 +34,7 @@ impl Backlog {
         if newest_record.max(newest_link.map(|(at, _)| at)) >= Some(index) {
             return;
         }
+        // An entry without a proposal id derives its link from that of the entry before, if that is known.
         let link = match (proposal, newest_link) {
             (Some(id), _) => Some(EntryLink::of_proposal(id, index, record.term, &record.batch)),
             (None, Some((at, before))) if at.next() == index => {
@@ -73,7 +76,8 @@ impl Backlog {
         self.links.get(place).map(|(_, link)| *link)
     }
 
-    /// Takes `link` for the entry `index` unless that has one, and derives the missing links of the entries after it.
+    /// Takes `link`, the hash that identifies an entry in the archive, for the entry `index` unless that has one. Then derives
+    /// the missing links of the entries after it: an entry without a proposal needs the link of the entry before.
     pub(super) fn assume(&mut self, mut index: Index, mut link: EntryLink) {
         while let Err(place) = self.links.binary_search_by_key(&index, |(at, _)| *at) {
             self.links.insert(place, (index, link));

@@ -49,7 +49,8 @@ impl Base {
         }
     }
 
-    /// Sends about `part_bytes` more. Returns the file's size once the storage has confirmed all of it.
+    /// Sends about `part_bytes` more of this base (a snapshot). Returns the file's size once the storage has confirmed all of it.
+    /// After an error, the next call sends the same part.
     pub(super) fn advance(
         &mut self,
         part_bytes: usize,
@@ -72,6 +73,7 @@ impl Base {
             Err(error) => {
                 self.failures += 1;
                 let is_gone = matches!(&error, Error::Io { source, .. } if source.kind() == ErrorKind::NotFound);
+                // A part that keeps failing ends the upload, because the storage may have forgotten it.
                 let is_refused = self.failures >= 3 && now >= self.progressed + REFUSED_MAX;
                 self.is_broken = is_gone || is_refused || !self.transfer.can_repeat();
                 Err(error)
@@ -79,6 +81,7 @@ impl Base {
         }
     }
 
+    /// Appends chunks of the snapshot to `part`, each after its length, until it has `part_bytes`. Drops the export at its end.
     fn fill(&mut self, part_bytes: usize) -> Result<(), Error> {
         while let Some(export) = &mut self.export {
             let Some(chunk) = export.next_chunk()? else { break };

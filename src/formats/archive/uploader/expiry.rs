@@ -28,7 +28,7 @@ pub(super) struct Removals {
 
 impl Removals {
     /// The files of `series` that no restore to a moment after `old` needs. None expire unless `newest`, the member's own file at
-    /// the end of the series, can be restored.
+    /// the end of the series, can be restored. A file is the member's own if the member has applied its entries; others stay.
     pub(super) fn expired(
         &self,
         series: &Series,
@@ -47,10 +47,12 @@ impl Removals {
         for span in spans.iter().filter(|span| *span != current) {
             let end = span.newest();
             match series.rival_of(span) {
+                // Another copy of the cluster wrote the end of this range. Keep the files that restore it.
                 _ if !own.contains(&end.link) => {
                     let (base, logs) = span.files_from(|_| true);
                     kept.extend([&base].into_iter().chain(&logs).map(order));
                 }
+                // A log of the current range has the last entry of this one again, so its last file is a repeated upload.
                 Some(rival) if current.logs.contains(rival) => {
                     repeated.insert(order(&end));
                 }
@@ -73,7 +75,8 @@ impl Removals {
         series.pieces().iter().filter(is_expired).copied().collect()
     }
 
-    /// The links of the files whose entries the member has applied.
+    /// The links (hashes of the last entries) of the files whose entries the member has applied. A file that an own file
+    /// continues is an own one too.
     fn own_links(&self, series: &Series, evidence: &Evidence<'_>) -> BTreeSet<EntryLink> {
         let mut own = self.own.clone();
         for piece in series.pieces().iter().rev() {
@@ -84,7 +87,8 @@ impl Removals {
         own
     }
 
-    /// Replaces the waiting files. Files whose removal was refused come last, so that they do not keep the others.
+    /// Sets the expired files that wait for their removal. Those whose removal has failed before come last, so that they do not
+    /// hold up the others.
     pub(super) fn replace(&mut self, mut pieces: Vec<ArchiveFile>) {
         let orders: BTreeSet<FileOrder> = pieces.iter().map(order).collect();
         self.refused.retain(|refused, _| orders.contains(refused));
@@ -107,6 +111,7 @@ impl Removals {
         let is_first = self.refused.is_empty();
         self.refusals += 1;
         self.refused.insert(order(piece), self.refusals);
+        // After a few failures, remove nothing until the next check of the archive.
         if self.refusals.is_multiple_of(REFUSALS_MAX) {
             self.clear();
         }

@@ -38,7 +38,8 @@ pub(super) struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    /// Whether the member has applied the last entry of `piece`. The link of that entry decides, as long as it is known.
+    /// Whether the member has applied the last entry of the archive file `piece`. The link, a hash of that entry, decides as long
+    /// as the member knows its own. Numbered files, of releases up to 0.2.0, have no link.
     fn judge(&self, piece: &ArchiveFile) -> Verdict {
         let is_proven = self.proven.is_some_and(|proven| proven.link == piece.link);
         match self.backlog.link(piece.end.index) {
@@ -72,8 +73,8 @@ impl Evidence<'_> {
         self.related(catalogue).into_iter().filter_map(newest).max_by_key(|piece| piece.end.index)
     }
 
-    /// Only the end of a series is continued. If the series has gone past the member's own file, another copy of the data uses
-    /// it.
+    /// Where the member may continue `series`: only after a file at its end whose last entry the member has applied. `Behind` if
+    /// the member may still get that entry. Otherwise another copy of the data may be using the series.
     pub(super) fn place_in(&self, series: &Series) -> Place {
         let end = series.newest().end.index;
         let mut ends = series.pieces().iter().rev().take_while(|piece| piece.end.index == end);
@@ -84,7 +85,8 @@ impl Evidence<'_> {
         }
     }
 
-    /// The best place among the series of the member's timeline.
+    /// Where the member's uploads continue, among the series of its timeline: after the newest file of its own that ends one.
+    /// Without such a file, `Behind` if a series is ahead of the member, and else `Nowhere`, which means a new series.
     pub(super) fn place(&self, catalogue: &Catalogue) -> Place {
         let places = self.related(catalogue).into_iter().map(|series| self.place_in(series));
         let rank = |place: &Place| match place {
@@ -95,7 +97,8 @@ impl Evidence<'_> {
         places.max_by_key(rank).unwrap_or(Place::Nowhere)
     }
 
-    /// The place while `base` is being uploaded. Its series may have no file yet.
+    /// Where the member's uploads continue while `base` (a snapshot) is being uploaded: after it, unless its series has another
+    /// end by now. `Nowhere` if the member has left that timeline. The series may have no file yet.
     pub(super) fn place_with(&self, catalogue: &Catalogue, base: &ArchiveFile) -> Place {
         if !base.series.has_timeline_of(SeriesId::of(self.view.members().history(), 0)) {
             return Place::Nowhere;
@@ -107,7 +110,8 @@ impl Evidence<'_> {
         }
     }
 
-    /// The member's newest own file in `series` that one private key restores.
+    /// The newest file in `series` whose entries the member has applied, and that one private key restores: it and all files back
+    /// to a base (a snapshot) are encrypted for the same keys.
     pub(super) fn restorable(&self, series: &Series) -> Option<ArchiveFile> {
         let from_base = |span: &RestorableSpan, base: &ArchiveFile| {
             let logs = span.logs_after(base).iter().take_while(|log| log.keys == base.keys);

@@ -33,7 +33,8 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// The work that is due. With `is_urgent`, an upload need not wait for its interval.
+    /// The work that is due: an upload, a check (a listing of the files that a restore needs), or a survey (a listing of all
+    /// files). With `is_urgent`, an upload need not wait for its interval. `None` also during the pause after an error.
     pub(super) fn due(&self, now: Duration, is_urgent: bool) -> Option<DueWork> {
         if self.is_paused(now) {
             return None;
@@ -55,6 +56,8 @@ impl Schedule {
         now >= self.last + ARCHIVE_RETRY_MIN
     }
 
+    /// Schedules the next run of each kind of `work` that begins `now`. A check lists the files that a restore needs, a survey
+    /// all.
     pub(super) fn record(&mut self, work: DueWork, settings: &UploaderSettings, now: Duration) {
         self.last = now;
         self.retry = None;

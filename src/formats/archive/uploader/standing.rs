@@ -43,7 +43,8 @@ fn is_write(record: &ArchivedEntry) -> bool {
     Batch::decode(record.batch.clone()).is_ok_and(|batch| batch.commands().iter().any(is_write))
 }
 
-/// The standing of a log with `records`, which continues `before`.
+/// The standing of a log file with `records`, which ranks its series as the default of a restore. It is that of `before`, the
+/// file that the log continues, until a client writes.
 pub(super) fn of_log(
     before: &ArchiveFile,
     records: &[ArchivedEntry],
@@ -106,6 +107,8 @@ pub(super) struct Beginning<'a> {
 }
 
 impl Beginning<'_> {
+    /// Where a series that begins at `time` comes from: the timeline that the member's data have branched off, and the newest
+    /// series whose last entry the member has applied.
     pub(super) fn descent(&self, time: UtcTime) -> Descent {
         let view = self.evidence.view;
         let mut descent = Descent { since: time, ..Descent::default() };
@@ -113,6 +116,7 @@ impl Beginning<'_> {
             descent.parent = Some(branch.parent);
             descent.branch = branch.index;
         } else if self.follows_numbered {
+            // The member has archived with a release up to 0.2.0, whose files name no timeline.
             descent.parent = Some(UNNAMED);
             descent.branch = view.applied();
         }
@@ -138,6 +142,8 @@ impl Beginning<'_> {
         }
     }
 
+    /// The standing of a new series, which ranks it as the default of a restore. Data that come into an archive with other data
+    /// are `Unused`, and so hide nothing, unless clients have written since or they include all of a used series.
     pub(super) fn standing(&self, descent: &Descent) -> Checked<Standing> {
         if is_empty(self.evidence.view)? {
             return Ok(Standing::Empty);
@@ -157,6 +163,7 @@ impl Beginning<'_> {
         let end = series.newest().end;
         let id = series.id();
         if id.has_timeline_of(SeriesId::of(view.members().history(), 0)) {
+            // The numbers count only if the member lacks that entry's hash. With a matching one it would continue the series.
             let is_unknown = self.evidence.backlog.link(end.index).is_none();
             return is_unknown && view.applied() > end.index && view.revision() >= end.revision;
         }

@@ -98,7 +98,8 @@ impl Uploader {
         self.restorable.as_ref()
     }
 
-    /// Takes the newly applied `entries`, and does what is due. True while a base is partly uploaded: call again soon.
+    /// Takes the newly applied `entries`, and lists, uploads and removes archive files as far as that is due. `seen` is the
+    /// member's current state. Returns true while a base (a snapshot) is partly uploaded: call again soon.
     pub fn step(&mut self, seen: &UploaderInput, entries: Vec<AppliedRecord>) -> bool {
         self.writes.record_term(seen);
         for entry in entries {
@@ -149,7 +150,8 @@ impl Uploader {
         Evidence { view, backlog: &self.backlog, proven: self.proven.as_ref() }
     }
 
-    /// Whether this member has archived to the numbered files. Data that got their history before their first entry have not.
+    /// Whether this member has written the archive's numbered files, with a release up to 0.2.0. It has not if its data had an id
+    /// of their log from the first entry on, or have branched off another timeline.
     pub(super) fn follows_numbered(&self, view: &View) -> bool {
         let members = view.members();
         let is_late = members.log().is_none_or(|log| log.is_late)
@@ -157,7 +159,8 @@ impl Uploader {
         is_late && self.settings.progress.is_some_and(|progress| progress.is_numbered())
     }
 
-    /// Reacts to the first data, to a new role, and to the stop.
+    /// Adjusts the schedule when the member first has data, changes its raft role, or stops. A member that begins or ceases to be
+    /// the one that uploads drops its unfinished base (a snapshot) and its planned removals.
     fn record_changes(&mut self, seen: &UploaderInput) {
         let former = self.memory.role.replace(seen.role);
         if former.is_none() {
@@ -181,10 +184,12 @@ impl Uploader {
         }
     }
 
-    /// Trusts the recorded progress, unless the data beside it have been replaced by others.
+    /// Continues after `progress`, the newest archive file that the member knew to be its own when it last ran. Ignores it if the
+    /// member's data have been replaced since: they have another timeline, lack its last entry, or have another one there.
     fn resume(&mut self, view: &View) {
         let Some(progress) = self.settings.progress else { return };
         let own = SeriesId::of(view.members().history(), 0);
+        // `is_late`: the data got their timeline after an upgrade or a take-over, so their earlier files have none.
         let has_timeline = progress.series.has_timeline_of(own)
             || (progress.series.timeline == UNNAMED
                 && view.members().log().is_some_and(|it| it.is_late));
@@ -196,7 +201,8 @@ impl Uploader {
         }
     }
 
-    /// Whether so many entries wait that the interval is cut short. A follower can only list the archive, once a second.
+    /// Whether so many entries wait that the interval is cut short. A member that cannot upload them, such as a follower, can
+    /// only list the archive to drop those that it has. It waits for twice as many bytes, and lists at most once a second.
     fn is_urgent(&self, seen: &UploaderInput) -> bool {
         let log_bytes = self.settings.sizes.log_bytes;
         let next = self.proven.map(|proven| proven.end.index.next());
@@ -207,8 +213,10 @@ impl Uploader {
         self.backlog.bytes >= 2 * log_bytes && self.schedule.has_rested(seen.now)
     }
 
+    /// Updates the status after a step's work, and logs when the archive begins or ceases to fail. An error schedules a retry.
     fn record_outcome(&mut self, done: Result<(), Error>, now: Duration) {
         let Err(error) = done else {
+            // While a failed part of a base is being sent again, a step without an error proves nothing.
             let is_proof = self.base.as_ref().is_none_or(|base| !base.is_failing());
             if is_proof && self.status.is_failing.swap(false, Relaxed) {
                 tracing::info!("the archive works again");
@@ -227,6 +235,8 @@ impl Uploader {
         }
     }
 
+    /// Does the due `work`: lists the archive, uploads what it lacks, updates the metrics, and plans the removal of expired
+    /// files.
     fn synchronize(&mut self, seen: &UploaderInput, work: DueWork) -> Result<(), Error> {
         self.schedule.record(work, &self.settings, seen.now);
         let place = self.list(seen, work).inspect_err(|_| self.removals.clear())?;
@@ -239,7 +249,8 @@ impl Uploader {
         uploaded
     }
 
-    /// Lists as much of the archive as `work` needs, and finds the place to continue.
+    /// Lists as much of the archive as `work` needs, and finds where the member's uploads continue. Lists all files before it
+    /// returns `Nowhere`, which means a new series.
     fn list(&mut self, seen: &UploaderInput, work: DueWork) -> Result<Place, Error> {
         let scope = self.scope(work);
         if let Some(scope) = scope {
@@ -251,6 +262,7 @@ impl Uploader {
             self.inventory.list(&mut *self.storage, ListingScope::All)?;
             place = self.locate(&seen.view);
         }
+        // A follower whose entries do not appear counts its listings, so that `scope` looks in other series now and then.
         let is_idle = self.proven == former
             && !self.uploads(seen.role)
             && former.is_some_and(|former| former.end.index < seen.view.applied());
@@ -258,7 +270,8 @@ impl Uploader {
         Ok(place)
     }
 
-    /// The files to list. `None` if no other member can have added any.
+    /// The files to list for `work`: from `proven`, the member's newest own file, on; for a check, from the base that restores
+    /// it; for a survey or in doubt, all. `None` if no other member can have added any.
     fn scope(&self, work: DueWork) -> Option<ListingScope> {
         // A follower that sees no new files looks for them in other series.
         let is_searching = self.memory.idle_listings % 4 == 3;
@@ -280,6 +293,8 @@ impl Uploader {
         }
     }
 
+    /// Finds in the listed files where the member's uploads continue, and records the newest file whose entries it has applied.
+    /// Gives up an unfinished base (a snapshot) whose series the member can no longer continue.
     fn locate(&mut self, view: &View) -> Place {
         let catalogue = &self.inventory.catalogue;
         let evidence = self.evidence(view);
@@ -310,6 +325,9 @@ impl Uploader {
         self.proven = Some(piece);
     }
 
+    /// Uploads what `place` allows: continues a series after the member's own file, or begins a new series if it can continue
+    /// none. A leader that finds the archive ahead of its log waits for `patience` first, unless it is the only member: it may
+    /// have lost its leadership without knowing.
     fn upload(&mut self, seen: &UploaderInput, place: Place, work: DueWork) -> Result<(), Error> {
         let behind_since = self.memory.behind_since.take();
         match place {
@@ -337,6 +355,7 @@ impl Uploader {
         }
     }
 
+    /// Uploads the next part of the unfinished base (a snapshot), if there is one. Records the file once it is complete.
     fn advance_base(&mut self, seen: &UploaderInput) -> Result<(), Error> {
         let Some(base) = &mut self.base else { return Ok(()) };
         let Some(bytes) = base.advance(self.settings.sizes.part_bytes, seen.now)? else {
@@ -356,7 +375,8 @@ impl Uploader {
         Ok(())
     }
 
-    /// Sets the metrics to the newest file of this member's own that can be restored.
+    /// Sets the metrics to the newest restorable file whose entries this member has applied. Warns if a restore would take that
+    /// file only when the user names its timeline.
     fn report(&mut self, seen: &UploaderInput) {
         let catalogue = &self.inventory.catalogue;
         let evidence = self.evidence(&seen.view);
@@ -385,6 +405,7 @@ impl Uploader {
         }
     }
 
+    /// Chooses the expired files, which later steps remove. Lists their whole series again before it trusts that choice.
     fn plan_removals(&mut self, seen: &UploaderInput) -> Result<(), Error> {
         self.removals.clear();
         let Some(mut expired) = self.expired(seen) else { return Ok(()) };
@@ -398,7 +419,8 @@ impl Uploader {
         Ok(())
     }
 
-    /// The files to remove, as far as the inventory shows. `None` while the member may remove none.
+    /// The files that are beyond the retention, as far as the last listings show. `None` unless a retention is set, and the
+    /// member's newest own file (`proven`) ends its series and can be restored.
     fn expired(&self, seen: &UploaderInput) -> Option<Vec<ArchiveFile>> {
         let retention = u64::try_from(self.settings.retention.as_millis()).unwrap_or(u64::MAX);
         let proven = self.proven?;
@@ -412,7 +434,8 @@ impl Uploader {
         Some(self.removals.expired(series, &proven, &evidence, old))
     }
 
-    /// A refused removal is no failure of the archive: the file stays, and is tried again after a later check.
+    /// Removes up to `REMOVALS_MAX` expired files. A refused removal is no failure of the archive: the file stays, and is tried
+    /// again after a later check.
     fn remove_expired(&mut self) {
         let mut removed = Vec::new();
         while removed.len() < REMOVALS_MAX

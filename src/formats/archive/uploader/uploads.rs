@@ -22,7 +22,8 @@ impl Uploader {
         ArchiveOwner { cluster: self.settings.cluster, member: MemberId(0) }
     }
 
-    /// Uploads the entries after `newest` if they are due, and begins a base if the series needs one.
+    /// Uploads the entries after the file `newest` if they are due. Then begins a base (a snapshot) if one is due, if entries are
+    /// missing, or if `newest` cannot be restored with the current keys.
     pub(super) fn continue_series(
         &mut self,
         seen: &UploaderInput,
@@ -90,7 +91,8 @@ impl Uploader {
             || (!logs.is_empty() && !retention.is_zero() && age >= retention)
     }
 
-    /// Begins a series with a base. The inventory must have all files of the archive.
+    /// Begins a new series of files with a base (a snapshot), because the member can continue none. Counts a gap if its timeline
+    /// has a series already. The inventory must have all files of the archive.
     pub(super) fn begin_series(&mut self, seen: &UploaderInput) -> Result<(), Error> {
         self.base = None;
         let number = (self.random.draw() as u32).max(1);
@@ -129,9 +131,10 @@ impl Uploader {
         }
     }
 
-    /// Describes a base of the member's view, without its standing and descent.
+    /// Describes a base (a snapshot) of the member's view as a file of `series`. The caller sets `standing` and `descent`.
     fn base_of(&mut self, seen: &UploaderInput, series: SeriesId) -> ArchiveFile {
         let index = seen.view.applied();
+        // The name needs the link, a hash of the last entry. If the member does not know it, a random one takes its place.
         self.backlog.assume(index, EntryLink::made_up(self.random.draw()));
         ArchiveFile {
             series,
@@ -168,7 +171,8 @@ impl Uploader {
         Ok(newest)
     }
 
-    /// The log that continues `before`, and its bytes. `None` if the backlog lacks the next entry.
+    /// The log file that continues the file `before`, and its bytes: about `log_bytes` of entries, up to the member's view.
+    /// `None` if the backlog lacks the next entry, or the hash (link) of the last one.
     fn next_log(
         &self,
         seen: &UploaderInput,

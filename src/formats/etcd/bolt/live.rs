@@ -29,6 +29,7 @@ pub fn read<T>(
     let open = || Database::from_bytes(Bytes::from_owner(Mapped::lazily(&file)?));
     // The size of pages is fixed, so it may come from an earlier look at the file.
     let page_bytes = match open() {
+        // etcd may have grown the file, and committed, since it was mapped.
         Err(Error::CutShort { .. }) => return Ok(None),
         opened => opened?.page_bytes(),
     };

@@ -46,6 +46,7 @@ impl Database {
         Ok(Self { _lock: Some(file), ..Self::from_bytes(bytes)? })
     }
 
+    /// Opens the file with a shared lock. Fails if a running etcd has it locked, and keeps etcd from opening it for writing.
     fn lock(path: &Path) -> Result<File, Error> {
         let file = File::open(path)?;
         if !file.metadata()?.is_file() {
@@ -185,6 +186,7 @@ impl<'a> Pages<'a> {
     /// Reads the branch or leaf page `id` with its overflow pages, and checks its header.
     fn page(self, id: u64) -> Result<Page<'a>, Error> {
         let pages = self.meta.pages;
+        // Pages 0 and 1 are the meta pages.
         if id < 2 || id >= pages {
             return Err(damaged(id, format!("out of range: the database has {pages} pages")));
         }
@@ -224,6 +226,7 @@ struct Page<'a> {
 }
 
 impl<'a> Page<'a> {
+    /// Checks the header of a bbolt branch or leaf page, which has the kind at offset 8 and the number of elements at offset 10.
     fn parse(id: u64, bytes: &'a [u8]) -> Result<Self, Error> {
         let (Some(kind), Some(count)) = (u16_at(bytes, 8), u16_at(bytes, 10)) else {
             return Err(damaged(id, "without a header".to_owned()));
@@ -318,6 +321,8 @@ pub struct Bucket<'a> {
 }
 
 impl<'a> Bucket<'a> {
+    /// The bucket that `element` of its parent describes. The value begins with the number of the root page; 0 means that the
+    /// page is stored inline, after the bucket's header.
     fn of(pages: Pages<'a>, element: &Element<'a>) -> Result<Self, Error> {
         let (true, Some(root)) = (element.is_bucket, u64_at(element.value, 0)) else {
             return Err(damaged(element.page, "a value where a bucket is expected".to_owned()));
@@ -442,6 +447,7 @@ impl<'a> Elements<'a> {
         Ok(page)
     }
 
+    /// The next leaf element in the order of keys. Keys must ascend, so that a damaged tree ends in an error and not in a loop.
     fn advance(&mut self) -> Result<Option<Element<'a>>, Error> {
         if let Some(error) = self.failed.take() {
             return Err(error);

@@ -176,12 +176,14 @@ fn write_level<'a>(out: &mut BytesMut, below: &[Child<'a>]) -> Vec<Child<'a>> {
     level
 }
 
+/// Appends the bbolt branch page with the number `page`: the header, an element for each child, and then the children's keys.
 fn write_branch(out: &mut BytesMut, page: u64, children: &[Child<'_>]) {
     let bytes: usize = children.iter().map(|child| ELEMENT_BYTES + child.first_key.len()).sum();
     let pages = (PAGE_HEADER_BYTES + bytes).div_ceil(PAGE_BYTES) as u64;
     write_page_head(out, page, KIND_BRANCH, children.len(), pages);
     let mut key_at = children.len() * ELEMENT_BYTES;
     for (number, child) in children.iter().enumerate() {
+        // A key's position counts from the first byte of its element.
         out.put_u32_le((key_at - number * ELEMENT_BYTES) as u32);
         out.put_u32_le(child.first_key.len() as u32);
         out.put_u64_le(child.page);
@@ -225,6 +227,7 @@ impl<'a> LeafPage<'a> {
         self.push_entry(0, key, write_value);
     }
 
+    /// Appends a key and its value to the leaf, and fills in the element header that was reserved for them.
     fn push_entry(&mut self, flags: u32, key: &[u8], write_value: impl FnOnce(&mut BytesMut)) {
         let begin = self.out.len();
         self.out.put_slice(key);

@@ -86,6 +86,7 @@ pub(super) struct EntryDecoder {
 }
 
 impl EntryDecoder {
+    /// Translates the next entry of etcd's log into its effect on Urd's store. Drops changes of v2's data unless `has_v2`.
     pub(super) fn decode(&mut self, entry: &Entry) -> Result<EntryEffect, String> {
         let mut effect = match entry.kind {
             Entry::CONF_CHANGE => self.change_members(entry)?,
@@ -100,6 +101,8 @@ impl EntryDecoder {
         Ok(effect)
     }
 
+    /// The effect of an entry with a request. A v3 request up to `consistent_index` has none, because etcd's database has it
+    /// already; `hashing`, the input for password hashes, is then `None`.
     fn request(&mut self, entry: &Entry) -> Result<EntryEffect, String> {
         let salt = [self.salt, entry.index.to_be_bytes()].concat();
         let hashing = Hashing { salt: &salt, is_before_3_5: self.is_before_3_5 };
@@ -130,6 +133,7 @@ impl EntryDecoder {
         })
     }
 
+    /// Applies a raft configuration change to the tracked members, and returns its effect: none if etcd rejects the change.
     fn change_members(&mut self, entry: &Entry) -> Result<EntryEffect, String> {
         let change = ConfChange::decode(&entry.data[..]);
         let change = change.map_err(|_| "its change of the members is not readable")?;
@@ -139,6 +143,7 @@ impl EntryDecoder {
             return Ok(EntryEffect::default());
         }
         let v2_changes = self.members.change(&change).map_err(|error| error.to_string())?;
+        // etcd keeps its members in its v2 store, so each accepted change raises v2's index.
         if v2_changes == 0 {
             return Ok(EntryEffect::default());
         }
@@ -152,6 +157,7 @@ impl EntryDecoder {
                 id,
                 peer_urls,
                 is_learner,
+                // `admits_learner` has checked etcd's limit already.
                 learners_max: u64::MAX,
                 auto_promotes: false,
                 ..MemberAdd::default()
@@ -160,6 +166,9 @@ impl EntryDecoder {
         Ok(EntryEffect { v2_changes, ..EntryEffect::of(command) })
     }
 
+    /// Whether etcd accepts the entry `index`, which adds the learner `id`. etcd logs an addition beyond `--max-learners` too,
+    /// and then rejects it. A first learner passes. For others the database's members decide, or the limit if etcd had not
+    /// applied the entry yet.
     fn admits_learner(&self, id: u64, index: u64) -> bool {
         let Some(LearnerLimit { max, accepted }) = &self.learners else { return true };
         let learners = self.members.members.values().filter(|member| member.is_learner).count();

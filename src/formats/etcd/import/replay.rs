@@ -145,6 +145,7 @@ impl<'a> Replay<'a> {
         }
     }
 
+    /// The entries of etcd's log that are to be replayed. Fails if they end before an entry that is known to be committed.
     fn entries(&self) -> Result<Vec<&'a Entry>, Error> {
         let entries = self.log.entries_after(self.begin)?;
         let last = entries.last().map_or(self.begin, |entry| entry.index);
@@ -208,6 +209,7 @@ impl Import<'_> {
         root.read("/", &mut |node| self.node(node))
     }
 
+    /// Imports a node of etcd's v2 store. Keys, users and roles go to Urd's store; etcd's own nodes update the tracked members.
     fn node(&mut self, node: Node) -> Result<(), Error> {
         match NodeSpace::of(&node.key) {
             Some(NodeSpace::Store(path)) if path.is_root() || !self.decoder.has_v2 => Ok(()),

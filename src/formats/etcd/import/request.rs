@@ -174,6 +174,8 @@ pub fn encode(command: &Command, caller: Option<&Caller>) -> Option<Vec<u8>> {
 }
 
 impl Internal {
+    /// Converts etcd's `InternalRaftRequest` to a command of Urd's store, with hashes in place of plain passwords. `None` for a
+    /// request that changes nothing.
     fn command(self, hashing: &Hashing<'_>) -> Result<Option<Command>, String> {
         let txn = self.txn.as_ref().map(urd_proto::txn::decode).transpose();
         let data = self
@@ -183,6 +185,7 @@ impl Internal {
             .or(txn.map_err(|error| error.to_string())?.map(Command::Txn))
             .or(self.compaction.map(Command::Compaction));
         let lease = self.lease_grant.map(|request| {
+            // etcd raises a TTL that is too short when it applies the entry, so its log has the requested one.
             let ttl = request.ttl.max(TTL_MIN);
             Command::LeaseGrant(LeaseGrantRequest { ttl, ..request })
         });

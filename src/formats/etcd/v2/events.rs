@@ -134,6 +134,7 @@ impl StoredNode {
         }
     }
 
+    /// Converts the node of an event to Urd's form. `None` unless it is a client's key, a user or a role.
     fn read(self) -> Option<Node> {
         let NodeSpace::Store(path) = NodeSpace::of(&self.key)? else { return None };
         Some(Node {

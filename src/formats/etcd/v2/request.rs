@@ -103,6 +103,8 @@ impl EtcdV2Request {
         })
     }
 
+    /// The effect of a request for etcd's own v2 directory `/0`, which has the members and the cluster version. `path` is below
+    /// it.
     fn cluster(self, path: &str) -> V2Effect {
         let member = path.strip_prefix("/members/").and_then(|it| it.strip_suffix("/attributes"));
         match member.and_then(|id| u64::from_str_radix(id, 16).ok()) {

@@ -121,6 +121,7 @@ impl EtcdLog {
         let read = File::open(path).and_then(|mut file| file.read(&mut beginning)).ok()?;
         beginning.truncate(read);
         let mut log = Self::default();
+        // Only the first records matter, so an error in a later one is ignored.
         log.file(true, "", &beginning.into()).ok();
         Some(log.owner)
     }
@@ -172,6 +173,8 @@ impl EtcdLog {
         snapshot.map(|snapshot| snapshot.term).or_else(|| entry().map(|entry| entry.term))
     }
 
+    /// Reads the records of one WAL file. In the last file, a record that is cut short, or is invalid and has a sector of zeros,
+    /// is a write that a crash has torn: it ends the log. Any other invalid record is an error.
     fn file(&mut self, is_last: bool, name: &str, bytes: &Bytes) -> Result<(), Error> {
         let mut at = 0;
         loop {
@@ -194,6 +197,7 @@ impl EtcdLog {
         Ok(())
     }
 
+    /// Checks a WAL record against the running CRC of all records so far, and adds it to the log.
     fn record(&mut self, message: Bytes) -> Result<(), &'static str> {
         const NOT_READABLE: &str = "a record is not readable";
         let record = Record::decode(message).map_err(|_| NOT_READABLE)?;
@@ -246,6 +250,8 @@ fn number(path: &str) -> Option<u64> {
     hex(index).and(hex(number))
 }
 
+/// Finds the record at offset `at` of a WAL file. Its head has the length in the low 7 bytes, and the padding in the top one. A
+/// head of 0 ends the file, because etcd makes its files longer than their content.
 fn find(bytes: &[u8], at: usize) -> Found {
     let rest = bytes.get(at..).unwrap_or_default();
     if rest.is_empty() {

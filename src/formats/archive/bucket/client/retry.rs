@@ -75,6 +75,7 @@ impl Retries {
             if !failed.is_transient || attempts == ATTEMPTS || Instant::now() >= end {
                 return Err(io::Error::new(failed.kind, failed.reason));
             }
+            // The first pause is between half and all of `BACKOFF`, and each further one is twice as long.
             thread::sleep((BACKOFF * (1 << attempts)).mul_f64((1.0 + fastrand::f64()) / 4.0));
         }
     }

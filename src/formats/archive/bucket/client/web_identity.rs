@@ -78,6 +78,7 @@ impl WebIdentity {
             return Err(failed);
         };
         let rest = session.expires_at - now;
+        // The old keys still work. Try again after an eighth of their remaining life, and not with every request.
         session.renew_at = now + rest / 8;
         tracing::warn!(
             error = failed.reason,
@@ -91,6 +92,7 @@ impl WebIdentity {
         *self.session.lock() = None;
     }
 
+    /// Exchanges the pod's token for temporary keys, with `AssumeRoleWithWebIdentity` of AWS' STS.
     fn assume_role(&self) -> Result<Session, FailedAttempt> {
         let token = self.read_token()?;
         let fields = [
@@ -132,6 +134,8 @@ fn before_token<'a>(text: &'a str, token: &str) -> &'a str {
     text.split_once(&mark).map_or(text, |(before, _)| before)
 }
 
+/// Reads the temporary keys in a response of AWS' STS. Their life is measured by the server's clock, and counts from `asked_at`,
+/// when the request was sent. They are renewed after half of it.
 fn read_session(answer: &HttpAnswer, asked_at: Instant) -> Result<Session, String> {
     let response = Element::parse(&answer.body)?;
     let result = response.child("AssumeRoleWithWebIdentityResult");
