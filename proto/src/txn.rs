@@ -118,11 +118,14 @@ impl Census {
         Self::of::<TxnRequest>(message, 0)
     }
 
+    /// Counts the compares, operations and nesting levels of an encoded transaction at level `depth`, without decoding it. `None`
+    /// if it is malformed. `ops` becomes the lowest `--max-txn-ops` that allows it.
     fn of<M: Nesting>(message: &[u8], depth: usize) -> Option<Self> {
         let mut census = Self { depth, ..Self::default() };
         if depth > DEPTH_MAX {
             return Some(census);
         }
+        // The length of each list, by its protobuf field number: 1 to 3 are a request's `compare`, `success` and `failure`.
         let mut lengths = [0; 4];
         for field in delimited_fields(message) {
             let (field, op) = field?;
@@ -152,6 +155,7 @@ impl Census {
 pub fn decode<M: Nesting>(message: &Bytes) -> Result<M, DecodeError> {
     M::decode(message.clone()).or_else(|error| {
         let mut txn = M::default();
+        // prost's recursion limit rejects `DEEP` or more levels. Only such a message is decoded again, without that limit.
         let census = Census::of::<M>(message, 0);
         let is_deep = census.is_some_and(|census| (DEEP..=DEPTH_MAX).contains(&census.depth));
         let decoded = is_deep && merge(&mut txn, message.clone()).is_some();
@@ -173,11 +177,13 @@ fn merge<M: Nesting>(txn: &mut M, mut message: Bytes) -> Option<()> {
     Some(())
 }
 
+/// Decodes one operation of a transaction. A nested transaction goes through `merge`, which avoids prost's recursion limit.
 fn decode_op<M: Nesting>(mut message: Bytes) -> Option<M::Op> {
     let mut op = M::Op::default();
     while !message.is_empty() {
         let (field, wire_type) = decode_key(&mut message).ok()?;
         if field == NESTED_FIELD {
+            // If the field occurs again, protobuf merges it into the earlier value.
             let mut nested = M::take(&mut op);
             merge(&mut nested, split_content(wire_type, &mut message)?)?;
             op = nested.into_op();

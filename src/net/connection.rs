@@ -66,6 +66,7 @@ pub async fn serve_encrypted<S: Service>(
     if connections.is_draining() {
         return;
     }
+    // Disable Nagle's algorithm: the server batches frames itself. Ignore an error: the next read reports a closed socket.
     stream.inner().set_nodelay(true).ok();
     let address = stream.inner().peer_addr().ok();
     serve_open(stream, address, &listener, service, connections.open()).await;
@@ -139,6 +140,7 @@ async fn encrypt(
             return Ok(ClientStream::Plain(stream));
         }
         let stream = ClientStream::accept(stream, identity.server()).await?;
+        // Only at a metrics address must a client's certificate match the address that the client connects from.
         if listener.scope == Scope::Metrics {
             let checked =
                 check_host(&stream, identity, "client-skip-client-san-verification").await;
@@ -149,6 +151,7 @@ async fn encrypt(
     poll_fn(|context| {
         control.register(context);
         if control.close.get() || control.drain.get() {
+            // `close` is set by the handshake's timeout, `drain` by a shutdown. `Interrupted` is logged only at debug level.
             let timed_out = control.close.get() && !connections.is_draining();
             let kind = if timed_out { io::ErrorKind::TimedOut } else { io::ErrorKind::Interrupted };
             return Poll::Ready(Err(kind.into()));

@@ -201,6 +201,7 @@ impl Connections {
         u64::try_from(elapsed / self.options.tick.as_nanos().max(1)).unwrap_or(u64::MAX)
     }
 
+    /// Schedules `calls.expire(key)` for the time `at`. Wakes the task that checks timeouts if it would sleep past that time.
     pub(super) fn deadline_insert(
         &self,
         at: Instant,
@@ -223,6 +224,7 @@ impl Connections {
         self.send_buffers.borrow_mut().pop().unwrap_or_default()
     }
 
+    /// Keeps a sent buffer in the shard's pool for reuse. Frees it instead if the pool is full or the buffer is oversized.
     pub(super) fn send_buffer_return(&self, mut buffer: Vec<u8>) {
         let mut kept = self.send_buffers.borrow_mut();
         if kept.len() < SEND_BUFFERS_KEPT && buffer.capacity() <= 2 * SEND_BUFFER_BYTES {

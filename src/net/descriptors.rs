@@ -21,6 +21,7 @@ pub(super) fn has_spare(scope: Scope) -> bool {
         Scope::Metrics => reserved * 5 / 6,
         Scope::Peers => reserved / 2,
     };
+    // The kernel gives out the lowest free number, so a duplicate of any descriptor shows how many are in use at least.
     let lowest_free = rustix::io::fcntl_dupfd_cloexec(std::io::stdin(), 0);
     lowest_free.is_ok_and(|free| u64::from(free.as_raw_fd().unsigned_abs()) + reserved <= limit)
 }

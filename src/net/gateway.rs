@@ -48,6 +48,7 @@ pub(super) async fn serve<S: Service>(
     response
 }
 
+/// Serves a request to the JSON gateway within the client's `grpc-timeout`, which also covers a streamed response body.
 async fn serve_in_time<S: Service>(
     service: &Rc<S>,
     settings: &GatewaySettings<'_>,
@@ -106,6 +107,7 @@ impl Pieces for Timed {
         let Some(pieces) = &mut self.pieces else { return Poll::Ready(None) };
         if Pin::new(&mut self.timer).poll(context).is_ready() {
             self.pieces = None;
+            // The deadline has passed. The error is sent as a last JSON line, unless the client has got only half a line.
             if self.is_cut_off {
                 return Poll::Ready(None);
             }
@@ -130,6 +132,7 @@ fn count(mut call: Call, connections: &Rc<Connections>) -> Call {
     let bytes = call.message.len();
     let start = connections.statistics().call_started(method, ClientVersion::default(), bytes);
     let mut held = HeldMemory::until_the_end(Arc::clone(&connections.options().memory));
+    // The request counts twice, since most are also copied into a batch for raft.
     held.set(2 * bytes);
     let tally = Tally {
         _held: held,
@@ -168,6 +171,7 @@ impl Tally {
 
 impl Drop for Tally {
     fn drop(&mut self) {
+        // A call that ends without a response or a status counts as cancelled.
         let code = self.code.unwrap_or(Code::Cancelled);
         let took = self.connections.statistics().methods.handled(self.method, code, self.start);
         self.connections.record_if_slow(SlowCall {

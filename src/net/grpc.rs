@@ -61,7 +61,7 @@ impl Assembler {
         self.check().inspect_err(|_| self.clear())
     }
 
-    /// Checks the size limit and the gRPC frame head of the body so far.
+    /// Checks the size limit and the gRPC frame head of the body so far. `framed` is `None` for a plain HTTP body.
     fn check(&self) -> Result<(), Status> {
         let bytes = self.body.len();
         let Some(encoding) = self.framed else {

@@ -18,13 +18,16 @@ use super::control::Control;
 pub(super) struct HeldAcks(RefCell<Vec<Rc<Control>>>);
 
 impl HeldAcks {
-    /// Delays a connection's PING acknowledgements, and wakes its task when they are due. Returns false if they are due now.
+    /// Delays a connection's PING acknowledgements so that they are sent with its next response, which saves a system call
+    /// and a wake-up of the client. Returns false if they have waited for `HOLD` and must be sent now: the client also uses pings
+    /// to measure the round trip.
     pub(super) fn hold(self: &Rc<Self>, control: &Rc<Control>, now: Instant) -> bool {
         let acks = &control.acks;
         if acks.are_overdue(now) {
             return false;
         }
         acks.since.set(acks.since.get().or(Some(now)));
+        // List the connection once. The list's first entry starts the task that wakes each connection when its delay is over.
         if !acks.is_listed.replace(true) {
             self.0.borrow_mut().push(Rc::clone(control));
             if self.0.borrow().len() == 1 {
@@ -34,6 +37,8 @@ impl HeldAcks {
         true
     }
 
+    /// Wakes each connection whose delayed PING acknowledgements have waited for `HOLD` without a response, so that it sends
+    /// them alone. Ends when no connection delays any.
     async fn release(self: Rc<Self>) {
         while !self.0.borrow().is_empty() {
             Timer::new(HOLD).await;

@@ -37,6 +37,7 @@ pub struct Options {
 }
 
 impl Default for Options {
+    /// The request size and the keepalive values are the defaults of etcd's flags. No call counts as slow.
     fn default() -> Self {
         Self {
             message_bytes_max: limits::REQUEST_BYTES_DEFAULT + limits::REQUEST_OVERHEAD_BYTES,
@@ -100,6 +101,7 @@ pub(super) struct Allowance {
 }
 
 impl Allowance {
+    /// A connection's limits at this memory pressure. They shrink as it rises, so that all connections together hold less.
     pub(super) const fn at(level: MemoryPressure) -> Self {
         const fn reduced(bytes: usize) -> Allowance {
             Allowance {

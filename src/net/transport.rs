@@ -187,6 +187,7 @@ impl Transport {
         Poll::Ready(Ok(taken))
     }
 
+    /// Sends the bytes that `poll_write` has buffered, or that an ended HTTP/2 connection has left.
     pub(super) fn poll_send(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.poll_send_all(
             context,

@@ -36,6 +36,8 @@ pub struct GatewayOptions {
 }
 
 impl GatewayOptions {
+    /// Validates the flags, and finds the members. Of those found by DNS, only members with a valid certificate are used, unless
+    /// `--insecure-discovery` is set.
     pub fn check(&self) -> Result<Gateway, String> {
         let listen = listen_address("--listen-addr", &self.listen_addr)?;
         let mut found = self.discovery.endpoints(&self.endpoints)?;
@@ -263,6 +265,7 @@ impl IdleOptions {
 }
 
 impl GrpcOptions {
+    /// Validates the flags, and turns them into the proxy's configuration. `own` is the self-signed certificate of `--auto-tls`.
     pub fn check(&self) -> Result<GrpcProxy, String> {
         let tls = self.tls.check()?;
         let is_encrypted = tls.has_certificate() || self.tls.auto_tls;
@@ -317,6 +320,7 @@ impl GrpcOptions {
         })
     }
 
+    /// How this proxy registers in the cluster's keys, so that proxies list each other in `MemberList`. `None`: it does not.
     fn resolver(&self) -> Result<Option<Resolver>, String> {
         let prefix = self.resolver_prefix.clone();
         let ttl = self.resolver_ttl;
@@ -333,6 +337,8 @@ impl GrpcOptions {
 }
 
 impl ClusterOptions {
+    /// The endpoints and TLS settings of the cluster that the proxy forwards to. An endpoint without a scheme uses TLS if a TLS
+    /// flag is set.
     fn source(&self) -> Result<SourceCluster, String> {
         if self.cert.is_some() != self.key.is_some() {
             return Err("--cert and --key must both be present or both absent".into());

@@ -100,6 +100,7 @@ impl Gateway {
         })
     }
 
+    /// Fails if an endpoint does not resolve, or is the gateway's own address, to which it would forward in a loop.
     fn check_endpoints(&self) -> Result<(), GatewayError> {
         for endpoint @ Endpoint { host, port } in &self.endpoints {
             let found = (&**host, *port).to_socket_addrs();
@@ -171,6 +172,7 @@ impl Members {
         order
     }
 
+    /// Connects a client to the next member that accepts, and copies bytes both ways. Closes the connection if none accepts.
     async fn forward(&self, mut client: TcpStream) {
         for member in self.in_turn() {
             match member.connect().await {
@@ -191,6 +193,7 @@ impl Members {
         }
     }
 
+    /// Marks an unreachable member so that new connections skip it, and tries it after each `--retry-delay` until it accepts.
     fn skip(&self, member: &Rc<Member>, error: &io::Error) {
         if member.is_skipped.replace(true) {
             return;

@@ -128,6 +128,7 @@ impl CallCounters {
     /// duration.
     pub fn started(&self, method: Method, version: ClientVersion) -> Instant {
         self.method(method).started.add(1);
+        // A new client version takes the first free slot. Once all are taken, further versions are counted together.
         let is_known =
             |client: &&ClientVersionCounts| *client.version.get_or_init(|| version) == version;
         let client = self.clients.iter().find(is_known).unwrap_or(&self.other_clients);

@@ -19,6 +19,7 @@ pub fn refuse<S: Service>(
 ) -> Option<Response<Bytes>> {
     let allowed = service.allowed_hosts();
     let host = host(uri, headers);
+    // The list applies only to addresses that serve the clients' HTTP API. An empty list allows all hosts.
     if !scope.has_gateway() || allowed.is_empty() || allowed.iter().any(|name| name == host) {
         return None;
     }

@@ -51,6 +51,7 @@ impl<O: CallObserver> Layer for Observed<O> {
 
     fn observe(&mut self, step: CallStep<'_>) {
         match step {
+            // The outcome of a write is known once it is applied, even if sending its response fails later.
             CallStep::Unary(message, _) | CallStep::Event(CallEvent::Applied(message)) => {
                 self.end(CallEnding::Message(message));
             }

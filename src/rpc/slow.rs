@@ -74,6 +74,7 @@ impl SlowLog {
         );
     }
 
+    /// Logs etcd's warning `request stats` for a slow call, with etcd's field names, unless the rate limit leaves it out.
     fn warn_of_request(&self, call: &SlowCall, details: impl FnOnce() -> SlowCallDetails) {
         let Some(left_out) = self.requests.admit(self.begun.elapsed().as_secs()) else { return };
         let SlowCallDetails { content, request_count, response_count, stages, .. } = details();
@@ -160,6 +161,7 @@ impl SlowCallDetails {
         Self { content: content::of_txn(request), ..Self::default() }
     }
 
+    /// The log fields for a warning about a slow write. etcd logs a `request count` of 1 for a put, and of 0 for a deletion.
     pub fn of_command(command: &Command, stages: Option<WriteStages>) -> Self {
         let request_count = match command {
             Command::Put(_) | Command::CompressedPut(_) => Some(1),
@@ -235,6 +237,7 @@ impl SlowCalls {
         }
     }
 
+    /// Logs the warnings whose thresholds a call has exceeded: that of a slow apply, that of a slow request, or both.
     fn warn(&self, call: &SlowCall, details: impl Fn() -> SlowCallDetails) {
         // Warn of a slow apply only for ranges: the log shard measures and logs writes itself.
         if call.method == Method::Range && call.took > self.log.apply {

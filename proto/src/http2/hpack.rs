@@ -238,6 +238,7 @@ impl HeaderDecoder {
         Ok(())
     }
 
+    /// The name and value at an HPACK index. Indexes begin at 1 with the static table, and go on with the dynamic one.
     fn entry(&self, index: usize) -> Result<(&[u8], &[u8]), HeaderError> {
         let nth = index.checked_sub(1).ok_or(HeaderError::NoSuchEntry)?;
         if let Some((name, value)) = STATIC_TABLE.get(nth) {
@@ -247,6 +248,8 @@ impl HeaderDecoder {
         Ok(entry.name_and_value())
     }
 
+    /// Decodes a literal field into `fields`. Its name is a table index of `prefix_bits` bits, or follows as a string if that is
+    /// 0. `enters`: the field is added to the dynamic table.
     fn take_literal(
         &mut self,
         block: &mut &[u8],
@@ -295,6 +298,7 @@ impl HeaderDecoder {
     }
 }
 
+/// Decodes an HPACK string into `out`. Its first bit shows whether it is Huffman-coded (RFC 7541, section 5.2).
 fn take_string(block: &mut &[u8], out: &mut Vec<u8>) -> Result<(), HeaderError> {
     let huffman_coded = block.first().ok_or(HeaderError::Truncated)? & 0x80 != 0;
     let length = take_integer(block, 7)?;

@@ -39,6 +39,7 @@ struct Tables {
 
 const TABLES: Tables = tables();
 
+/// Computes the decoding tables from the code lengths. HPACK's code is canonical: words of one length ascend with the symbol.
 const fn tables() -> Tables {
     let mut tables = Tables {
         first: [0; LENGTH_MAX + 1],
@@ -72,6 +73,7 @@ const fn tables() -> Tables {
 
 /// Appends the decoded `input` to `output`. `None` if it is invalid.
 pub(super) fn decode(input: &[u8], output: &mut Vec<u8>) -> Option<()> {
+    // The shortest code word has 5 bits.
     output.reserve(input.len() * 8 / 5);
     let mut code = 0;
     let mut length = 0;

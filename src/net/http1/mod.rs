@@ -41,6 +41,7 @@ use super::transport::{Http1Io, Transport};
 /// Largest head of a request, as in Go's servers.
 const HEAD_BYTES_MAX: usize = 1 << 20;
 
+/// Serves an HTTP/1.1 connection until it ends. After a websocket handshake, serves the websocket on the same socket.
 pub(super) async fn serve<S: Service>(transport: &Transport, served: &ServedConnection<S>) {
     let ServedConnection { connections, control, .. } = served;
     control.enter(ConnectionPhase::Http1Idle, connections.tick());
@@ -83,6 +84,7 @@ struct Handler<'a, S> {
 }
 
 impl<S: Service> Handler<'_, S> {
+    /// Responds to a request if `--host-whitelist` allows its host. The idle timeout restarts when `busy` is dropped.
     async fn serve(&self, request: Request<Incoming>) -> Response<Sending> {
         let response = match self.served.refuse_host(request.uri(), request.headers()) {
             Some(refused) => refused.map(Body::Whole),

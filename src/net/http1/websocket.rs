@@ -70,6 +70,7 @@ pub(super) fn accept<B>(request: &Request<B>) -> Option<Response<Body>> {
     fields.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     fields.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
     fields.insert(header::SEC_WEBSOCKET_ACCEPT, HeaderValue::try_from(STANDARD.encode(hash)).ok()?);
+    // A browser may send its auth token as the subprotocols `Bearer, TOKEN`. The response must then select one of them.
     if headers
         .get(header::SEC_WEBSOCKET_PROTOCOL)
         .is_some_and(|it| it.as_bytes().starts_with(b"Bearer"))
@@ -101,6 +102,8 @@ fn token(headers: &HeaderMap) -> Option<HeaderValue> {
     token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok())
 }
 
+/// Serves the JSON gateway over a websocket whose handshake is complete. The client's messages are the body of `request`,
+/// and each line of the response is sent as a message.
 pub(super) async fn serve<S: Service>(
     transport: &Transport,
     served: &ServedConnection<S>,
@@ -180,6 +183,7 @@ impl Pieces for Requests {
         let was_full = !self.has_space();
         let mut waiting = self.shared.borrow_mut();
         if let Some(message) = waiting.messages.pop_front() {
+            // The connection's task has stopped reading the socket at the full queue. Wake it, since there is space again.
             if was_full {
                 self.control.wake();
             }
@@ -213,6 +217,7 @@ struct Socket<'a> {
 struct Ended;
 
 impl Socket<'_> {
+    /// Receives the client's messages, and sends the response as far as the socket allows. `Ended`: the connection must close.
     fn poll(&mut self, context: &mut Context<'_>) -> Result<(), Ended> {
         self.receive(context)?;
         loop {
@@ -235,6 +240,8 @@ impl Socket<'_> {
         }
     }
 
+    /// Reads the client's messages into the queue of requests, until it is full or the socket is empty. `Ended`: the websocket
+    /// is closed or broken, or a large message is refused under memory pressure.
     fn receive(&mut self, context: &mut Context<'_>) -> Result<(), Ended> {
         let stream = &mut Stream::new(self.transport, context);
         while self.requests.has_space() {
@@ -282,6 +289,7 @@ impl Socket<'_> {
                     Poll::Pending => return Ok(false),
                 },
             };
+            // Each line of the response is one websocket message, without its line end.
             let ends_line = piece.ends_with(b"\n");
             piece.truncate(piece.len() - usize::from(ends_line));
             let is_final = is_last || ends_line;

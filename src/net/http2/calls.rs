@@ -152,6 +152,7 @@ impl Calls {
         self.hand_over(key, message.len());
         let reply =
             Box::new(Slot { calls: Rc::clone(self), key, method, start, sent: 0, code: None });
+        // A gateway calls on behalf of others, so its certificate must not name the user.
         let client = if is_from_gateway {
             self.client.without_common_name()
         } else {
@@ -167,7 +168,8 @@ impl Calls {
         self.release(key);
     }
 
-    /// Counts the request in slot `key`, which has `bytes`, in the connection's limits until [`Calls::release`].
+    /// Records that the service gets the request in slot `key`. The request and its `bytes` count against the connection's
+    /// limits until [`Calls::release`].
     pub(super) fn hand_over(&self, key: usize, bytes: usize) {
         if let Some(stream) = self.session.borrow_mut().streams.get_mut(key) {
             stream.call.handed = true;
@@ -205,6 +207,8 @@ impl Calls {
         self.wake();
     }
 
+    /// Ready when the stream in slot `key` can take the next message. Otherwise records that a stream waits, so that the
+    /// connection wakes it once its send queue has space.
     fn poll_ready(&self, key: usize, context: &Context<'_>) -> Poll<Result<(), Cancelled>> {
         let ready = self.session().poll_ready(key, context);
         if ready.is_pending() {
@@ -278,6 +282,7 @@ impl Expire for Calls {
         stream.call.deadline = None;
         stream.call.expired = true;
         stream.wake();
+        // If the service has the call (`handed`), the slot stays taken until the service drops it.
         let handed = stream.call.handed;
         session.expire(key, &DEADLINE_EXCEEDED);
         drop(session);
@@ -315,6 +320,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
+        // If the service has dropped the call without a response, a client that still waits gets `INTERNAL`.
         let code = self.code.unwrap_or_else(|| self.delivered(Code::Internal));
         let call = self.calls.release(self.key);
         let code = if call.expired { Code::DeadlineExceeded } else { code };
@@ -410,6 +416,7 @@ impl ReplyStream for Slot {
     }
 
     fn send_all(&mut self, messages: Frames) {
+        // With gzip, each message is compressed by itself. Otherwise the buffer already has the form in which it is sent.
         if self.calls.session().is_compressed(self.key) {
             return messages.into_messages().for_each(|message| self.send(message));
         }

@@ -76,6 +76,7 @@ impl Guard {
         }
     }
 
+    /// Counts a frame that carries no request, such as SETTINGS or PRIORITY. Fails if the client sends too many in a second.
     pub(super) fn idle_frame(&mut self) -> Result<(), Flood> {
         self.idle_frames += 1;
         if self.idle_frames > self.limits.idle_frames_per_second {
@@ -84,6 +85,7 @@ impl Guard {
         Ok(())
     }
 
+    /// Counts an RST_STREAM frame of the client. Fails if the client has used up its budget of resets.
     pub(super) fn reset(&mut self) -> Result<(), Flood> {
         self.resets += 1;
         if self.resets > self.limits.resets_at_once {
@@ -92,7 +94,8 @@ impl Guard {
         Ok(())
     }
 
-    /// Enforces the minimum interval between pings. `measures`: the ping may be a bandwidth probe, which is exempt.
+    /// Enforces gRPC's minimum interval between a client's pings: one that comes too soon is a strike, and too many strikes end
+    /// the connection. `measures`: the ping may be a bandwidth probe, which is exempt and clears the strikes.
     pub(super) fn ping(
         &mut self,
         now: Instant,

@@ -77,6 +77,8 @@ struct Known<'a> {
     trace_parent: Option<&'a [u8]>,
 }
 
+/// Validates a request's header fields, and finds its target: a gRPC call, or a plain HTTP request. An invalid gRPC call is
+/// not an error here: its target has the response that refuses it.
 pub(super) fn read(fields: &HeaderFields) -> Result<Http2RequestHead, MalformedHeaders> {
     let known = Known::of(fields)?;
     let method = known.method.ok_or(MalformedHeaders)?;
@@ -108,6 +110,8 @@ pub(super) fn check_trailers(fields: &HeaderFields) -> Result<(), MalformedHeade
 }
 
 impl<'a> Known<'a> {
+    /// Picks the headers that the server interprets; of a repeated one, the first. Fails for those that HTTP/2 forbids, and for
+    /// a pseudo-header that is repeated or follows a regular header.
     fn of(fields: &'a HeaderFields) -> Result<Self, MalformedHeaders> {
         let mut known = Self::default();
         let mut regular = false;
@@ -201,6 +205,7 @@ fn route(
     Ok((method, timeout, encoding))
 }
 
+/// Converts the header fields of a non-gRPC request to the `http` crate's form. `:authority` replaces a missing `Host`.
 fn parts(
     fields: &HeaderFields,
     method: &[u8],

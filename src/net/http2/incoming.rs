@@ -107,6 +107,7 @@ impl Incoming {
         }
         block.continuations += 1;
         block.bytes.extend_from_slice(payload);
+        // Allow more frames as the block grows, so that a large block passes, but a flood of tiny frames does not.
         let continuations_max = CONTINUATIONS_MAX + block.bytes.len() / CONTINUATION_BYTES_MIN;
         if block.continuations > continuations_max || block.bytes.len() > HEADER_LIST_BYTES as usize
         {

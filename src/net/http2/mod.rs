@@ -57,12 +57,15 @@ use super::served::ServedConnection;
 use super::statistics::add;
 use super::transport::Transport;
 
+/// Serves a connection that has sent HTTP/2's preface, until it ends. Leaves its last frames, such as a GOAWAY with the
+/// client's error, in `transport` for the caller to send.
 pub(super) async fn serve<S: Service>(transport: &Transport, served: Rc<ServedConnection<S>>) {
     let ServedConnection { client, connections, control, .. } = &*served;
     let options = connections.options();
     control.enter(ConnectionPhase::Http2, connections.tick());
     let guard = Guard::new(FloodLimits {
         idle_frames_per_second: IDLE_FRAMES_PER_SECOND,
+        // A client may reset all its calls at once, and some reset a stream twice. Allow a burst of two such rounds.
         resets_at_once: RESETS_PER_SECOND.max(options.streams_max.saturating_mul(4)),
         resets_per_second: RESETS_PER_SECOND,
         ping_interval_min: options.keepalive_min_time,
@@ -82,6 +85,7 @@ pub(super) async fn serve<S: Service>(transport: &Transport, served: Rc<ServedCo
         parked: VecDeque::new(),
         requests: 0,
         now: None,
+        // Send no frame until the first poll has checked whether this member sends new clients to other members.
         welcome: Welcome::Withheld,
     };
     let end = poll_fn(|context| connection.poll(context)).await;
@@ -155,6 +159,8 @@ impl Pieces for IncomingPieces {
 }
 
 impl<S: Service> Connection<'_, S> {
+    /// One run of the connection's task: starts the requests that waited for capacity (`parked`), receives, and sends. If a
+    /// limit per poll stops it, it continues after the shard's other connections. Ready when the connection ends.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<End> {
         self.control.register(context);
         self.transport.begin_poll();
@@ -192,6 +198,8 @@ impl<S: Service> Connection<'_, S> {
 
     /// Adapts the connection's limits to memory pressure, and queues a due GOAWAY or keepalive PING. Runs first in each poll.
     fn prepare(&mut self) {
+        // While the member sheds clients (sends them to other members), a connection that was welcomed before gets a GOAWAY.
+        // A new one gets no frame before its first request, so that a gRPC client uses its other endpoints meanwhile.
         let sheds = self.connections.is_shedding() && self.served.scope.has_grpc();
         if !sheds {
             self.welcome = Welcome::Given;
@@ -254,6 +262,7 @@ impl<S: Service> Connection<'_, S> {
             SessionEvent::Whole(key) => self.whole(key),
             SessionEvent::Refused(key, status) => self.refuse(key, &status),
             SessionEvent::Reset(key) => {
+                // If the service has the call (`handed`), the slot stays taken until the service drops it.
                 let handed =
                     (self.calls.session().streams.get(key)).is_none_or(|stream| stream.call.handed);
                 if !handed {
@@ -267,7 +276,7 @@ impl<S: Service> Connection<'_, S> {
     /// Refuses a call at an address without gRPC.
     fn refuse_grpc(&mut self, key: usize) {
         let status = if self.served.scope == Scope::Apart {
-            // The client's next connection may find the member ready.
+            // `Apart`: the member is not ready. Close the connection gracefully: the client's next one may find it ready.
             self.control.drain.set(true);
             Status::new(Code::Unavailable, APART)
         } else {
@@ -280,6 +289,7 @@ impl<S: Service> Connection<'_, S> {
 
     /// Handles the head of a new request. `whole`: it has no body.
     fn open(&mut self, key: usize, timeout: Option<Duration>, whole: bool) {
+        // A member that sends clients to other members sends no frame on a new connection, until a request forces it to.
         if self.welcome == Welcome::Withheld {
             self.welcome = Welcome::Forced;
         }
@@ -320,7 +330,8 @@ impl<S: Service> Connection<'_, S> {
         self.calls.set_deadline(key, Some(now + timeout), false);
     }
 
-    /// Limits the time of a request that the service gets only with its whole body. `whole`: it has no body.
+    /// Limits the time of a request that the service gets only with its whole body. Without a `timeout` of the client, it is
+    /// listed in `opened`, to get the server's timeout for bodies. `whole`: it has no body.
     fn await_body(&mut self, key: usize, timeout: Option<Duration>, whole: bool) {
         match timeout {
             Some(Duration::ZERO) => return self.calls.expire(key),
@@ -337,6 +348,7 @@ impl<S: Service> Connection<'_, S> {
         *self.now.get_or_insert_with(Instant::now)
     }
 
+    /// Passes a complete request to the service. Queues it in `parked` if the connection is at its limits, or earlier ones wait.
     fn whole(&mut self, key: usize) {
         if self.parked.is_empty() && self.calls.has_capacity() {
             self.start(key);
@@ -365,6 +377,7 @@ impl<S: Service> Connection<'_, S> {
         let Some((target, body, deadline_is_ours)) = self.calls.session().take_request(key) else {
             return;
         };
+        // The body has arrived, so the server's timeout for it ends. A client's own deadline stays.
         if deadline_is_ours {
             self.calls.set_deadline(key, None, false);
         }
@@ -383,6 +396,7 @@ impl<S: Service> Connection<'_, S> {
                 self.start_http(key, *parts, Body::Whole(body))
             }
             (target, Err(status)) => self.refuse_as(key, &target, &status),
+            // `open` has already answered these requests.
             (RequestTarget::Refused(..) | RequestTarget::Unsupported, Ok(_)) => {}
         }
     }
@@ -422,6 +436,7 @@ impl<S: Service> Connection<'_, S> {
         .detach();
     }
 
+    /// Refuses the request in slot `key` while its body arrives. Under memory pressure, this counts in the budget's refusals.
     fn refuse(&self, key: usize, status: &Status) {
         if self.calls.session().bounds.allowance.is_reduced {
             self.connections.options().memory.count_refused();
@@ -462,11 +477,13 @@ impl<S: Service> Connection<'_, S> {
 
     /// Sends the frames that flow control and the socket allow. Returns true if calling `send` again would send more.
     fn send(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
+        // While the member sends clients to other members, a new connection gets no frame before its first request.
         if self.welcome == Welcome::Withheld {
             return Ok(false);
         }
         let mut session = self.calls.session();
         session.pump();
+        // Delay lone PING acknowledgements briefly if a response may follow: one send for both saves a system call.
         let expects_responses = self.requests > 0 || self.control.acks.are_held();
         if expects_responses && session.sender.has_only_acks() {
             let now = *self.now.get_or_insert_with(Instant::now);

@@ -105,6 +105,7 @@ impl Probe {
         Ok(effects)
     }
 
+    /// Handles an event of the session as a real connection does, and records its `effects` for the fuzzer.
     fn on_event(&mut self, event: SessionEvent, effects: &mut Vec<Effect>) {
         match event {
             SessionEvent::Opened { key, timeout, whole } => self.open(key, timeout, whole, effects),
@@ -126,6 +127,7 @@ impl Probe {
         }
     }
 
+    /// Handles the head of a new request as a real connection does. `whole`: it has no body. Error bodies have arbitrary sizes.
     fn open(
         &mut self,
         key: usize,
@@ -160,6 +162,7 @@ impl Probe {
         }
     }
 
+    /// Reports a completely received request to the fuzzer, which acts as the service, or refuses its invalid body.
     fn whole(&mut self, key: usize, effects: &mut Vec<Effect>) {
         let Some((target, body, _)) = self.session.take_request(key) else { return };
         match (target, body) {
@@ -182,6 +185,7 @@ impl Probe {
         }
     }
 
+    /// Refuses a request whose body is invalid or too large. For plain HTTP, 30 arbitrary bytes stand for the error text.
     fn refuse(
         &mut self,
         key: usize,

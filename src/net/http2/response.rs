@@ -159,6 +159,7 @@ impl Session {
         if !stream.response.begun {
             return self.respond_status(key, StatusCode::OK, status);
         }
+        // A status may only follow whole messages. `missing` counts the bytes that a begun message still lacks.
         if stream.response.pending.is_empty() && stream.response.missing == 0 {
             return self.end(key, ResponseEnd::Status(status.clone()));
         }
@@ -183,6 +184,7 @@ impl Session {
             }
             return;
         }
+        // The handler has not finished its response, so the client gets the error `INTERNAL`.
         if stream.response.begun {
             self.end(key, ResponseEnd::Status(DROPPED));
         } else {

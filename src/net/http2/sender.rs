@@ -92,6 +92,7 @@ impl Sender {
 
     /// Whether the buffer has acknowledgements of pings, and nothing else.
     pub(super) fn has_only_acks(&self) -> bool {
+        // Bytes 3 and 4 of a frame are its type and flags. A ping's payload has 8 bytes.
         let is_ack = |frame: &[u8]| frame.get(3..5) == Some(&[kind::PING, flag::ACK]);
         self.sent == 0 && !self.out.is_empty() && self.out.chunks(HEAD_BYTES + 8).all(is_ack)
     }
@@ -132,6 +133,8 @@ impl Sender {
         }
     }
 
+    /// Appends a frame to the send buffer. Records whether later data may extend it (`last_data`), and whether the client may
+    /// react with a ping that measures the bandwidth (`measurable`).
     pub(super) fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let at = self.out.len();
         let is_plain_data = kind == kind::DATA && flags == 0;
@@ -200,6 +203,7 @@ impl Sender {
         let at = self.begin_block();
         self.out.push(STATUS_200);
         let table = &mut self.table;
+        // `content-type` enters the client's HPACK table once, if it fits. `grpc-status: 0` enters later, and shifts its index.
         if table.has_content_type {
             let index = STATIC_ENTRIES + 1 + usize::from(table.has_status);
             put_integer(&mut self.out, INDEXED.0, INDEXED.1, index);
@@ -265,6 +269,7 @@ impl Sender {
         }
     }
 
+    /// Writes the fields `grpc-status` and `grpc-message`. The status OK enters the client's HPACK table, and then takes a byte.
     fn put_status(&mut self, status: &Status) {
         let table = &mut self.table;
         let is_ok = status.code == Code::Ok;
@@ -316,6 +321,7 @@ impl Sender {
         }
     }
 
+    /// Rewrites the oversized header block at offset `at` of the send buffer as a HEADERS frame and CONTINUATION frames.
     #[cold]
     fn split_block(&mut self, at: usize, stream: u32, flags: u8) {
         let block = self.out.split_off(at);

@@ -203,6 +203,8 @@ impl Session {
         Ok(self.open.get(&stream).copied())
     }
 
+    /// Handles a DATA frame: checks the flow-control windows and the `announced` content length, and buffers the bytes. They go
+    /// to `messages` if the call streams its requests, else to `body`. A frame for a closed stream is skipped.
     fn data(
         &mut self,
         head: FrameHead,
@@ -248,6 +250,7 @@ impl Session {
         if let Err(status) = pushed {
             return Ok(Some(SessionEvent::Refused(key, status)));
         }
+        // `is_reduced`: the limit is lower than usual because of memory pressure.
         let Allowance { bodies: bytes_max, is_reduced, .. } = self.bounds.allowance;
         if self.bodies_bytes > bytes_max && request.messages.is_some() {
             // Too many request bytes are buffered. A streaming call has already begun and cannot be refused, so reset its stream.
@@ -273,6 +276,8 @@ impl Session {
         Ok(None)
     }
 
+    /// Handles the end of a request. Resets the stream if the body is shorter than `content-length` has announced. There is no
+    /// event for streamed requests (`messages`): the service already has the call, and is only woken.
     fn end_request(&mut self, key: usize) -> Option<SessionEvent> {
         let request = &mut self.streams.get_mut(key)?.request;
         request.ended = true;
@@ -296,6 +301,7 @@ impl Session {
         }
         let mut block = unpad(head, payload)?;
         if head.has(flag::PRIORITY) {
+            // Skip the five bytes of the stream's priority, which this server ignores.
             block = block.get(5..).ok_or_else(frame_size)?;
         }
         let ends_stream = head.has(flag::END_STREAM);
@@ -324,6 +330,7 @@ impl Session {
         ends: bool,
         block: &[u8],
     ) -> Result<Option<SessionEvent>, Http2Failure> {
+        // Decode the block even if its stream is closed, because it may change the HPACK table.
         let fields = self.incoming.decode(block)?;
         let event = if stream > self.stream_last {
             self.stream_last = stream;
@@ -342,11 +349,14 @@ impl Session {
         Ok(event)
     }
 
+    /// Opens stream `id` for a new request. `ends`: it has no body. `None` if the request is refused here, or ignored after the
+    /// final GOAWAY.
     fn open(&mut self, id: u32, ends: bool, fields: &HeaderFields) -> Option<SessionEvent> {
         if self.shutdown == Shutdown::Final {
             return None;
         }
         let SessionBounds { streams_max, message_bytes_max, .. } = self.bounds;
+        // `streams` also has reset streams whose calls the service still works on. So resets cannot evade the limit.
         if self.open.len() >= streams_max || self.streams.len() >= streams_max.saturating_mul(2) {
             self.sender.reset(id, ErrorCode::REFUSED_STREAM);
             return None;
@@ -406,6 +416,7 @@ impl Session {
         Some(SessionEvent::Opened { key, timeout, whole: ends })
     }
 
+    /// Handles an RST_STREAM frame, whose error code is ignored. It counts against the flood limit even for a closed stream.
     fn reset_by_client(
         &mut self,
         head: FrameHead,
@@ -426,6 +437,7 @@ impl Session {
         self.give_up(key)
     }
 
+    /// Closes the stream in slot `key` as reset, without sending a frame.
     pub(super) fn give_up(&mut self, key: usize) -> Option<SessionEvent> {
         self.streams.get_mut(key)?.reset = true;
         self.close_if_done(key);
@@ -486,6 +498,8 @@ impl Session {
         Ok(())
     }
 
+    /// Acknowledges a client's ping, unless it sends too many. The acknowledgement of the server's shutdown ping proves that the
+    /// client has received the first GOAWAY, so the final one follows.
     fn ping(&mut self, head: FrameHead, payload: &[u8]) -> Result<(), Http2Failure> {
         if head.stream != 0 {
             return Err(protocol("a ping on a stream"));
@@ -514,6 +528,7 @@ impl Session {
         let Ok(bytes) = payload.try_into().map(u32::from_be_bytes) else {
             return Err(frame_size());
         };
+        // Clear the reserved highest bit: an increment has 31 bits, as a stream id has.
         let bytes = bytes & STREAM_ID_MAX;
         if head.stream == 0 {
             return match (bytes, self.sender.widen(bytes)) {

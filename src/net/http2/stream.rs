@@ -148,6 +148,7 @@ impl Http2Stream {
 
     /// Registers the task to be woken when more of the request arrives.
     pub(super) fn wait_for_request(&mut self, context: &Context<'_>) {
+        // The body of a non-gRPC request is read by another task than the one that sends the response.
         let is_plain = self.request.messages.as_ref().is_some_and(Deframer::is_plain);
         let waker = if is_plain { &mut self.call.reader } else { &mut self.call.waker };
         waker.register(context.waker());

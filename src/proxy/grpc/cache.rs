@@ -96,6 +96,7 @@ impl Cache {
     /// Caches `message`, the response to `read`, unless a concurrent write through the proxy may have changed the keys read.
     pub(super) fn keep(&mut self, read: MissedRead, message: &Bytes) {
         let MissedRead { key, span, written } = read;
+        // `since` counts the writes since the read began. If some are no longer remembered, they may have changed its keys.
         let since = usize::try_from(self.written - written).unwrap_or(usize::MAX);
         let is_known = since <= self.writes.len();
         if !is_known || self.writes.iter().rev().take(since).any(|write| write.overlaps(&span)) {
@@ -147,6 +148,7 @@ impl Cache {
     }
 }
 
+/// The key ranges that a request may write. Empty for a malformed request, which writes nothing.
 fn written(method: Method, message: &Bytes) -> Vec<Span> {
     let mut spans = Vec::new();
     match method {
@@ -182,6 +184,7 @@ fn of_delete(delete: DeleteRangeRequest) -> Span {
     Span { begin: delete.key, end: delete.range_end }
 }
 
+/// Adds the key ranges that a transaction may write, in either branch, to `spans`.
 fn of_txn(txn: TxnRequest, spans: &mut Vec<Span>) {
     for RequestOp { request } in txn.success.into_iter().chain(txn.failure) {
         match request {

@@ -29,6 +29,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// How long keep-alive requests wait for an unavailable cluster before they fail.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+/// Serves a client's `LeaseKeepAlive` stream until it ends or the proxy shuts down. All clients with the same auth token
+/// share one stream to the cluster.
 pub(super) async fn keep_alive(
     proxy: &Rc<Proxy>,
     metadata: Metadata,
@@ -145,6 +147,7 @@ async fn keep_upstream(
                 }
             }
         };
+        // The stream to the cluster has broken. Waiting renewals fail after a permanent error, or an outage of `PATIENCE`.
         if waiting.is_empty() {
             broken_since = None;
         }
@@ -171,6 +174,8 @@ enum Next {
     Unused,
 }
 
+/// The next event of a shared keep-alive stream: a client's renewal, the cluster's response, or the stream's end. `Unused`:
+/// the last client has gone.
 fn poll_cluster(
     renewals: &mut mpsc::UnboundedReceiver<Renewal>,
     responses: &mut ResponseReceiver<Raw>,

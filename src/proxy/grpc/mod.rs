@@ -55,8 +55,9 @@ pub struct OwnCertificate {
 }
 
 impl GrpcProxy {
-    /// Serves until SIGTERM or SIGINT.
+    /// Runs the gRPC proxy until SIGTERM or SIGINT: loads its certificate, binds its addresses, and serves its clients.
     pub fn run(self) -> Result<(), Box<dyn std::error::Error>> {
+        // `own` is set if `--auto-tls` asks for a self-signed certificate, which is made for the listeners' IP addresses.
         let identity = match &self.own {
             Some(OwnCertificate { directory, years }) => {
                 let hosts: Vec<String> =
@@ -68,6 +69,7 @@ impl GrpcProxy {
             None => None,
         };
         if let Some(identity) = &identity {
+            // Reload the certificate's files when they change. "client" labels the log messages.
             tls::watch(identity, "client");
         }
         let mut listeners = Vec::new();
@@ -78,6 +80,7 @@ impl GrpcProxy {
             listeners
                 .push((bound, net::ListenerOptions { scope, identity, is_tls_optional: false }));
         }
+        // This client passes the calls of the proxy's clients on to the cluster, all over one connection.
         let client = Client::start_passing(&self.cluster)?;
         if !self.sync_interval.is_zero() {
             client.sync_endpoints(self.sync_interval);

@@ -77,6 +77,7 @@ impl Namespace {
         }
     }
 
+    /// Adds the namespace's prefix to a key range. Refuses an empty key here: with the prefix, the cluster would accept it.
     fn add(&self, key: &mut Bytes, range_end: &mut Bytes) -> Result<(), Status> {
         if key.is_empty() {
             return Err(Rejected::EmptyKey.into());
@@ -130,6 +131,7 @@ impl Namespace {
             }
             Method::LeaseTimeToLive => {
                 edit_response(message, |response: &mut LeaseTimeToLiveResponse| {
+                    // A lease may also have keys outside the namespace, which the client must not see.
                     response.keys.retain(|key| key.starts_with(&self.0));
                     response.keys.iter_mut().for_each(|key| *key = key.slice(self.len()..));
                 })

@@ -28,6 +28,8 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The key that health checks read and watch. It need not exist.
 const KEY: &str = "a";
 
+/// Serves the proxy's HTTP pages. `/metrics` and `/health` are about the cluster. `/proxy/metrics` has the proxy's own metrics,
+/// and `/proxy/health` also tests a watch.
 pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<Bytes> {
     let checked = match request.uri().path() {
         "/metrics" => {
@@ -77,6 +79,7 @@ fn saved(proxy: &Proxy) -> Saved {
     }
 }
 
+/// The health check of a linearizable read at the cluster. The error is the `reason` in the health response.
 async fn read(proxy: &Proxy) -> Result<(), String> {
     let request = RangeRequest { key: KEY.into(), ..RangeRequest::default() }.encode_to_vec();
     let reading = proxy.client.pass(Method::Range.path(), Metadata::default(), request.into());
@@ -94,6 +97,7 @@ fn is_for_users(status: &tonic::Status) -> bool {
     ["etcdserver: permission denied", "etcdserver: user name is empty"].contains(&status.message())
 }
 
+/// The health check of a watch: the cluster must respond to its creation in time. The error is the `reason` in the response.
 async fn watch(proxy: &Proxy) -> Result<(), String> {
     let create = WatchCreateRequest { key: KEY.into(), ..WatchCreateRequest::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };

@@ -86,6 +86,7 @@ impl Proxy {
         metadata: Metadata,
         message: Bytes,
     ) -> Result<Encoded, Status> {
+        // With `--experimental-serializable-ordering`, a read must not return an older revision, so it bypasses the cache.
         let is_ordered = self.settings.is_ordered && method == Method::Range;
         let found = match method {
             Method::Range if !is_ordered => self.cache.borrow_mut().find(&metadata.token, &message),
@@ -105,6 +106,7 @@ impl Proxy {
             response = self.send(method, metadata, linearizable(&message)).await?;
         }
         if method == Method::Authenticate {
+            // Remember the new token's user, so that all clients of this user can share watches.
             self.users.borrow_mut().learn(&message, &response);
         }
         if let Some(read) = read {
@@ -113,6 +115,8 @@ impl Proxy {
         Ok(copied(&response))
     }
 
+    /// Forwards a unary request to the cluster, within `--namespace` and the size limits. Records the response's revision, so
+    /// that a later watcher without a start revision begins after it.
     pub(super) async fn send(
         &self,
         method: Method,

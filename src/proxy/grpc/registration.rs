@@ -42,6 +42,7 @@ async fn keep_registered(proxy: &Proxy, resolver: &Resolver) -> Result<(), Statu
     let lease: LeaseGrantResponse = send(proxy, Method::LeaseGrant, &grant).await?;
     let address = &proxy.settings.advertised;
     let metadata = json!({ "name": proxy.host_name }).to_string();
+    // The value has the form of etcd's endpoint manager, which etcd's Go client reads, too.
     let value = json!({ "Op": 0, "Addr": address, "Metadata": metadata });
     let put = PutRequest {
         key: format!("{prefix}/{address}").into(),
@@ -55,6 +56,7 @@ async fn keep_registered(proxy: &Proxy, resolver: &Resolver) -> Result<(), Statu
     loop {
         runtime::sleep(interval).await;
         match proxy.client.keep_alive(lease.id).await {
+            // A TTL of 0 means that the lease has expired.
             Ok(0) => return Ok(()),
             Ok(_) => {}
             Err(status) => tracing::warn!(reason = status.message(), "cannot renew the lease"),
@@ -62,6 +64,7 @@ async fn keep_registered(proxy: &Proxy, resolver: &Resolver) -> Result<(), Statu
     }
 }
 
+/// The proxies that are registered under `--resolver-prefix`, as the members of a `MemberList` response.
 pub(super) async fn members(proxy: &Proxy, resolver: &Resolver) -> Result<Vec<Member>, Status> {
     let prefix = format!("{}/", resolver.prefix);
     // `0` is the byte after `/`, so the range has all keys under `PREFIX/`.

@@ -32,6 +32,7 @@ impl Proxy {
         Ok(Encoded::new(&MemberListResponse { members, ..MemberListResponse::default() }))
     }
 
+    /// Responds to a unary call. With `--advertise-client-url`, the proxy answers `MemberList` itself, and lists proxies.
     async fn unary(
         &self,
         method: Method,

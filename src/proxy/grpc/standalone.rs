@@ -27,8 +27,10 @@ pub fn serve(
     let stop = Stop::on_signals().map_err(SystemError::Signals)?;
     let manager = ServiceManager::of_environment();
     resources::raise_limits();
+    // The proxy needs the resources of one shard, which runs on io_uring if possible, else on epoll.
     resources::check(1)?;
     runtime::choose(None, 1)?;
+    // Choose the CPU by a hash of the addresses, so that several proxies on a host tend to get different ones.
     let addresses: Vec<_> = listeners.iter().map(|(bound, _)| bound.local_address()).collect();
     let cpu = cpus::one(&addresses)?;
     let stopping = stop.clone();

@@ -50,6 +50,7 @@ impl Users {
         }
     }
 
+    /// The identity under which a client shares watches: its user, or else its token if the proxy does not know the user.
     pub(super) fn identity(&self, token: &Option<Bytes>) -> WatchIdentity {
         let Some(token) = token else { return WatchIdentity::Guest };
         match self.names.get(token) {

@@ -75,6 +75,8 @@ impl MemoryBudget {
         self.used.load(Relaxed)
     }
 
+    /// The memory pressure: `Short` from half of the budget on, `Scarce` from three quarters on. Connections then lower their
+    /// limits.
     pub fn level(&self) -> MemoryPressure {
         let budget = self.budget();
         match self.used() {
@@ -148,6 +150,7 @@ impl HeldMemory {
         }
     }
 
+    /// Sets this holder's charge to the budget to exactly `bytes`. `in_calls` sums the memory that only a call's end frees.
     fn count(&mut self, bytes: usize) {
         // A decrease wraps around, so that adding `change` to the counters subtracts from them.
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.counted, bytes));

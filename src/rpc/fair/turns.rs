@@ -84,7 +84,8 @@ impl Turns {
     }
 
     /// Waits until the task may encode the next part of a response. Returns the part's size: `bytes`, or less if other tasks
-    /// wait. If none waits, one turn covers several parts, since queuing for a turn costs as much as encoding 100 KB.
+    /// wait. If none waits, one turn covers several parts, since queuing for a turn costs as much as encoding 100 KB. `credit`
+    /// has the bytes that are left of the task's turn.
     pub async fn next_part(&self, share: &Share, credit: &mut Credit, bytes: usize) -> usize {
         let is_shared = || !self.waiting.borrow().is_empty() || self.memory.is_exhausted();
         if credit.0 < bytes || is_shared() {

@@ -12,6 +12,7 @@ use serde_json::Error;
 
 /// Fails if `json`, which `pbjson` has rejected with `error`, has a field twice. Only the outermost message may have a `oneof`.
 pub(super) fn check(message: &MessageDescriptor, json: &[u8], error: Error) -> Result<(), Error> {
+    // `pbjson` also reports two alternatives of a `oneof` as a duplicate. Only for other fields is its error certain.
     if let Some(rest) = error.to_string().strip_prefix("duplicate field `") {
         let field = rest.split('`').next().and_then(|name| message.get_field_by_json_name(name));
         if field.is_none_or(|field| field.containing_oneof().is_none()) {

@@ -74,6 +74,7 @@ fn write(error: &impl Serialize) -> Bytes {
     serde_json::to_vec(error).expect("invariant: numbers and texts can be written").into()
 }
 
+/// The HTTP response for an error `status`. A 401 has the error's text in `WWW-Authenticate`, a header that HTTP requires.
 fn with_challenge(status: &Status, body: Bytes) -> Response<Bytes> {
     let mut response = with_type(http_status(status.code), JSON, body);
     if status.code == Code::Unauthenticated
@@ -87,6 +88,7 @@ fn with_challenge(status: &Status, body: Bytes) -> Response<Bytes> {
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
+        // 499 is the customary, though unregistered, status for "Client Closed Request".
         Code::Cancelled => StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
             StatusCode::BAD_REQUEST

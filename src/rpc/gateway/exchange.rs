@@ -91,7 +91,8 @@ impl Exchange {
         (reply, ClientEnd { exchange })
     }
 
-    /// Whether a response message of this size is converted to JSON at once, and not part by part.
+    /// Whether a response message of this size is converted to JSON at once, and not part by part. One that exceeds the queue's
+    /// limit qualifies only without memory pressure, and if it takes a small share of the memory budget.
     fn is_small(&self, bytes: usize) -> bool {
         let bytes_max = if self.is_stream() { WHOLE_LINE_BYTES_MAX } else { WHOLE_BYTES_MAX };
         let bytes_max = bytes_max.min(self.memory.budget() / WHOLE_PART_OF_BUDGET);
@@ -162,6 +163,7 @@ struct Collected {
 }
 
 impl GatewayReply {
+    /// Queues a response message: a small one as JSON, a large one as protobuf, which is converted as the client reads.
     fn send_message(&self, message: Bytes) {
         if self.exchange.is_small(message.len()) {
             return self.send_whole(message);
@@ -177,6 +179,7 @@ impl GatewayReply {
         }
     }
 
+    /// Queues a part of the response for the HTTP client. Drops it if the response has ended, or the client has gone.
     fn queue(&self, waiting: Waiting) {
         let mut state = self.exchange.state.borrow_mut();
         if state.end.is_none() && !state.has_left {
@@ -288,6 +291,7 @@ impl ReplyStream for GatewayReply {
         if !self.exchange.is_small(total) {
             return self.queue(Waiting::Begin(total));
         }
+        // Collect the parts of a small message, to convert it to JSON at once. A large one is converted part by part.
         let mut held = HeldMemory::until_the_end(Arc::clone(&self.exchange.memory));
         held.set(total);
         self.collected =
@@ -299,6 +303,7 @@ impl ReplyStream for GatewayReply {
     }
 
     fn send_part(&mut self, part: Bytes) {
+        // Only the parts of a small message are collected. Those of a large one are converted to JSON as the client reads.
         let Some(collected) = &mut self.collected else {
             return self.queue(Waiting::Part(part));
         };

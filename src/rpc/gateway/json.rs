@@ -71,6 +71,7 @@ impl Codec {
     }
 }
 
+/// Converts a response of type `M` from protobuf to JSON, and appends it to `json`.
 fn write<M: Message + Default + Serialize + Any>(
     message: Bytes,
     json: &mut Vec<u8>,

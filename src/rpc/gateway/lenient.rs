@@ -16,6 +16,7 @@ pub(super) fn normalize(message: &MessageDescriptor, value: &mut Value) {
     let Value::Object(fields) = value else { return };
     fields.retain(|name, value| {
         let field = message.get_field_by_name(name);
+        // Drop unknown fields: etcd ignores them, but `prost-reflect` rejects names that look like extensions.
         let Some(field) = field.or_else(|| message.get_field_by_json_name(name)) else {
             return false;
         };
@@ -41,6 +42,7 @@ fn normalize_one(kind: &Kind, value: &mut Value) -> bool {
             text.retain(|character| !matches!(character, '\r' | '\n'));
             None
         }
+        // As in etcd, an unknown name of an enumeration means the default, so it is left out.
         (Kind::Enum(names), Value::String(name)) => return names.get_value_by_name(name).is_some(),
         (Kind::Enum(_), Value::Number(number)) => number.as_f64(),
         (Kind::Int32 | Kind::Int64 | Kind::Uint32 | Kind::Uint64, Value::String(text)) => {

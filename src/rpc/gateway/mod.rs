@@ -85,6 +85,7 @@ pub async fn serve(
     call: impl FnOnce(Call),
 ) -> Response<Body> {
     let (parts, body) = request.into_parts();
+    // The gateway authenticates no user by certificate, so it refuses a client whose certificate names one.
     if settings.is_auth_enabled && connection.client.common_name.is_some() {
         return names_are_ignored();
     }

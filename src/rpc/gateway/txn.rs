@@ -26,6 +26,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    /// Converts a JSON `TxnRequest` that is nested in `depth` others. 1 to 3 are the numbers of its protobuf fields.
     fn txn(&mut self, depth: usize) -> Result<(), String> {
         if depth > DEPTH_MAX {
             // Skip a transaction beyond the nesting limit: the service refuses the request anyway.
@@ -55,6 +56,8 @@ impl Reader<'_> {
         })
     }
 
+    /// Converts a JSON `RequestOp` of a transaction at nesting level `depth`. 1 to 4 are the numbers of its protobuf fields.
+    /// As in etcd, `null` means that a field is not set, and unknown fields are ignored.
     fn op(&mut self, depth: usize) -> Result<(), String> {
         let mut has_request = false;
         self.object(|reader, name| {
@@ -129,6 +132,7 @@ impl Reader<'_> {
         self.expect(close)
     }
 
+    /// Parses the next JSON value with `serde_json`, and moves past it.
     #[inline(never)]
     fn value<T: DeserializeOwned>(&mut self) -> Result<T, String> {
         let mut values = serde_json::Deserializer::from_slice(&self.json[self.at..]).into_iter();
@@ -198,6 +202,8 @@ impl Output {
         Open { at: self.bytes.len() - 1, added: self.added }
     }
 
+    /// Ends a protobuf field, and writes its length into the byte reserved at `at`. A longer length is left to `finish`; `added`
+    /// counts the bytes that such lengths will add, which the enclosing fields' lengths must include.
     fn close(&mut self, Open { at, added }: Open) {
         let length = self.bytes.len() - at - 1 + self.added - added;
         match encoded_len_varint(length as u64) {
@@ -209,6 +215,7 @@ impl Output {
         }
     }
 
+    /// Returns the protobuf message, after inserting the field lengths that did not fit into their one reserved byte.
     fn finish(mut self) -> Vec<u8> {
         self.lengths.sort_unstable();
         let mut message = Vec::with_capacity(self.bytes.len() + self.added);

@@ -15,6 +15,7 @@ use urd_store::command::Command;
 /// The text of a request in a slow-request warning is truncated to this many bytes.
 const BYTES_MAX: usize = 2048;
 
+/// A write as text for the log of slow requests. Empty unless it is about keys, since other requests may have passwords.
 pub(super) fn of_command(command: &Command) -> String {
     finished(match command {
         Command::Put(request) => put(request),
@@ -108,6 +109,7 @@ fn delete_range(request: &DeleteRangeRequest) -> String {
     fields.0
 }
 
+/// A transaction as text for the log of slow requests. The mix of `<>` and `{}` is that of etcd's log.
 fn txn(request: &TxnRequest) -> String {
     let operations = |operations: &[RequestOp]| {
         let texts = operations.iter().map(|operation| match &operation.request {
@@ -130,6 +132,7 @@ fn txn(request: &TxnRequest) -> String {
     )
 }
 
+/// A transaction's compare as text in the form of etcd's log, with the size of a value instead of the value.
 fn compare(compare: &Compare) -> String {
     let result = compare.result();
     let target = compare.target();

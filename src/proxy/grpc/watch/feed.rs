@@ -211,6 +211,7 @@ impl Feed {
         self.bytes
     }
 
+    /// Drops the oldest buffered batch of events. From then on, only watchers that begin after it can join this shared watch.
     fn drop_first(&mut self) {
         if let Some(batch) = self.window.pop_front() {
             self.first += 1;

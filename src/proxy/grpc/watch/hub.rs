@@ -170,6 +170,7 @@ impl ProxyWatchHub {
         (stream, to_open)
     }
 
+    /// Removes a client's watch stream and its watchers. Wakes the task of its stream to the cluster, which ends if it is unused.
     pub fn close(&mut self, stream: usize) {
         for key in self.streams[stream].watchers.clone().into_values() {
             self.remove(key);
@@ -200,6 +201,8 @@ impl ProxyWatchHub {
         self.streams[stream].end.take()
     }
 
+    /// Creates a watcher on a client's stream, or refuses an invalid request. The caller has checked the permission. Watchers
+    /// with the same `Topic` (keys, options and user) share a watch at the cluster, a feed.
     pub fn create(&mut self, stream: usize, request: &WatchCreateRequest) {
         let range = WatchedRange::new(&request.key, &request.range_end);
         let ProxyWatchStream { watchers, id_next, .. } = &mut self.streams[stream];
@@ -219,6 +222,7 @@ impl ProxyWatchHub {
         let watcher = self.watchers.insert(ProxyWatcher {
             stream,
             id,
+            // A placeholder, until `join` assigns the feed.
             feed: usize::MAX,
             next: Revision(request.start_revision),
             batch: 0,
@@ -279,6 +283,8 @@ impl ProxyWatchHub {
         upstream.request(RequestUnion::CreateRequest(topic.request(*next)));
     }
 
+    /// Adds watcher `key` to the shared watch (feed) `place`, at the first buffered batch of events that it needs. Resumes a
+    /// paused feed if the watcher needs no buffered event. The client gets `created` once the cluster has confirmed the feed.
     pub(super) fn attach(&mut self, key: usize, place: usize) {
         let feed = &mut self.feeds[place];
         feed.watchers.insert(key);
@@ -333,6 +339,7 @@ impl ProxyWatchHub {
             let batch = match self.feeds[place].read(number) {
                 Ok(Some(batch)) => batch,
                 Ok(None) => {
+                    // The shared watch was paused while all its watchers lagged. This one has caught up, so resume it.
                     if self.feeds[place].state == FeedState::Paused {
                         self.reopen(place);
                     }
@@ -385,6 +392,7 @@ impl ProxyWatchHub {
         }
     }
 
+    /// Removes watcher `key` from its shared watch and from its client's stream, without a response.
     pub(super) fn remove(&mut self, key: usize) {
         self.detach(key);
         let ProxyWatcher { stream, id, is_ready, .. } = self.watchers.remove(key);
@@ -405,6 +413,7 @@ impl ProxyWatchHub {
         }
     }
 
+    /// Cancels the shared watch (feed) `place` at the cluster, and drops it with its buffered events.
     pub(super) fn end(&mut self, place: usize) {
         self.stop(place);
         let feed = self.feeds.remove(place);
@@ -423,6 +432,7 @@ impl ProxyWatchHub {
         let upstream = &mut self.upstreams[feed.topic.upstream];
         match feed.state {
             FeedState::Opening => {
+                // The cluster has not sent the watch's id yet. `None` makes the proxy cancel the watch when the id arrives.
                 for creating in &mut upstream.creating {
                     if *creating == Some(place) {
                         *creating = None;

@@ -35,6 +35,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// How long the stream to the cluster may be broken before the watch streams of clients that require a leader are ended.
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 
+/// Serves a client's `Watch` stream until it ends or the proxy shuts down. All streams of one user or token share a stream to
+/// the cluster, the upstream. The first of them starts its task.
 pub(super) async fn watch(proxy: &Rc<Proxy>, metadata: Metadata, mut stream: Box<dyn ReplyStream>) {
     let Metadata { token, needs_leader } = metadata;
     let identity = proxy.users.borrow().identity(&token);
@@ -80,6 +82,7 @@ impl Requests<'_> {
         self.creating.is_none()
     }
 
+    /// Handles one request of a client's watch stream. A create request is left in `creating` while its permission is checked.
     fn take(&mut self, message: Bytes) -> Result<(), Status> {
         let Client { proxy, key, .. } = *self.client;
         match decode::<WatchRequest>(&message)?.request_union {
@@ -262,6 +265,8 @@ enum Next {
     Unused,
 }
 
+/// The next event of the proxy's watch stream `upstream` to the cluster: a request to send, a response, or the stream's end.
+/// `Unused`: its last client has gone.
 fn poll_upstream(
     proxy: &Proxy,
     upstream: usize,

@@ -61,6 +61,9 @@ impl ProxyWatchHub {
         }
     }
 
+    /// Handles a response on the proxy's watch stream `upstream` to the cluster. A feed is a watch at the cluster that clients
+    /// share. Its events are collected until the last fragment, and then passed to its watchers. As a feed advances, it may be
+    /// merged with another one of the same keys.
     pub fn take(&mut self, upstream: usize, response: WatchResponse) {
         let header = response.header.unwrap_or_default();
         let known = self.header.revision.max(header.revision);
@@ -96,6 +99,8 @@ impl ProxyWatchHub {
         }
     }
 
+    /// Handles the cluster's response to the oldest create request on stream `key`, and confirms the watchers of that shared
+    /// watch (feed). If the proxy has ended the feed meanwhile, cancels the new watch.
     fn created(&mut self, key: usize, response: &WatchResponse, revision: Revision) {
         let upstream = &mut self.upstreams[key];
         let Some(place) = upstream.creating.pop_front().flatten() else {
@@ -115,6 +120,7 @@ impl ProxyWatchHub {
             feed.begin = Some(revision.next());
             feed.next = revision.next();
         }
+        // Watchers without a start revision may join only after the feed has replayed old events, or passed a future start.
         if !std::mem::replace(&mut feed.is_confirmed, true) {
             feed.caught_up_after = if feed.next > revision.next() { feed.next } else { revision };
         }
@@ -168,6 +174,7 @@ impl ProxyWatchHub {
         let ProxyWatchHub { feeds, watchers, streams, .. } = self;
         let feed = &mut feeds[place];
         let before = feed.bytes();
+        // If all shared watches together buffer too much, this one keeps only the events that none of its watchers has read.
         let bytes_max = if self.bytes > ALL_BYTES_MAX { 0 } else { WINDOW_BYTES_MAX };
         let has_space = feed.push(batch, bytes_max, |key| watchers[key].batch);
         self.bytes = self.bytes + feed.bytes() - before;
@@ -193,6 +200,7 @@ impl ProxyWatchHub {
         let header = ResponseHeader { revision: revision.0, ..self.header };
         for key in &feed.watchers {
             let watcher = &mut self.watchers[*key];
+            // Skip a watcher that has buffered events to read first, or that begins at a later revision.
             if watcher.batch < end || watcher.next > revision.next() {
                 continue;
             }
