@@ -114,14 +114,14 @@ impl Client {
         Client::start_with(source, true, Timing::default())
     }
 
-    /// Starts the client's thread, which runs tokio and owns the connections. `passes`: the client forwards the calls of other
+    /// Starts the client's thread, which runs tokio and owns the connections. `is_proxy`: the client forwards the calls of other
     /// clients for a proxy, so all its streams share one connection.
     fn start_with(
         source: &SourceCluster,
-        passes: bool,
+        is_proxy: bool,
         timing: Timing,
     ) -> Result<Client, StartError> {
-        let endpoints = Endpoints::new(ServerPolicy::new(source, passes, timing)?);
+        let endpoints = Endpoints::new(ServerPolicy::new(source, is_proxy, timing)?);
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let (jobs, mut arrived) = mpsc::unbounded_channel::<Job>();
         urd_base::thread::spawn("urd-client", move || {

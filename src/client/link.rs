@@ -92,18 +92,18 @@ pub(super) struct ServerPolicy {
     /// The flag for the file with trusted CAs, which the error about an untrusted certificate names.
     ca_flag: &'static str,
     /// Whether this client forwards calls for a proxy. If so, all its streams share one connection.
-    passes: bool,
+    is_proxy: bool,
     /// The cluster id that usable endpoints must have. `None` until `stay_with` or the first usable endpoint sets it.
     cluster: Cell<Option<u64>>,
     timing: Timing,
 }
 
 impl ServerPolicy {
-    /// Prepares the endpoints of `source`, and reads the certificates if one of them uses TLS. `passes`: the client forwards the
+    /// Prepares the endpoints of `source`, and reads the certificates if one of them uses TLS. `is_proxy`: the client forwards the
     /// calls of other clients for a proxy.
     pub(super) fn new(
         source: &SourceCluster,
-        passes: bool,
+        is_proxy: bool,
         timing: Timing,
     ) -> Result<Self, StartError> {
         let is_encrypted = source.endpoints.iter().any(Url::is_encrypted);
@@ -126,7 +126,7 @@ impl ServerPolicy {
             configured: source.endpoints.len(),
             login: read_password_file(&source.login)?,
             ca_flag: source.ca_flag,
-            passes,
+            is_proxy,
             cluster: Cell::new(None),
             timing,
         })
@@ -136,7 +136,7 @@ impl ServerPolicy {
     async fn open(&self, target: &Arc<Target>) -> Result<TargetLink, Unusable<Status>> {
         let endpoint = target.connector.endpoint(self.timing).map_err(unusable)?;
         // A proxy's streams share one connection, whose window must be so large that an unread stream blocks no other.
-        let endpoint = match self.passes {
+        let endpoint = match self.is_proxy {
             true => endpoint
                 .initial_stream_window_size(STREAM_WINDOW_BYTES)
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES),
@@ -191,7 +191,7 @@ impl ServerPolicy {
 
     /// Whether to skip learners, which serve few kinds of requests. Only a proxy with a single endpoint uses a learner.
     fn skips_learners(&self) -> bool {
-        !self.passes || self.targets.borrow().len() > 1
+        !self.is_proxy || self.targets.borrow().len() > 1
     }
 
     /// Whether a learner has refused a request that another endpoint may serve.

@@ -257,7 +257,7 @@ impl Config {
     }
 
     /// The least silence after which a follower suspects its leader. An operator's `--election-timeout` is never undercut.
-    pub fn silence_max(&self) -> Duration {
+    pub fn silence_min(&self) -> Duration {
         if self.is_election_timeout_given {
             return self.election_timeout;
         }

@@ -44,7 +44,7 @@ pub struct FailoverSettings {
     /// The time between two ticks.
     pub heartbeat_interval: Duration,
     /// A follower suspects its leader after this much silence, or later if the leader is far away or alarms were false.
-    pub silence_max: Duration,
+    pub silence_min: Duration,
     /// `--shed-clients`.
     pub sheds_clients: bool,
     /// False for an arbiter.

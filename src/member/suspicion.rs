@@ -242,7 +242,7 @@ impl Suspicion {
         }
         let ticks = driver.node().silent_ticks().max(self.deaf_ticks(leader));
         let silence = settings.failover.heartbeat_interval * ticks;
-        let shortest = settings.failover.silence_max;
+        let shortest = settings.failover.silence_min;
         if silence < shortest {
             return false;
         }

@@ -116,18 +116,18 @@ impl ImportedTables {
     }
 
     /// Builds the store in an empty engine. `changes` returns all changes in the order of revisions, and is called twice.
-    /// `relieve` is called after each change, so that the caller can write a checkpoint to free memory.
+    /// `after_change` is called after each change, so that the caller can write a checkpoint to free memory.
     pub fn build<'a, E, I: Iterator<Item = Result<ImportedChange<'a>, E>>>(
         self,
         position: &LoadPosition,
         changes: impl Fn() -> I,
         engine: Engine,
-        mut relieve: impl FnMut(&mut Engine) -> Result<(), E>,
+        mut after_change: impl FnMut(&mut Engine) -> Result<(), E>,
     ) -> Result<Store, LoadError<E>> {
         let mut loader = Loader::new(engine, self.check(changes())?);
         for change in changes() {
             loader.add(&change.map_err(LoadError::Other)?)?;
-            relieve(loader.engine()).map_err(LoadError::Other)?;
+            after_change(loader.engine()).map_err(LoadError::Other)?;
         }
         loader.finish(&self, position).map_err(LoadError::Store)
     }

@@ -101,8 +101,8 @@ pub(super) async fn admit<N: LogAccess>(
         return Ok(admission);
     }
     // A write of a key without a user needs no such read if all members know the flag `is_guest`: the store then does the check.
-    let has_marks = node.published().view.members().version().has(Feature::GuestsOfV2);
-    if part == EndpointGroup::Keys && admission.user.is_none() && has_marks {
+    let knows_guests = node.published().view.members().version().has(Feature::GuestsOfV2);
+    if part == EndpointGroup::Keys && admission.user.is_none() && knows_guests {
         return Ok(Admission { user: None, is_guest: true });
     }
     linearizable(node).await.map_err(|unavailable| Denied::Unavailable(unavailable.into()))?;

@@ -81,7 +81,7 @@ impl<N: ApiNode> QueueAgent<N> {
     /// Removes a key or a lease that a lock or election call has left, even if the client's token has expired. Retries while the
     /// cluster is unavailable, and after changes of users or roles.
     pub(super) async fn remove(&self, method: Method, request: &impl Message) {
-        let is_passing = |status: &Status| {
+        let is_temporary = |status: &Status| {
             status.code == Code::Unavailable || *status == Rejected::AuthOldRevision.into()
         };
         for _ in 0..REMOVALS_MAX {
@@ -90,7 +90,7 @@ impl<N: ApiNode> QueueAgent<N> {
             let mut answers = self.start(self.routes.serve, method, request, user);
             match answers.next().await {
                 // Retry the removal of the leftover key or lease after a temporary error, unless the member is stopping.
-                Err(status) if is_passing(&status) && !self.node.is_draining() => {
+                Err(status) if is_temporary(&status) && !self.node.is_draining() => {
                     self.node.sleep(REMOVAL_PAUSE).await;
                 }
                 // Stop after success or a permanent error. A key that could not be removed is deleted when its lease expires.

@@ -31,7 +31,7 @@ use super::answers::respond_in_task;
 use super::lock::{lock, unlock};
 use super::queue::{QueueKey, QueueLease, deletion, first_in, is_created_at, operation, prefix_of};
 use super::requests::decode;
-use super::waits::end_without_leader;
+use super::waits::reason_to_end;
 use crate::node::{ApiNode, until_stopped};
 
 /// Serves the methods of locks, and those of elections except [`observe`].
@@ -149,7 +149,7 @@ pub(super) fn observe<N: ApiNode>(
     let stream = RefCell::new(reply.stream());
     node.spawn_with(|node| async move {
         let gone = after(poll_fn(|context| stream.borrow_mut().poll_cancelled(context)), None);
-        let leaderless = end_without_leader(&*node, needs_leader);
+        let leaderless = reason_to_end(&*node, needs_leader);
         let reporting = async {
             // As in etcd, a failed inner read or watch ends the `Observe` stream with OK, without the reason.
             let Err(end) = report_leaders(&agent, &prefix_of(&name), &stream).await;

@@ -26,7 +26,7 @@ use urd_store::View;
 use super::access;
 use super::migration::renewal;
 use super::requests::decode;
-use super::waits::end_without_leader;
+use super::waits::reason_to_end;
 use crate::node::{LeaderAccess, intact, until_stopped};
 use crate::required_auth;
 
@@ -48,7 +48,7 @@ pub fn keep_alive<N: LeaderAccess>(
         has_ended: false,
     };
     node.spawn_with(|node| async move {
-        let leaderless = end_without_leader(&*node, needs_leader);
+        let leaderless = reason_to_end(&*node, needs_leader);
         let passes = or(leaderless, poll_fn(|context| stream.pass(context)));
         let end = until_stopped(node.drained(), passes).await;
         if let Some(status) = end {

@@ -18,10 +18,7 @@ const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const VERSION_CHECKS: u32 = 100;
 
 /// Waits for a reason to end a stream: a lost leader if `needs_leader`, or an aborted migration. Always yields `Some` status.
-pub(super) async fn end_without_leader<N: LeaderAccess>(
-    node: &N,
-    needs_leader: bool,
-) -> Option<Status> {
+pub(super) async fn reason_to_end<N: LeaderAccess>(node: &N, needs_leader: bool) -> Option<Status> {
     let migration = &node.state().migration;
     let leaderless = async {
         if needs_leader {

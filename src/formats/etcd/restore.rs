@@ -24,7 +24,7 @@ use super::buckets::{self, ChangeKey, KeyValue, Lease, auth, meta, refused};
 /// The lowest raft index of a restored store. Index 1 means a new cluster without data.
 const INDEX_MIN: u64 = 2;
 
-/// Builds a store from the contents of an etcd database. `relieve` is called after each change, so that the caller can write a
+/// Builds a store from the contents of an etcd database. `after_change` is called after each change, so that the caller can write a
 /// checkpoint to free memory.
 ///
 /// `bump` is added to the newest revision. Unless it is 0, all revisions up to the new one count as compacted, so that clients
@@ -32,7 +32,7 @@ const INDEX_MIN: u64 = 2;
 pub fn build(
     database: &Database,
     bump: u64,
-    mut relieve: impl FnMut(&mut Engine) -> io::Result<()>,
+    mut after_change: impl FnMut(&mut Engine) -> io::Result<()>,
 ) -> Result<Store, Error> {
     let position = position(database, bump)?;
     let bucket = database.bucket(buckets::KEY.as_bytes())?;
@@ -40,8 +40,8 @@ pub fn build(
         let entries = bucket.into_iter().flat_map(|bucket| bucket.entries());
         entries.filter_map(|entry| entry.and_then(|(key, value)| change(key, value)).transpose())
     };
-    let relieve = |engine: &mut Engine| relieve(engine).map_err(Error::Write);
-    Ok(contents(database)?.build(&position, changes, Engine::new(), relieve)?)
+    let after_change = |engine: &mut Engine| after_change(engine).map_err(Error::Write);
+    Ok(contents(database)?.build(&position, changes, Engine::new(), after_change)?)
 }
 
 /// Builds a store in memory from the contents of an etcd database. `bump` is added to the newest revision.

@@ -36,7 +36,7 @@ fn settings(member: MemberId) -> MemberSettings {
         failover: FailoverSettings {
             priority: 1,
             heartbeat_interval: ELECTION_TIMEOUT / 10,
-            silence_max: ELECTION_TIMEOUT,
+            silence_min: ELECTION_TIMEOUT,
             sheds_clients: true,
             takes_clients: true,
             campaigns_at_start: false,

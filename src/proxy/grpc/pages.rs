@@ -87,13 +87,13 @@ async fn read(proxy: &Proxy) -> Result<(), String> {
     match within(READ_TIMEOUT, reading).await {
         Some(Ok(_)) => Ok(()),
         // An authentication error counts as healthy, because the cluster has responded.
-        Some(Err(status)) if is_for_users(&status) => Ok(()),
+        Some(Err(status)) if is_about_access(&status) => Ok(()),
         Some(Err(status)) => failed(status.message()),
         None => failed("context deadline exceeded"),
     }
 }
 
-fn is_for_users(status: &tonic::Status) -> bool {
+fn is_about_access(status: &tonic::Status) -> bool {
     ["etcdserver: permission denied", "etcdserver: user name is empty"].contains(&status.message())
 }
 

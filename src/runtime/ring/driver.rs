@@ -48,8 +48,11 @@ impl RingExecutor {
         let glommio = builder.io_memory(0).ring_depth(GLOMMIO_RING_ENTRIES as usize).make()?;
         let wakers = Rc::new(Wakers::new()?);
         let mailbox = Arc::clone(&wakers.mailbox);
-        let doorbell =
-            Rc::new(Doorbell { mailbox, count: AtomicU64::new(0), is_read: Cell::new(false) });
+        let doorbell = Rc::new(Doorbell {
+            mailbox,
+            count: AtomicU64::new(0),
+            is_read_pending: Cell::new(false),
+        });
         Ok(Self {
             glommio,
             driver: Rc::new(Driver { ring: Rc::new(ring), wakers, timers, doorbell }),
@@ -138,14 +141,14 @@ struct Doorbell {
     mailbox: Arc<Mailbox>,
     /// The kernel stores the eventfd's counter here. Nothing reads it.
     count: AtomicU64,
-    is_read: Cell<bool>,
+    is_read_pending: Cell<bool>,
 }
 
 impl Doorbell {
-    /// Queues a read of the eventfd by which other threads end the executor's sleep, unless one is pending already (`is_read`).
+    /// Queues a read of the eventfd by which other threads end the executor's sleep, unless one is pending already.
     #[allow(unsafe_code)]
     fn read(self: &Rc<Self>, ring: &Ring) {
-        if self.is_read.replace(true) {
+        if self.is_read_pending.replace(true) {
             return;
         }
         let eventfd = Fd(self.mailbox.eventfd.as_raw_fd());
@@ -157,6 +160,6 @@ impl Doorbell {
 
 impl RequestOwner for Doorbell {
     fn complete(self: Rc<Self>, _: &Ring, _: Result<usize, Errno>, _: u32) {
-        self.is_read.set(false);
+        self.is_read_pending.set(false);
     }
 }

@@ -23,10 +23,10 @@ pub struct EndRecorder {
 
 impl EndRecorder {
     /// Writes the `end` of the just opened raft log to the file `log-end`, and starts a thread on `cpus` for later updates.
-    pub fn start(data_dir: &Path, end: LogPosition, cpus: &[usize]) -> Self {
+    pub fn start(state_dir: &Path, end: LogPosition, cpus: &[usize]) -> Self {
         let start = || -> io::Result<_> {
-            let file = LogEndFile::create(data_dir, end)?;
-            let directory = File::open(data_dir)?;
+            let file = LogEndFile::create(state_dir, end)?;
+            let directory = File::open(state_dir)?;
             let (sender, ends) = mpsc::channel();
             let cpus = cpus.to_vec();
             let thread = urd_base::thread::spawn("urd-log-end", move || {

@@ -151,7 +151,7 @@ impl LogExecutor {
             shared: Arc::clone(&self.shared),
             ports: Rc::clone(ports),
             transport,
-            data_dir: self.config.state_dir(),
+            state_dir: self.config.state_dir(),
             last: Cell::default(),
             learners: RefCell::new(world::learners(driver.members())),
         }
@@ -311,7 +311,7 @@ impl LogExecutor {
             failover: FailoverSettings {
                 priority: config.leader_priority,
                 heartbeat_interval: config.heartbeat_interval,
-                silence_max: config.silence_max(),
+                silence_min: config.silence_min(),
                 sheds_clients: config.sheds_clients,
                 takes_clients: !config.is_arbiter,
                 campaigns_at_start: self.has_taken_over,

@@ -49,7 +49,7 @@ pub struct ServerWorld {
     pub ports: Rc<[Port]>,
     pub transport: Rc<Transport>,
     pub roster: Rc<Roster>,
-    pub data_dir: PathBuf,
+    pub state_dir: PathBuf,
     pub snapshots: Rc<SnapshotSender>,
     pub last: Cell<LastPublished>,
     /// The learners as of the last membership change, to count promotions.
@@ -117,10 +117,10 @@ impl World for ServerWorld {
 
     /// Raises the format in `identity.json` before a checkpoint is written that Urd's first release cannot read.
     fn prepare_checkpoint(&self, view: &View) -> impl Future<Output = ()> + 'static {
-        let data_dir = if view.fits_first_release() { None } else { Some(self.data_dir.clone()) };
+        let state_dir = if view.fits_first_release() { None } else { Some(self.state_dir.clone()) };
         async move {
-            let Some(data_dir) = data_dir else { return };
-            let noted = move || refuse_first_release(&data_dir);
+            let Some(state_dir) = state_dir else { return };
+            let noted = move || refuse_first_release(&state_dir);
             if let Err(error) = runtime::spawn_blocking(noted).await {
                 // Failing to raise the format in `identity.json` is not fatal: Urd's first release refuses the newer checkpoint
                 // anyway, only with a less clear error.

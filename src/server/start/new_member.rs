@@ -401,8 +401,8 @@ mod tests {
         drop(member);
         assert_eq!(names(directory.path()), [""; 0]);
         let member = NewMember::begin(target(&data_dir)).unwrap();
-        let failed = member.build(|relieve| {
-            relieve(&mut Engine::new()).unwrap();
+        let failed = member.build(|after_change| {
+            after_change(&mut Engine::new()).unwrap();
             Err(Error::Log { directory: PathBuf::new(), reason: "no store".to_owned() })
         });
         assert!(failed.is_err());

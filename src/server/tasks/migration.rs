@@ -43,14 +43,14 @@ pub fn connect(config: &Config) -> Result<Option<Client>, RunError> {
 ///
 /// # Errors
 /// The data are not from a migration, or the marker file `migrated` cannot be written.
-pub fn begin(shard: &Rc<Shard>, view: &View, data_dir: &Path) -> Result<(), RunError> {
+pub fn begin(shard: &Rc<Shard>, view: &View, state_dir: &Path) -> Result<(), RunError> {
     let migration = &shard.host().shared.migration;
-    check(migration, view, data_dir)?;
+    check(migration, view, state_dir)?;
     // A hold outlasts the migration: the copied leases must not expire here while etcd may still renew them.
     if let Some(client) = migration.client()
         && (migration.is_on() || view.hold().is_some())
     {
-        let following = follower::run(Rc::clone(shard), client.clone(), data_dir.to_owned());
+        let following = follower::run(Rc::clone(shard), client.clone(), state_dir.to_owned());
         runtime::spawn_local(following).detach();
         runtime::spawn_local(v3::migration::guard(Rc::clone(shard))).detach();
     }
@@ -59,9 +59,9 @@ pub fn begin(shard: &Rc<Shard>, view: &View, data_dir: &Path) -> Result<(), RunE
 
 /// Refuses `--migrate-from` on data that are not from a migration, and marks an empty member as the target of one. Warns if the
 /// flag is missing during a migration, or is left after it.
-fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunError> {
+fn check(migration: &Migration, view: &View, state_dir: &Path) -> Result<(), RunError> {
     migration.update_progress(view);
-    let mark = data_dir.join(MIGRATED);
+    let mark = state_dir.join(MIGRATED);
     // The mirror is the store's record of a migration in progress.
     let Some(mirror) = view.mirror() else {
         if view.hold().is_some() {
@@ -75,7 +75,7 @@ fn check(migration: &Migration, view: &View, data_dir: &Path) -> Result<(), RunE
             // A migration begins: create the marker file `migrated`. Without it, later starts refuse `--migrate-from`.
             let synced = fs::File::create(&mark)
                 .and_then(|file| file.sync_all())
-                .and_then(|()| sync_path(data_dir));
+                .and_then(|()| sync_path(state_dir));
             return synced.map_err(|source| RunError::Mark { path: mark, source });
         }
         if !mark.exists() {

@@ -178,7 +178,8 @@ impl Editor<'_> {
             return Err(Rejected::UserExists.into());
         }
         let no_password = request.options.is_some_and(|options| options.no_password);
-        let password = if no_password { Bytes::new() } else { hash(&request.hashed_password)? };
+        let password =
+            if no_password { Bytes::new() } else { decode_hash(&request.hashed_password)? };
         self.change_user(&authpb::User {
             name: request.name.clone().into(),
             password,
@@ -208,7 +209,7 @@ impl Editor<'_> {
         let name = Arc::clone(user.name());
         let mut record = user.to_record();
         if !user.has_no_password() {
-            record.password = hash(&request.hashed_password)?;
+            record.password = decode_hash(&request.hashed_password)?;
         }
         self.change_user(&record)?;
         self.changes.push(TokenChange::Logout { user: name });
@@ -347,7 +348,7 @@ impl Editor<'_> {
 }
 
 /// Decodes the password hash of a request from base64.
-fn hash(hashed_password: &str) -> Result<Bytes, Rejected> {
+fn decode_hash(hashed_password: &str) -> Result<Bytes, Rejected> {
     BASE64.decode(hashed_password).map(Bytes::from).map_err(|_| Rejected::NoPasswordUser)
 }
 

@@ -31,9 +31,9 @@ pub(super) async fn serve<N: LogAccess>(
 ) -> Response<Bytes> {
     let method = request.method();
     // Whether the method is one that `/v2/auth` allows at all.
-    let is_changed = [Method::GET, Method::PUT, Method::DELETE].contains(method);
+    let is_allowed = [Method::GET, Method::PUT, Method::DELETE].contains(method);
     if rest == "/enable" {
-        if !is_changed {
+        if !is_allowed {
             return responses::method_not_allowed("GET,PUT,DELETE");
         }
         if *method != Method::GET
@@ -56,7 +56,7 @@ pub(super) async fn serve<N: LogAccess>(
     if name.is_empty() && *method != Method::GET {
         return responses::method_not_allowed("GET");
     }
-    if !is_changed {
+    if !is_allowed {
         return responses::method_not_allowed("GET,PUT,DELETE");
     }
     if let Err(refusal) = access::require_root(node, request).await {

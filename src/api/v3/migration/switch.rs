@@ -367,10 +367,10 @@ async fn members_of_etcd(client: &Client) -> Result<String, String> {
             Err(reason) => lost.push(format!("{endpoint} does not answer ({reason})")),
         }
     }
-    let is_alone = found.is_empty();
+    let is_none_usable = found.is_empty();
     found.append(&mut lost);
     let text = found.join(", ");
-    if is_alone { Err(text) } else { Ok(text) }
+    if is_none_usable { Err(text) } else { Ok(text) }
 }
 
 /// Whether all members support `Feature::MigrationHold`: they can keep leases copied from etcd from expiring, and can disarm the

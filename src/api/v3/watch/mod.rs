@@ -44,7 +44,7 @@ pub use self::range::{EventOptions, WatchedRange};
 use self::stream::WatchStreamEnd;
 use super::access;
 use super::requests::decode;
-use super::waits::end_without_leader;
+use super::waits::reason_to_end;
 use crate::node::{DAMAGED, LeaderAccess, Tasks, WatchAccess, intact};
 
 /// Requests that a stream takes before other tasks run.
@@ -72,7 +72,7 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
         prefetch: None,
     };
     node.spawn_with(|node| async move {
-        let leaderless = async { Err(end_without_leader(&*node, needs_leader).await) };
+        let leaderless = async { Err(reason_to_end(&*node, needs_leader).await) };
         let Err(end) = or(leaderless, task.run()).await;
         let hub = &node.state().watchers;
         hub.borrow_mut().close(key);

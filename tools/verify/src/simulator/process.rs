@@ -451,7 +451,7 @@ fn member_settings(
         failover: member::FailoverSettings {
             priority: settings.priority(id),
             heartbeat_interval: tick,
-            silence_max: if settings.has_given_timeout() { election_timeout } else { 3 * tick },
+            silence_min: if settings.has_given_timeout() { election_timeout } else { 3 * tick },
             sheds_clients: true,
             takes_clients: true,
             campaigns_at_start: settings.has_given_timeout(),
