@@ -28,7 +28,7 @@ impl<S: Service> ServedConnection<S> {
         if self.is_encrypted {
             None
         } else {
-            hosts::refuse(&*self.service, self.scope, uri, headers)
+            hosts::refuse(self.service.allowed_hosts(), self.scope, uri, headers)
         }
     }
 

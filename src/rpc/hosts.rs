@@ -8,19 +8,18 @@ use http::{HeaderMap, Response, StatusCode, Uri, header};
 
 use super::responses::text;
 use super::scope::Scope;
-use super::service::Service;
 
 /// The error response for a request without TLS whose host is not in `--host-whitelist`. `None` if it is allowed.
-pub fn refuse<S: Service>(
-    service: &S,
+pub fn refuse(
+    allowed: &[String],
     scope: Scope,
     uri: &Uri,
     headers: &HeaderMap,
 ) -> Option<Response<Bytes>> {
-    let allowed = service.allowed_hosts();
     let host = host(uri, headers);
     // The list applies only to addresses that serve the clients' HTTP API. An empty list allows all hosts.
-    if !scope.has_gateway() || allowed.is_empty() || allowed.iter().any(|name| name == host) {
+    let is_guarded = matches!(scope, Scope::Clients | Scope::Http | Scope::Apart);
+    if !is_guarded || allowed.is_empty() || allowed.iter().any(|name| name == host) {
         return None;
     }
     let body = format!("the host name {host:?} is not among those of --host-whitelist\n");
@@ -43,6 +42,20 @@ fn host<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn other_hosts_are_refused_wherever_the_console_is() {
+        let allowed = ["etcd.example".to_owned()];
+        let status = |scope, uri: &str| {
+            let refusal = refuse(&allowed, scope, &uri.parse().unwrap(), &HeaderMap::new());
+            refusal.map(|response| response.status().as_u16())
+        };
+        for scope in [Scope::Clients, Scope::Http, Scope::Apart] {
+            assert_eq!(status(scope, "http://other/console"), Some(421), "{scope:?}");
+            assert_eq!(status(scope, "http://etcd.example/console"), None, "{scope:?}");
+        }
+        assert_eq!(status(Scope::Metrics, "http://other/metrics"), None);
+    }
 
     #[test]
     fn reads_hosts_without_ports() {
