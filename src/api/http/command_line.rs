@@ -18,7 +18,8 @@ fn hide_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
             None => (&*argument, false),
         };
         // The value of `--discovery-user` is hidden like a password, since it may have the form `name:password`.
-        if !matches!(flag.trim_start_matches('-'), "discovery-user" | "discovery-password") {
+        let is_secret = flag.ends_with("-password") || flag.ends_with("-discovery-user");
+        if !flag.starts_with('-') || !is_secret {
             return argument;
         }
         is_value_next = !has_value;
@@ -36,6 +37,14 @@ mod tests {
         for (given, expected) in [
             ("urd --name=a --discovery-user=b:c", "urd --name=a --discovery-user=***"),
             ("urd -discovery-password d --name a", "urd -discovery-password *** --name a"),
+            (
+                "urd --config-file a --takeover-password=b",
+                "urd --config-file a --takeover-password=***",
+            ),
+            (
+                "urd --name no-password --takeover-password-file b",
+                "urd --name no-password --takeover-password-file b",
+            ),
         ] {
             let shown = hide_passwords(given.split(' ').map(str::to_owned));
             assert_eq!(shown.join(" "), expected);
