@@ -6,7 +6,7 @@ use std::time::Duration;
 use urd_base::limits;
 use urd_rpc::fair::{MemoryBudget, MemoryPressure};
 
-/// Limits and timeouts from the configuration. [`Options::default`] has etcd's defaults.
+/// Limits and timeouts from the configuration. [`Options::default`] has etcd's defaults for those that are flags.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The largest request message, without gRPC's frame head: `--max-request-bytes` plus [`limits::REQUEST_OVERHEAD_BYTES`].

@@ -158,7 +158,8 @@ impl V2WatchHub {
         });
         match read {
             Ok(Ok(next)) => self.next = next,
-            // The history is bounded, and no longer has the event `self.next`. The watches must learn that index, and not the next.
+            // The history is bounded, and no longer has the event `self.next`.
+            // The watches must learn that index, so it changes afterwards.
             Ok(Err(_evicted)) => {
                 self.send_watches_to_history();
                 self.next = view.v2_index() + 1;
