@@ -425,7 +425,7 @@ impl StartFrame {
     pub(crate) fn decode(frame: &Frame<'_>) -> Result<StartFrame, FrameFault> {
         let record = match <&[u8; START_BYTES]>::try_from(frame.payload) {
             Ok(record) if u32_at(record, start::ZERO) == 0 => record,
-            _ => return Err(FrameFault::Structure("a start frame of the wrong size")),
+            _ => return Err(FrameFault::Structure("a start frame with a wrong size or padding")),
         };
         let segment = u64_at(record, start::AFTER_SEGMENT);
         let offset = u32_at(record, start::AFTER_OFFSET);
