@@ -193,6 +193,7 @@ impl Flags {
             // Without a certificate, contradictory TLS flags only give a warning, because etcd does not check them in that case.
             let Err(reason) = self.validate(&given) else { return Ok((given, false)) };
             warnings.push(format!("{reason}: they are ignored without --{}", self.cert_file));
+            // Drop the flags that can contradict each other: the client's certificate and key, and the allowed names.
             let tls::Settings { trusted_ca_file, client_cert_auth, crl_file, .. } = given;
             let rest = common.clone();
             return Ok((
@@ -200,12 +201,12 @@ impl Flags {
                 false,
             ));
         }
-        warnings.extend(self.unchecked(&given));
+        warnings.extend(self.ignored_by_auto_tls(&given));
         Ok((common.clone(), true))
     }
 
     /// A warning that lists the given flags for verifying certificates, which auto TLS ignores. `None` if none is set.
-    fn unchecked(&self, given: &tls::Settings) -> Option<String> {
+    fn ignored_by_auto_tls(&self, given: &tls::Settings) -> Option<String> {
         let rules = [
             (self.client_cert_auth, given.client_cert_auth),
             (self.trusted_ca_file, given.trusted_ca_file.is_some()),

@@ -262,20 +262,25 @@ impl Engine {
         self.published.clone()
     }
 
+    /// The engine's sizes, for the status, the metrics and the quota.
     pub fn statistics(&self) -> EngineStatistics {
+        // The plan of the next checkpoint knows the files, and the changes that are not in a file yet.
         let plan = &self.plan;
         let data = &self.data;
         let obsolete_bytes = plan.obsolete_bytes();
         let memory_bytes = plan.unwritten_bytes + plan.flushing_bytes;
         EngineStatistics {
+            // The estimate from the records is a lower bound, so that the total is never below `bytes_in_use`.
             bytes: data.stored_bytes().max(plan.file_bytes + obsolete_bytes + memory_bytes),
             bytes_in_use: data.bytes_in_use(),
+            // Changes of keys, and the records without versions, such as leases and users.
             records: data.history.kept + data.tables.live,
             unwritten_bytes: plan.unwritten_bytes,
             flushing_bytes: plan.flushing_bytes,
             obsolete_bytes,
             checkpoint: plan.checkpoint,
             files: plan.files,
+            // A look-up searches the sorted files (runs) of one index, so the larger index is the worst case.
             runs: data.keys.files().max(data.tables.files()) as u64,
         }
     }

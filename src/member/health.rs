@@ -42,7 +42,7 @@ impl Health {
 
     /// Updates this member's condition (its disk, its space, and the number of voters that it reaches), and reports it to the
     /// peers. Gives the driver the conditions of all members, by which a leader chooses a better one.
-    pub(super) fn survey<W: World>(
+    pub(super) fn update_condition<W: World>(
         &mut self,
         world: &W,
         settings: &MemberSettings,

@@ -242,37 +242,41 @@ impl<W: World> Member<W> {
         }
     }
 
-    /// Advances raft's clock by one heartbeat interval, and fails the requests that have timed out.
-    ///
-    /// # Errors
-    /// The member has to end.
-    pub fn tick(&mut self) -> Result<(), MemberFailure> {
+    /// Advances raft's clock by one heartbeat interval, fails the requests that have timed out, and starts the periodic work.
+    pub fn tick(&mut self) {
+        // Raft must stay as it is until a received snapshot has replaced the store. Overdue requests fail at a later tick.
         if self.snapshots.is_installing() {
-            return Ok(());
+            return;
         }
         let now = self.world.now();
-        self.survey();
-        let (late, again) = self.driver.tick();
+        self.update_condition();
+        let (failed_proposals, reads_to_repeat) = self.driver.tick();
         // The tick may have found the disk stuck.
-        self.survey();
+        self.update_condition();
         self.health.judge(now, &self.settings, &self.driver, self.oldest_request());
-        for (unavailable, proposal) in late {
+        for (unavailable, proposal) in failed_proposals {
             self.fail(proposal.parts, unavailable);
         }
-        self.world.measure(Measurement::ReadsRepeated(again.len()));
-        self.reads.extend(again);
+        self.world.measure(Measurement::ReadsRepeated(reads_to_repeat.len()));
+        self.reads.extend(reads_to_repeat);
         if let Some(write) = self.driver.write_sync_marker() {
             self.world.write(write);
         }
         let timeout = self.settings.request_timeout;
-        let late = self.reads.take_overdue(now, timeout);
-        self.world.measure(Measurement::ReadsFailed(late.len()));
-        for reader in late {
+        let late_reads = self.reads.take_overdue(now, timeout);
+        self.world.measure(Measurement::ReadsFailed(late_reads.len()));
+        for reader in late_reads {
             let outcome = Err(Unavailable::TimedOut);
             end_read(&self.world, &self.driver, &mut self.leases, reader, outcome);
         }
-        let late = self.proposals.take_overdue(now, timeout);
-        self.fail(late, Unavailable::TimedOut);
+        let late_writes = self.proposals.take_overdue(now, timeout);
+        self.fail(late_writes, Unavailable::TimedOut);
+        self.maintain(now);
+    }
+
+    /// The periodic work on members and space: the cluster version, the members' disks, the quota's alarm, and the promotion of
+    /// learners. Also updates how long a follower waits for a silent leader.
+    fn maintain(&mut self, now: Instant) {
         let Self { world, settings, driver, membership, upkeep, .. } = self;
         membership.end_overdue(now, world, settings);
         membership.raise_version(now, world, settings, driver);
@@ -285,11 +289,10 @@ impl<W: World> Member<W> {
             membership.promotion.promote(now, world, settings, driver);
         }
         membership.suspicion.tick(world, settings, driver.node().leader());
-        Ok(())
     }
 
-    fn survey(&mut self) {
-        self.health.survey(&self.world, &self.settings, &mut self.driver, &self.upkeep);
+    fn update_condition(&mut self) {
+        self.health.update_condition(&self.world, &self.settings, &mut self.driver, &self.upkeep);
     }
 
     /// When the write or the read arrived that has waited longest for the log.
@@ -338,7 +341,7 @@ impl<W: World> Member<W> {
     pub fn stop(&mut self, is_signalled: bool) -> Option<MemberEnd> {
         // Peers must know at once, so that none transfers leadership to this member.
         self.health.condition.is_stopping |= is_signalled;
-        self.survey();
+        self.update_condition();
         // First all shards must have responded to their calls, and closed their connections.
         if self.stopping.drained < self.settings.shards {
             return None;

@@ -111,7 +111,7 @@ impl Pieces for Timed {
             if self.is_cut_off {
                 return Poll::Ready(None);
             }
-            return Poll::Ready(Some(gateway::last_line(&DEADLINE_EXCEEDED)));
+            return Poll::Ready(Some(gateway::error_line(&DEADLINE_EXCEEDED)));
         }
         let piece = std::task::ready!(pieces.poll_piece(context));
         self.is_cut_off = match &piece {

@@ -76,12 +76,14 @@ pub fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call) {
     }
 }
 
-/// Passes a call to its service, or to the etcd that this cluster follows.
+/// Passes a call to its service. While this cluster copies a running etcd (a migration), that etcd gets the calls that only it
+/// can answer, and a call whose data are not copied yet fails.
 fn serve<N: ApiNode>(node: &Rc<N>, call: Call) {
     if !node.state().migration.is_on() {
         return serve_here(node, call);
     }
     if migration::is_for_etcd(call.method, &call.message) {
+        // If the migration ends before etcd has the call, it comes back here.
         migration::pass_on(node, call, serve);
     } else if migration::lacks_data(&**node, call.method) {
         call.reply.fail(Unavailable::Incomplete.into());

@@ -117,7 +117,7 @@ fn an_append_without_space_delays_later_ones_unless_the_disk_is_full() {
 fn either_a_stuck_disk_or_a_lack_of_space_sheds_clients_that_wait() {
     let sheds = |condition, waited| {
         let Member { world, settings, driver, upkeep, health, .. } = &mut Node::new(2, 3).member;
-        health.survey(world, settings, driver, upkeep);
+        health.update_condition(world, settings, driver, upkeep);
         health.condition = condition;
         [1, 2].map(|_tick| {
             health.judge(world.now() + waited, settings, driver, Some(world.now()));

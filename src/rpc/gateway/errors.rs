@@ -51,12 +51,12 @@ pub fn refusal(status: &Status) -> Response<Bytes> {
 
 /// The response of a stream that failed before its first message.
 pub(super) fn refuse_stream(status: &Status) -> Response<Body> {
-    with_challenge(status, last_line(status)).map(Body::Whole)
+    with_challenge(status, error_line(status)).map(Body::Whole)
 }
 
 /// Encodes an error `status` as the last JSON line of a streaming response.
 #[must_use]
-pub fn last_line(status: &Status) -> Bytes {
+pub fn error_line(status: &Status) -> Bytes {
     let http = http_status(status.code);
     let error = StreamError {
         grpc_code: status.code as u32,

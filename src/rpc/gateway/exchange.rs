@@ -370,7 +370,8 @@ impl ClientEnd {
         let ok = |json| with_type(StatusCode::OK, JSON, json);
         match first {
             Ok(first) if is_stream || is_in_parts => {
-                let rest = Rest { first: Some(first), client: Some(self), is_cut_off: false };
+                let rest =
+                    ResponsePieces { first: Some(first), client: Some(self), is_cut_off: false };
                 ok(Bytes::new()).map(|_| Body::Pieces(Box::new(rest)))
             }
             Ok(json) => ok(json).map(Body::Whole),
@@ -393,14 +394,16 @@ impl Drop for ClientEnd {
 }
 
 /// The HTTP body of a response that is sent in pieces: a stream of messages, or one large message.
-struct Rest {
+struct ResponsePieces {
     first: Option<Bytes>,
     /// The source of the response's remaining pieces. `None` once the response has ended.
     client: Option<ClientEnd>,
     is_cut_off: bool,
 }
 
-impl Pieces for Rest {
+impl Pieces for ResponsePieces {
+    /// The next chunk of the HTTP body. `client` is the client's end of the call, at which the service's response arrives.
+    /// A stream that fails ends with a line of JSON that has the error.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         if let Some(first) = self.first.take() {
             return Poll::Ready(Some(first));
@@ -409,15 +412,16 @@ impl Pieces for Rest {
         match std::task::ready!(client.poll_next(context)) {
             Ok(piece) => Poll::Ready(Some(piece)),
             Err(status) => {
-                // An error cannot be sent inside a JSON text, so a response that ends within a message is aborted.
+                // An error cannot be sent inside a JSON text. So the connection, which reads this flag at the body's end, aborts
+                // a response that ends within a message.
                 self.is_cut_off = client.is_in_message();
-                let has_last_line =
+                let ends_with_error =
                     status.code != Code::Ok && client.exchange.is_stream() && !self.is_cut_off;
                 self.client = None;
-                if !has_last_line {
+                if !ends_with_error {
                     return Poll::Ready(None);
                 }
-                Poll::Ready(Some(errors::last_line(&status)))
+                Poll::Ready(Some(errors::error_line(&status)))
             }
         }
     }

@@ -31,7 +31,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode, header};
 
 pub use self::connection::{Backlog, GatewayConnection, OneAtATime, body_bytes_max};
-pub use self::errors::{last_line, refusal, refuse};
+pub use self::errors::{error_line, refusal, refuse};
 use self::exchange::{ClientEnd, Exchange};
 use self::requests::JsonRequests;
 use self::routes::Route;

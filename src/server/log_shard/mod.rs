@@ -138,7 +138,7 @@ pub async fn run(
         // Missed ticks count as one, so that raft's timeouts do not all expire after the process was paused.
         let has_ticked = ticks.take() > 0;
         if has_ticked {
-            member.tick()?;
+            member.tick();
             heartbeat.beat(&member);
         }
         let next = member.pass()?;

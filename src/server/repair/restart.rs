@@ -39,7 +39,7 @@ pub struct Restarter {
     /// The directory for the marker files that make the next start repair the data.
     directory: PathBuf,
     stop: Stop,
-    was_opened_before: bool,
+    had_opened_data: bool,
     facts: Mutex<RestartFacts>,
     /// The description of the first damage that this process has found in the member's files.
     found: Mutex<Option<String>>,
@@ -57,7 +57,7 @@ impl Restarter {
         let restarter = Arc::new(Self {
             directory,
             stop: stop.clone(),
-            was_opened_before: has_opened == "true",
+            had_opened_data: has_opened == "true",
             facts: Mutex::new(facts),
             found: Mutex::default(),
             is_restarting: AtomicBool::new(false),
@@ -83,8 +83,8 @@ impl Restarter {
     }
 
     /// Whether log and store were opened before this restart. If so, bootstrap and `--force-new-cluster` are not repeated.
-    pub fn was_opened_before(&self) -> bool {
-        self.was_opened_before
+    pub fn had_opened_data(&self) -> bool {
+        self.had_opened_data
     }
 
     pub fn stage(&self) -> StartStage {
@@ -160,7 +160,7 @@ impl Restarter {
         }
         tracing::warn!("restarting for the repair");
         wait_for_last_lines();
-        let has_opened = self.was_opened_before || self.stage() >= StartStage::Opened;
+        let has_opened = self.had_opened_data || self.stage() >= StartStage::Opened;
         let error = again().env(VARIABLE, format!("{failures} {has_opened}")).exec();
         tracing::error!(target: urd_system::logging::FATAL, %error, "cannot restart: start this member again, and it repairs its files");
         wait_for_last_lines();

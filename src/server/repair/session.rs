@@ -117,7 +117,8 @@ pub fn run(
 }
 
 /// If this member's data differ from the majority's, keeps its files for inspection in a directory that `urdutl` reads. Then
-/// renames the marker file, so that the repair replaces the data, and a later start does not overwrite the kept files.
+/// renames the marker file, so that the repair replaces the data, and a later start does not overwrite the kept files. The repair
+/// goes on if they cannot be kept, since the majority has the valid data.
 fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     let state = config.state_dir();
     let marker = config.engine_dir().join(Marker::Differs.file_name());

@@ -120,7 +120,7 @@ impl IdentityClaim {
         start.stop.check()?;
         checked?;
         // A directory that was removed while its member ran must not become a new cluster.
-        let was_wiped = start.restarter.was_opened_before();
+        let was_wiped = start.restarter.had_opened_data();
         if was_wiped && !config.auto_rejoin {
             return Err(RunError::Wiped);
         }

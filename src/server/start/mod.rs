@@ -80,7 +80,7 @@ pub(super) fn run_with(
     config.force_new_cluster |= survivor::is_due(&config);
     let restarter = Restarter::start(config.engine_dir(), stop).map_err(SystemError::Signals)?;
     // A restart for a repair must not force a new cluster again.
-    config.force_new_cluster &= !restarter.was_opened_before();
+    config.force_new_cluster &= !restarter.had_opened_data();
     let ended = start(&config, stop, &manager, &restarter, ahead, on_start);
     match &ended {
         Ok(MemberEnd::Removed) => {}
@@ -147,7 +147,7 @@ fn start(
     let certificates = Certificates::load(config, is_first_start)?;
     let etcd = migration::connect(config)?;
     let metrics = listen::open(Scope::Metrics, config, &certificates, stop)?;
-    let restores = is_first_start && config.restore.is_some() && !restarter.was_opened_before();
+    let restores = is_first_start && config.restore.is_some() && !restarter.had_opened_data();
     let reason = status(has_taken_over, is_damaged, restores);
     let early_probes = EarlyProbes::start(&metrics, reason, &cpus);
     let opened = OnceCell::new();

@@ -25,7 +25,8 @@ use crate::error::RunError;
 
 /// The text that failed health probes show while `--restore-from` is at work.
 pub const STATUS: &str = "the member restores its data from an archive";
-const PATIENCE: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Reading an archive may take any time. Only a signal ends the wait.
+const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The opened backup of `--restore-from`.
 enum Backup {
@@ -40,7 +41,7 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     // List the archive first, and then ask the peers whether the cluster already runs. If it does not, the listing cannot contain
     // files that the restored cluster has uploaded.
     let wanted = restore.clone();
-    let backup = stop.unless_set(PATIENCE, move || open(&wanted))?.ok_or(RunError::Stopped)?;
+    let backup = stop.unless_set(NO_TIMEOUT, move || open(&wanted))?.ok_or(RunError::Stopped)?;
     if joins(config, start)? {
         tracing::info!("ignoring --restore-from: the cluster runs, and this member gets its data");
         return Ok(());
@@ -65,14 +66,14 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
         tracing::info!(%revision, "restored the data");
         Ok(())
     };
-    stop.unless_set(PATIENCE, work)?.unwrap_or(Err(RunError::Stopped))
+    stop.unless_set(NO_TIMEOUT, work)?.unwrap_or(Err(RunError::Stopped))
 }
 
 /// With `--require-empty-archive`, fails if this first start could begin an empty cluster, although the archive has a backup or
 /// cannot be listed.
 pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     let Some(archive) = &config.archive else { return Ok(()) };
-    if !config.unattended.requires_empty_archive || start.restarter.was_opened_before() {
+    if !config.unattended.requires_empty_archive || start.restarter.had_opened_data() {
         return Ok(());
     }
     if matches!(&archive.place, Destination::Directory(path) if !path.exists()) {
@@ -87,7 +88,8 @@ pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result
         )),
         Err(error) => Some(format!("cannot tell whether there is a backup: {error}")),
     };
-    match start.stop.unless_set(PATIENCE, list)?.ok_or(RunError::Stopped)? {
+    // Another thread lists the archive, so that a signal can end the start meanwhile.
+    match start.stop.unless_set(NO_TIMEOUT, list)?.ok_or(RunError::Stopped)? {
         Some(reason) if !joins(config, start)? => Err(RunError::ArchiveNotEmpty(reason)),
         _ => Ok(()),
     }

@@ -78,7 +78,7 @@ pub fn run(
                 return Err(SystemError::Executor { what }.into());
             }
         }
-        if !is_ready() && restarter.was_opened_before() {
+        if !is_ready() && restarter.had_opened_data() {
             manager.ping_watchdog();
         }
         if is_open() {

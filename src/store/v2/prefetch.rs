@@ -33,14 +33,16 @@ impl Prefetch<'_> {
     fn request(&mut self, request: &V2Request) -> Checked<()> {
         self.history()?;
         let next = self.view.v2_index() + 1;
+        // A POST creates an in-order key, whose name is the next index.
         let path = request.target(next);
         // Prefetch all ancestors: applying reads them, and creates those that are missing.
         for above in path.ancestors() {
             self.look_up(&keys::node(above))?;
         }
         let key = keys::node(path.as_str());
-        let created =
-            self.nodes(&key, request.action().deletes() && request.recursive)?.unwrap_or(next);
+        let deletes_content = request.action().deletes() && request.recursive;
+        // This prefetches the node and the content that goes with it, and gives the node's created index if it exists.
+        let created = self.nodes(&key, deletes_content)?.unwrap_or(next);
         if let Some(expiration) = request.expiration {
             // The key of an expiration has the node's created index, which only these two actions keep.
             let keeps = matches!(request.action(), Action::Update | Action::CompareAndSwap);

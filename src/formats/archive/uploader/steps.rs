@@ -297,12 +297,15 @@ impl Uploader {
     /// Gives up an unfinished base (a snapshot) whose series the member can no longer continue.
     fn locate(&mut self, view: &View) -> Place {
         let catalogue = &self.inventory.catalogue;
+        // It tells whether a file is the member's own: whether it ends with an entry that the store (`view`) has applied.
         let evidence = self.evidence(view);
+        // Prefer the series of the unfinished base. `Nowhere` means that a new series must begin.
         let with_base = self.base.as_ref().map(|base| evidence.place_with(catalogue, &base.piece));
         let place = match with_base {
             None | Some(Place::Nowhere) => evidence.place(catalogue),
             Some(place) => place,
         };
+        // The newest own file. The unfinished base does not count, since it is not in the archive yet.
         let proven = match place {
             Place::After(piece) if self.base.as_ref().is_none_or(|it| it.piece != piece) => {
                 Some(piece)

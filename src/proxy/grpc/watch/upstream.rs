@@ -99,10 +99,11 @@ impl ProxyWatchHub {
         }
     }
 
-    /// Handles the cluster's response to the oldest create request on stream `key`, and confirms the watchers of that shared
+    /// Handles the cluster's response to the oldest create request on `stream`, and confirms the watchers of that shared
     /// watch (feed). If the proxy has ended the feed meanwhile, cancels the new watch.
-    fn created(&mut self, key: usize, response: &WatchResponse, revision: Revision) {
-        let upstream = &mut self.upstreams[key];
+    fn created(&mut self, stream: usize, response: &WatchResponse, revision: Revision) {
+        let upstream = &mut self.upstreams[stream];
+        // `place` is the feed's index in `feeds`.
         let Some(place) = upstream.creating.pop_front().flatten() else {
             if !response.canceled {
                 let watch_id = response.watch_id;
@@ -120,20 +121,22 @@ impl ProxyWatchHub {
             feed.begin = Some(revision.next());
             feed.next = revision.next();
         }
-        // Watchers without a start revision may join only after the feed has replayed old events, or passed a future start.
+        // A feed is created again after a pause or a broken stream. The first time fixes when watchers without a start revision
+        // may join: once the feed has passed its start, if that is in the future, and else once it has replayed the old events.
         if !std::mem::replace(&mut feed.is_confirmed, true) {
             feed.caught_up_after = if feed.next > revision.next() { feed.next } else { revision };
         }
         // Watchers without a start revision begin after the newest revision that the proxy has seen. The revision in this
         // response may be older, if it comes from a lagging member.
         let next = feed.next.max(Revision(self.header.revision).next());
-        for key in feed.watchers.iter().copied().collect::<Vec<_>>() {
-            let watcher = &mut self.watchers[key];
+        for number in feed.watchers.iter().copied().collect::<Vec<_>>() {
+            let watcher = &mut self.watchers[number];
             if watcher.next == FROM_NOW {
                 watcher.next = next;
             }
-            self.confirm(key);
+            self.confirm(number);
         }
+        // Another feed of the same keys may now be needless.
         self.merge(place);
     }
 

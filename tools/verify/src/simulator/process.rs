@@ -252,7 +252,7 @@ impl Process {
             self.member.receive(event)?;
         }
         if std::mem::take(&mut self.has_ticked) {
-            self.member.tick()?;
+            self.member.tick();
         }
         self.member.pass()
     }
