@@ -193,7 +193,7 @@ impl Flags {
             // Without a certificate, contradictory TLS flags only give a warning, because etcd does not check them in that case.
             let Err(reason) = self.validate(&given) else { return Ok((given, false)) };
             warnings.push(format!("{reason}: they are ignored without --{}", self.cert_file));
-            // Drop the flags that can contradict each other: the client's certificate and key, and the allowed names.
+            // Keep only these three flags. The others can contradict each other, or concern the names in certificates.
             let tls::Settings { trusted_ca_file, client_cert_auth, crl_file, .. } = given;
             let rest = common.clone();
             return Ok((

@@ -270,10 +270,13 @@ impl Engine {
         let obsolete_bytes = plan.obsolete_bytes();
         let memory_bytes = plan.unwritten_bytes + plan.flushing_bytes;
         EngineStatistics {
-            // The estimate from the records is a lower bound, so that the total is never below `bytes_in_use`.
-            bytes: data.stored_bytes().max(plan.file_bytes + obsolete_bytes + memory_bytes),
+            // Files and memory together. `bytes_without_garbage` is computed from the records, as `bytes_in_use` is, and is never
+            // below it. As a lower bound it keeps a status from showing more bytes in use than there are.
+            bytes: data
+                .bytes_without_garbage()
+                .max(plan.file_bytes + obsolete_bytes + memory_bytes),
             bytes_in_use: data.bytes_in_use(),
-            // Changes of keys, and the records without versions, such as leases and users.
+            // `history` has the changes of keys. `tables` is the index of the records without versions, such as leases and users.
             records: data.history.kept + data.tables.live,
             unwritten_bytes: plan.unwritten_bytes,
             flushing_bytes: plan.flushing_bytes,

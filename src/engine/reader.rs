@@ -193,7 +193,7 @@ impl EngineReader {
     }
 
     /// About the size of the files without any garbage. Unlike [`EngineReader::bytes_in_use`], it counts each copy of a key.
-    pub(crate) fn stored_bytes(&self) -> u64 {
+    pub(crate) fn bytes_without_garbage(&self) -> u64 {
         self.history.kept_bytes + self.table_bytes
     }
 }

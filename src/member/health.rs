@@ -99,7 +99,7 @@ impl Health {
 
     /// Decides at each tick whether to shed clients, that is, to send them to other members: only if a fault of this member
     /// delays them, and another member serves. `oldest_request` is when the longest waiting request has arrived.
-    pub(super) fn judge(
+    pub(super) fn decide_shedding(
         &mut self,
         now: Instant,
         settings: &MemberSettings,

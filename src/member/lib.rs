@@ -249,12 +249,14 @@ impl<W: World> Member<W> {
             return;
         }
         let now = self.world.now();
+        // The condition is the state of this member's disk, space and connections. The driver's tick uses it to choose a leader.
         self.update_condition();
         let (failed_proposals, reads_to_repeat) = self.driver.tick();
-        // The tick may have found the disk stuck.
+        // The tick may have found the disk stuck. A member with such a fault sheds its clients: it sends them to other members.
         self.update_condition();
-        self.health.judge(now, &self.settings, &self.driver, self.oldest_request());
+        self.health.decide_shedding(now, &self.settings, &self.driver, self.oldest_request());
         for (unavailable, proposal) in failed_proposals {
+            // Its parts are the shards' batches of requests.
             self.fail(proposal.parts, unavailable);
         }
         self.world.measure(Measurement::ReadsRepeated(reads_to_repeat.len()));

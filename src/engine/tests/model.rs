@@ -271,7 +271,8 @@ fn check_defragmentation(engine: &mut Engine, model: &Model, disk: &MemoryDisk) 
     assert!(!engine.is_defragmenting() && engine.compacted() == model.compacted);
     assert_eq!((statistics.obsolete_bytes, disk.names().len() as u64), (0, statistics.files + 1));
     assert!(
-        statistics.bytes <= engine.publish().stored_bytes() * 11 / 10 + 4096 * statistics.files,
+        statistics.bytes
+            <= engine.publish().bytes_without_garbage() * 11 / 10 + 4096 * statistics.files,
         "{statistics:?}"
     );
     // A start computes the size of the records from the segments. It must find what the writes and compactions have counted.

@@ -120,7 +120,7 @@ fn either_a_stuck_disk_or_a_lack_of_space_sheds_clients_that_wait() {
         health.update_condition(world, settings, driver, upkeep);
         health.condition = condition;
         [1, 2].map(|_tick| {
-            health.judge(world.now() + waited, settings, driver, Some(world.now()));
+            health.decide_shedding(world.now() + waited, settings, driver, Some(world.now()));
             health.sheds_clients()
         })
     };

@@ -247,12 +247,15 @@ impl Socket<'_> {
         while self.requests.has_space() {
             let message = self.protocol.read(stream);
             let received = std::mem::take(&mut stream.received);
-            // A partly received message counts against the memory budget until it is whole. A ping may come between its frames,
-            // so only a text or binary message resets the count.
-            let is_whole = matches!(message, Ok(Message::Text(_) | Message::Binary(_)));
-            let skipped = message.as_ref().map_or(0, |message| message.len() + CONTROL_HEAD_BYTES);
-            self.incomplete =
-                if is_whole { 0 } else { (self.incomplete + received).saturating_sub(skipped) };
+            // A partly received message counts against the memory budget (`held`) until it is whole.
+            self.incomplete = match &message {
+                Ok(Message::Text(_) | Message::Binary(_)) => 0,
+                // A control frame, such as a ping, may come between a message's frames. Its bytes are no part of the message.
+                Ok(control) => {
+                    (self.incomplete + received).saturating_sub(control.len() + CONTROL_HEAD_BYTES)
+                }
+                Err(_) => self.incomplete + received,
+            };
             self.held.set(self.incomplete);
             if Allowance::at(self.memory.level()).refuses_body(self.incomplete) {
                 self.memory.count_refused();
@@ -262,7 +265,8 @@ impl Socket<'_> {
                 Ok(Message::Text(text)) => self.requests.push(text.into()),
                 Ok(Message::Binary(bytes)) => self.requests.push(bytes),
                 Ok(_) => {}
-                Err(error) => return is_done(Err(error)).map(|_| ()),
+                Err(Error::Io(error)) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(_) => return Err(Ended),
             }
         }
         Ok(())

@@ -150,8 +150,14 @@ impl Calls {
         let Metadata { needs_leader, token, is_from_gateway, parent, version } = metadata;
         let start = self.connections.statistics().call_started(method, version, message.len());
         self.hand_over(key, message.len());
-        let reply =
-            Box::new(Slot { calls: Rc::clone(self), key, method, start, sent: 0, code: None });
+        let reply = Box::new(CallResponder {
+            calls: Rc::clone(self),
+            key,
+            method,
+            start,
+            sent: 0,
+            code: None,
+        });
         // A gateway calls on behalf of others, so its certificate must not name the user.
         let client = if is_from_gateway {
             self.client.without_common_name()
@@ -294,7 +300,7 @@ impl Expire for Calls {
 }
 
 /// The service's handle for responding to a call. Dropping it frees the call's slot. An unanswered call gets `INTERNAL`.
-struct Slot {
+struct CallResponder {
     calls: Rc<Calls>,
     key: usize,
     method: Method,
@@ -306,7 +312,7 @@ struct Slot {
     code: Option<Code>,
 }
 
-impl Slot {
+impl CallResponder {
     /// The gRPC code to count in the metrics: `code`, or [`Code::Cancelled`] if the client no longer waits for a response.
     fn delivered(&self, code: Code) -> Code {
         if self.calls.session().awaits_response(self.key) { code } else { Code::Cancelled }
@@ -318,7 +324,7 @@ impl Slot {
     }
 }
 
-impl Drop for Slot {
+impl Drop for CallResponder {
     fn drop(&mut self) {
         // If the service has dropped the call without a response, a client that still waits gets `INTERNAL`.
         let code = self.code.unwrap_or_else(|| self.delivered(Code::Internal));
@@ -337,16 +343,19 @@ impl Drop for Slot {
     }
 }
 
-impl Respond for Slot {
+impl Respond for CallResponder {
+    /// Queues the call's only response on its HTTP/2 connection, and ends the call.
     fn unary(mut self: Box<Self>, message: Encoded) {
         let answered = self.calls.session().respond_unary(self.key, message);
         if self.calls.session.borrow().queued > 0 {
-            // Update the memory budget now: many more responses may be queued before the connection's task does so.
+            // Response bytes wait in the connection's queue. Update the memory budget now: many more responses may be queued
+            // before the connection's task does so.
             self.calls.count_memory();
         }
         if let Ok(bytes) = answered {
             self.count_sent(bytes);
         }
+        // `drop` counts the call in the metrics under this code.
         self.code = Some(answered.err().unwrap_or(Code::Ok));
     }
 
@@ -366,7 +375,7 @@ impl Respond for Slot {
     fn record(&mut self, _: CallEvent<'_>) {}
 }
 
-impl Reply for Slot {
+impl Reply for CallResponder {
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
         self.calls.session().begin_stream(self.key);
         self.calls.wake();
@@ -390,7 +399,7 @@ impl Reply for Slot {
     }
 }
 
-impl ReplyStream for Slot {
+impl ReplyStream for CallResponder {
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
         self.calls.poll_ready(self.key, context)
     }

@@ -125,9 +125,12 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     if !marker.exists() {
         return Ok(());
     }
-    let kept = urd_config::state_dir(&state.join(KEPT));
+    // `path` gets the layout of a data directory without `--wal-dir`.
+    let path = state.join(KEPT);
+    let kept_state = urd_config::state_dir(&path);
     let link = |from: &Path, to: PathBuf| -> io::Result<()> {
         fs::create_dir_all(&to)?;
+        // Leave out the marker, the log's spare segments, which have no entries, and the file that ties a log to its directory.
         let is_data = |name: &String| {
             name != Marker::Differs.file_name()
                 && !name.ends_with(".spare")
@@ -141,11 +144,10 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
         }
         Ok(())
     };
-    fs::remove_dir_all(state.join(KEPT)).ok();
-    let linked = link(&config.engine_dir(), urd_config::engine_dir(&kept))
-        .and_then(|()| link(&config.log_dir(), urd_config::log_dir(&state.join(KEPT), None)))
-        .and_then(|()| fs::copy(state.join(IDENTITY), kept.join(IDENTITY)));
-    let path = state.join(KEPT);
+    fs::remove_dir_all(&path).ok();
+    let linked = link(&config.engine_dir(), urd_config::engine_dir(&kept_state))
+        .and_then(|()| link(&config.log_dir(), urd_config::log_dir(&path, None)))
+        .and_then(|()| fs::copy(state.join(IDENTITY), kept_state.join(IDENTITY)));
     match linked {
         Ok(_) => tracing::warn!("the data that differ stay in {}: remove it later", path.display()),
         Err(error) => tracing::warn!(%error, "cannot keep the data in {}", path.display()),

@@ -99,7 +99,7 @@ impl Evidence<'_> {
 
     /// Where the member's uploads continue while `base` (a snapshot) is being uploaded: after it, unless its series has another
     /// end by now. `Nowhere` if the member has left that timeline. The series may have no file yet.
-    pub(super) fn place_with(&self, catalogue: &Catalogue, base: &ArchiveFile) -> Place {
+    pub(super) fn place_after_base(&self, catalogue: &Catalogue, base: &ArchiveFile) -> Place {
         if !base.series.has_timeline_of(SeriesId::of(self.view.members().history(), 0)) {
             return Place::Nowhere;
         }

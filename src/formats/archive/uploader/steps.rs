@@ -293,30 +293,34 @@ impl Uploader {
         }
     }
 
-    /// Finds in the listed files where the member's uploads continue, and records the newest file whose entries it has applied.
-    /// Gives up an unfinished base (a snapshot) whose series the member can no longer continue.
+    /// Finds the file of the archive after which this member's uploads continue.
+    ///
+    /// The archive has series: chains of files (pieces), each of which begins with a base (a snapshot). A file is the member's
+    /// own, whoever uploaded it, if its last entry is one that the member's store (`view`) has applied.
     fn locate(&mut self, view: &View) -> Place {
         let catalogue = &self.inventory.catalogue;
-        // It tells whether a file is the member's own: whether it ends with an entry that the store (`view`) has applied.
+        // The member's facts that show which files are its own.
         let evidence = self.evidence(view);
-        // Prefer the series of the unfinished base. `Nowhere` means that a new series must begin.
-        let with_base = self.base.as_ref().map(|base| evidence.place_with(catalogue, &base.piece));
-        let place = match with_base {
+        // If a base is being uploaded, continue its series. `Nowhere` means that no series can be continued.
+        let after_base =
+            self.base.as_ref().map(|base| evidence.place_after_base(catalogue, &base.piece));
+        let place = match after_base {
             None | Some(Place::Nowhere) => evidence.place(catalogue),
             Some(place) => place,
         };
-        // The newest own file. The unfinished base does not count, since it is not in the archive yet.
-        let proven = match place {
+        // The unfinished base does not count as a file, since it is not in the archive yet.
+        let newest_own = match place {
             Place::After(piece) if self.base.as_ref().is_none_or(|it| it.piece != piece) => {
                 Some(piece)
             }
             _ => evidence.newest_own(catalogue),
         };
-        if with_base == Some(Place::Nowhere) {
+        if after_base == Some(Place::Nowhere) {
             self.base = None;
         }
-        if let Some(proven) = proven {
-            self.record_own(proven);
+        if let Some(newest_own) = newest_own {
+            // This frees the entries up to the file's end, which need no upload any more.
+            self.record_own(newest_own);
         }
         place
     }
