@@ -190,19 +190,24 @@ impl Flags {
             return Ok((given, is_auto));
         }
         if !is_auto {
-            // Without a certificate, contradictory TLS flags only give a warning, because etcd does not check them in that case.
-            let Err(reason) = self.validate(&given) else { return Ok((given, false)) };
-            warnings.push(format!("{reason}: they are ignored without --{}", self.cert_file));
-            // Keep only these three flags. The others can contradict each other, or concern the names in certificates.
-            let tls::Settings { trusted_ca_file, client_cert_auth, crl_file, .. } = given;
-            let rest = common.clone();
-            return Ok((
-                tls::Settings { trusted_ca_file, client_cert_auth, crl_file, ..rest },
-                false,
-            ));
+            return Ok((self.without_certificate(given, common, warnings), false));
         }
         warnings.extend(self.ignored_by_auto_tls(&given));
         Ok((common.clone(), true))
+    }
+
+    /// The settings for a side that has no certificate. Contradictory flags then give only a warning, because etcd does not check
+    /// them. In that case only the CA, the revocation list and `client_cert_auth` stay, which contradict nothing.
+    fn without_certificate(
+        &self,
+        given: tls::Settings,
+        common: &tls::Settings,
+        warnings: &mut Vec<String>,
+    ) -> tls::Settings {
+        let Err(contradiction) = self.validate(&given) else { return given };
+        warnings.push(format!("{contradiction}: they are ignored without --{}", self.cert_file));
+        let tls::Settings { trusted_ca_file, client_cert_auth, crl_file, .. } = given;
+        tls::Settings { trusted_ca_file, client_cert_auth, crl_file, ..common.clone() }
     }
 
     /// A warning that lists the given flags for verifying certificates, which auto TLS ignores. `None` if none is set.

@@ -276,7 +276,8 @@ impl Engine {
                 .bytes_without_garbage()
                 .max(plan.file_bytes + obsolete_bytes + memory_bytes),
             bytes_in_use: data.bytes_in_use(),
-            // `history` has the changes of keys. `tables` is the index of the records without versions, such as leases and users.
+            // The puts and deletions of keys that are not compacted, and the existing records without versions (`tables`), such
+            // as leases and users.
             records: data.history.kept + data.tables.live,
             unwritten_bytes: plan.unwritten_bytes,
             flushing_bytes: plan.flushing_bytes,

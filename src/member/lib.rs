@@ -249,8 +249,10 @@ impl<W: World> Member<W> {
             return;
         }
         let now = self.world.now();
-        // The condition is the state of this member's disk, space and connections. The driver's tick uses it to choose a leader.
+        // The condition is the state of this member's disk, space and connections. A leader in a bad condition transfers
+        // leadership in the driver's tick.
         self.update_condition();
+        // Proposals that have timed out fail. Reads whose `ReadIndex` request has timed out send another.
         let (failed_proposals, reads_to_repeat) = self.driver.tick();
         // The tick may have found the disk stuck. A member with such a fault sheds its clients: it sends them to other members.
         self.update_condition();
@@ -261,6 +263,7 @@ impl<W: World> Member<W> {
         }
         self.world.measure(Measurement::ReadsRepeated(reads_to_repeat.len()));
         self.reads.extend(reads_to_repeat);
+        // An idle log gets a marker at its end, so that later damage to the last entry is not taken for a torn write.
         if let Some(write) = self.driver.write_sync_marker() {
             self.world.write(write);
         }

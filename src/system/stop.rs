@@ -2,7 +2,7 @@
 //!
 //! A start can take long: it waits for another process's lock or port, for host names, for members that do not respond, and for
 //! the replay of the log. A signal ends each of these waits. Work that cannot be interrupted runs on a separate thread
-//! ([`Stop::unless_set`]), which is abandoned after a signal.
+//! ([`Stop::run_until_stopped`]), which is abandoned after a signal.
 
 use std::io;
 use std::sync::Arc;
@@ -119,7 +119,7 @@ impl Stop {
     ///
     /// # Errors
     /// [`SystemError::Stopped`] after a signal or a requested stop; the system's error if the thread cannot be started.
-    pub fn unless_set<T: Send + 'static>(
+    pub fn run_until_stopped<T: Send + 'static>(
         &self,
         patience: Duration,
         work: impl FnOnce() -> T + Send + 'static,
@@ -169,9 +169,9 @@ mod tests {
         assert_eq!(stop.retry(long, || Err::<(), _>("broken"), is_busy).unwrap(), Err("broken"));
         assert!(matches!(stopped().sleep(long), Err(SystemError::Stopped)));
 
-        assert_eq!(stop.unless_set(long, || 7).unwrap(), Some(7));
+        assert_eq!(stop.run_until_stopped(long, || 7).unwrap(), Some(7));
         let sleeps = || std::thread::sleep(Duration::from_secs(5));
-        assert_eq!(stop.unless_set(short, sleeps).unwrap(), None);
-        assert!(matches!(stopped().unless_set(long, sleeps), Err(SystemError::Stopped)));
+        assert_eq!(stop.run_until_stopped(short, sleeps).unwrap(), None);
+        assert!(matches!(stopped().run_until_stopped(long, sleeps), Err(SystemError::Stopped)));
     }
 }

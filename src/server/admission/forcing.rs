@@ -39,7 +39,7 @@ pub fn check(
         let executor = runtime::Executor::new().ok()?;
         Some(executor.run(wire::ask_all(&peers, &AdmissionRequest::Status, &certificate)))
     };
-    let replies = start.stop.unless_set(PATIENCE, ask)?.flatten().unwrap_or_default();
+    let replies = start.stop.run_until_stopped(PATIENCE, ask)?.flatten().unwrap_or_default();
     let running = |reply| match reply {
         Ok(AdmissionResponse::Running(member)) => Some(member),
         _ => None,

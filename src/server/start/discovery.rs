@@ -100,7 +100,8 @@ fn ask(config: &Config, identity: &Arc<TlsIdentity>, stop: &Stop) -> Result<Memb
         let url = url.to_string();
         // The request runs on a thread that can be abandoned, because a signal cannot interrupt a DNS lookup.
         let identity = Arc::clone(identity);
-        let responded = stop.unless_set(2 * wire::PATIENCE, move || request(url, &identity))?;
+        let responded =
+            stop.run_until_stopped(2 * wire::PATIENCE, move || request(url, &identity))?;
         match responded.unwrap_or_else(|| Err("no answer in time".to_owned())) {
             Ok(members) => return Ok(members),
             Err(reason) if reason.starts_with(&text) => reasons.push(reason),

@@ -99,7 +99,7 @@ impl Resolver {
     fn look_up(&self, host: &str) -> Result<Vec<IpAddr>, String> {
         let left = self.give_up.saturating_duration_since(Instant::now());
         let name = host.to_owned();
-        let found = self.stop.unless_set(left, move || {
+        let found = self.stop.run_until_stopped(left, move || {
             let addresses = (name.as_str(), 0).to_socket_addrs()?;
             std::io::Result::Ok(addresses.map(|address| address.ip().to_canonical()).collect())
         });

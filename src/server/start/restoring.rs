@@ -41,8 +41,9 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     // List the archive first, and then ask the peers whether the cluster already runs. If it does not, the listing cannot contain
     // files that the restored cluster has uploaded.
     let wanted = restore.clone();
-    let backup = stop.unless_set(NO_TIMEOUT, move || open(&wanted))?.ok_or(RunError::Stopped)?;
-    if joins(config, start)? {
+    let backup =
+        stop.run_until_stopped(NO_TIMEOUT, move || open(&wanted))?.ok_or(RunError::Stopped)?;
+    if joins_running_cluster(config, start)? {
         tracing::info!("ignoring --restore-from: the cluster runs, and this member gets its data");
         return Ok(());
     }
@@ -66,11 +67,12 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
         tracing::info!(%revision, "restored the data");
         Ok(())
     };
-    stop.unless_set(NO_TIMEOUT, work)?.unwrap_or(Err(RunError::Stopped))
+    stop.run_until_stopped(NO_TIMEOUT, work)?.unwrap_or(Err(RunError::Stopped))
 }
 
-/// With `--require-empty-archive`, fails if this first start could begin an empty cluster, although the archive has a backup or
-/// cannot be listed.
+/// With `--require-empty-archive`, fails if an empty cluster could begin, although the archive has a backup or cannot be listed.
+/// The caller has found the data directory empty. That is also so for a member that restarts itself to replace damaged files
+/// (`had_opened_data`), which begins no cluster.
 pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     let Some(archive) = &config.archive else { return Ok(()) };
     if !config.unattended.requires_empty_archive || start.restarter.had_opened_data() {
@@ -88,15 +90,17 @@ pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result
         )),
         Err(error) => Some(format!("cannot tell whether there is a backup: {error}")),
     };
-    // Another thread lists the archive, so that a signal can end the start meanwhile.
-    match start.stop.unless_set(NO_TIMEOUT, list)?.ok_or(RunError::Stopped)? {
-        Some(reason) if !joins(config, start)? => Err(RunError::ArchiveNotEmpty(reason)),
+    // Another thread lists the archive, so that a signal can end the start meanwhile, with an error. `None` is a timeout.
+    match start.stop.run_until_stopped(NO_TIMEOUT, list)?.ok_or(RunError::Stopped)? {
+        Some(reason) if !joins_running_cluster(config, start)? => {
+            Err(RunError::ArchiveNotEmpty(reason))
+        }
         _ => Ok(()),
     }
 }
 
 /// Whether this member gets its data from a running cluster.
-fn joins(config: &Config, start: StartContext<'_>) -> Result<bool, RunError> {
+fn joins_running_cluster(config: &Config, start: StartContext<'_>) -> Result<bool, RunError> {
     Ok(config.initial_cluster_state == ClusterState::Existing
         || session::cluster_runs(config, start)?)
 }

@@ -26,7 +26,7 @@ pub(super) enum Place {
     /// The archive is ahead of the member. Either the member lags, or its directory is an older copy.
     Behind,
     /// In a new series.
-    Nowhere,
+    NewSeries,
 }
 
 /// A member's evidence about its own log.
@@ -81,27 +81,27 @@ impl Evidence<'_> {
         match ends.find(|piece| self.is_own(piece)) {
             Some(own) => Place::After(*own),
             None if self.judge(series.newest()) == Verdict::Ahead => Place::Behind,
-            None => Place::Nowhere,
+            None => Place::NewSeries,
         }
     }
 
     /// Where the member's uploads continue, among the series of its timeline: after the newest file of its own that ends one.
-    /// Without such a file, `Behind` if a series is ahead of the member, and else `Nowhere`, which means a new series.
+    /// Without such a file, `Behind` if a series is ahead of the member, and else `NewSeries`.
     pub(super) fn place(&self, catalogue: &Catalogue) -> Place {
         let places = self.related(catalogue).into_iter().map(|series| self.place_in(series));
         let rank = |place: &Place| match place {
             Place::After(piece) => (Some(piece.end.index), true),
             Place::Behind => (None, true),
-            Place::Nowhere => (None, false),
+            Place::NewSeries => (None, false),
         };
-        places.max_by_key(rank).unwrap_or(Place::Nowhere)
+        places.max_by_key(rank).unwrap_or(Place::NewSeries)
     }
 
     /// Where the member's uploads continue while `base` (a snapshot) is being uploaded: after it, unless its series has another
-    /// end by now. `Nowhere` if the member has left that timeline. The series may have no file yet.
+    /// end by now. `NewSeries` if the member has left that timeline. The series may have no file yet.
     pub(super) fn place_after_base(&self, catalogue: &Catalogue, base: &ArchiveFile) -> Place {
         if !base.series.has_timeline_of(SeriesId::of(self.view.members().history(), 0)) {
-            return Place::Nowhere;
+            return Place::NewSeries;
         }
         match catalogue.get(base.series).map(|series| self.place_in(series)) {
             None => Place::After(*base),

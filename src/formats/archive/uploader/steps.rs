@@ -250,7 +250,7 @@ impl Uploader {
     }
 
     /// Lists as much of the archive as `work` needs, and finds where the member's uploads continue. Lists all files before it
-    /// returns `Nowhere`, which means a new series.
+    /// returns `NewSeries`.
     fn list(&mut self, seen: &UploaderInput, work: DueWork) -> Result<Place, Error> {
         let scope = self.scope(work);
         if let Some(scope) = scope {
@@ -258,7 +258,7 @@ impl Uploader {
         }
         let former = self.proven;
         let mut place = self.locate(&seen.view);
-        if place == Place::Nowhere && scope != Some(ListingScope::All) {
+        if place == Place::NewSeries && scope != Some(ListingScope::All) {
             self.inventory.list(&mut *self.storage, ListingScope::All)?;
             place = self.locate(&seen.view);
         }
@@ -293,29 +293,28 @@ impl Uploader {
         }
     }
 
-    /// Finds the file of the archive after which this member's uploads continue.
+    /// Decides where this member's uploads continue (a [`Place`]): after a file of the archive, in a new series, or not yet,
+    /// because the archive is ahead. A series is a snapshot (the base) and the files of the entries that follow it.
     ///
-    /// The archive has series: chains of files (pieces), each of which begins with a base (a snapshot). A file is the member's
-    /// own, whoever uploaded it, if its last entry is one that the member's store (`view`) has applied.
+    /// A file is the member's own, whoever uploaded it, if the member has applied its last entry.
     fn locate(&mut self, view: &View) -> Place {
         let catalogue = &self.inventory.catalogue;
-        // The member's facts that show which files are its own.
+        // The member's applied index and the hashes of its recent entries, with which the files' last entries are compared.
         let evidence = self.evidence(view);
-        // If a base is being uploaded, continue its series. `Nowhere` means that no series can be continued.
-        let after_base =
-            self.base.as_ref().map(|base| evidence.place_after_base(catalogue, &base.piece));
+        let unfinished_base = self.base.as_ref().map(|base| base.piece);
+        let after_base = unfinished_base.map(|base| evidence.place_after_base(catalogue, &base));
         let place = match after_base {
-            None | Some(Place::Nowhere) => evidence.place(catalogue),
+            // No base is being uploaded, or its series is of no use any more: search all series for one to continue.
+            None | Some(Place::NewSeries) => evidence.place(catalogue),
             Some(place) => place,
         };
-        // The unfinished base does not count as a file, since it is not in the archive yet.
         let newest_own = match place {
-            Place::After(piece) if self.base.as_ref().is_none_or(|it| it.piece != piece) => {
-                Some(piece)
-            }
+            Place::After(file) if Some(file) != unfinished_base => Some(file),
+            // No file that is in the archive can be continued. One in the middle of a series may still be the member's own.
             _ => evidence.newest_own(catalogue),
         };
-        if after_base == Some(Place::Nowhere) {
+        if after_base == Some(Place::NewSeries) {
+            // Abandon the upload of the useless base.
             self.base = None;
         }
         if let Some(newest_own) = newest_own {
@@ -343,7 +342,7 @@ impl Uploader {
             }
             // A follower that stops uploads too: it may be the former leader, and the new one may be stopping as well.
             Place::After(piece) if seen.is_ending => self.upload_logs(seen, piece).map(drop),
-            Place::Nowhere if self.uploads(seen.role) && seen.role != UploaderRole::Unsettled => {
+            Place::NewSeries if self.uploads(seen.role) && seen.role != UploaderRole::Unsettled => {
                 self.begin_series(seen)
             }
             Place::Behind if seen.role == UploaderRole::Leader => {

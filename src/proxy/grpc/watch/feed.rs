@@ -161,6 +161,20 @@ impl Feed {
         }
     }
 
+    /// Records that the cluster has created this shared watch, at its `revision`. That happens again after each interruption.
+    pub(super) fn record_creation(&mut self, revision: Revision) {
+        if self.begin.is_none() {
+            self.begin = Some(revision.next());
+            self.next = revision.next();
+        }
+        if !self.is_confirmed {
+            self.is_confirmed = true;
+            // A watch that starts in the future skips the revisions until then, which a watcher without a start would need.
+            let starts_in_future = self.next > revision.next();
+            self.caught_up_after = if starts_in_future { self.next } else { revision };
+        }
+    }
+
     /// Whether this shared watch can serve a watcher that needs the events from revision `start` on, or [`FROM_NOW`].
     pub(super) fn has(&self, start: Revision) -> bool {
         match (start, self.begin) {

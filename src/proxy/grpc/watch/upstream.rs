@@ -117,26 +117,14 @@ impl ProxyWatchHub {
         upstream.open.insert(response.watch_id, place);
         let feed = &mut self.feeds[place];
         feed.state = FeedState::Open(response.watch_id);
-        // A feed without a start revision begins after the cluster's `revision`. `next` is the first revision that it still lacks.
-        if feed.begin.is_none() {
-            feed.begin = Some(revision.next());
-            feed.next = revision.next();
-        }
-        // A pause or a broken stream creates a feed again. Only its first creation sets `caught_up_after`: once `feed.next` is
-        // above that, the feed delivers current events, and new watchers without a start revision may share it.
-        if !feed.is_confirmed {
-            feed.is_confirmed = true;
-            // A feed that starts in the future is current only after its first revision. Others are after the cluster's.
-            let starts_in_future = feed.next > revision.next();
-            feed.caught_up_after = if starts_in_future { feed.next } else { revision };
-        }
+        feed.record_creation(revision);
         // Watchers without a start revision begin after the newest revision that the proxy has seen. The revision in this
         // response may be older, if it comes from a lagging member.
-        let next = feed.next.max(Revision(self.header.revision).next());
+        let first_new_revision = feed.next.max(Revision(self.header.revision).next());
         for number in feed.watchers.iter().copied().collect::<Vec<_>>() {
             let watcher = &mut self.watchers[number];
             if watcher.next == FROM_NOW {
-                watcher.next = next;
+                watcher.next = first_new_revision;
             }
             self.confirm(number);
         }

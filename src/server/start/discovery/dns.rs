@@ -29,7 +29,7 @@ pub fn members(
     stop: &Stop,
 ) -> Result<InitialCluster, RunError> {
     let Domain { name, service } = domain.clone();
-    let found = stop.unless_set(PATIENCE, move || dns::find(SERVICE, &service, &name))?;
+    let found = stop.run_until_stopped(PATIENCE, move || dns::find(SERVICE, &service, &name))?;
     let domain = domain.name.clone();
     let Some(found) = found else {
         return Err(DnsError::NoRecords { domain, reasons: "no answer in time".to_owned() }.into());

@@ -67,5 +67,5 @@ pub(super) fn find(
             Some((url, versions.etcdserver))
         })
     };
-    Ok(stop.unless_set(2 * PATIENCE, request)?.flatten())
+    Ok(stop.run_until_stopped(2 * PATIENCE, request)?.flatten())
 }

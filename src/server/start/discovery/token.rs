@@ -59,7 +59,7 @@ pub fn members(
         token,
         prefix,
     };
-    let found = stop.unless_set(PATIENCE, move || block_on(registration.run()))?;
+    let found = stop.run_until_stopped(PATIENCE, move || block_on(registration.run()))?;
     let found = found.unwrap_or_else(|| Err(TokenError::Refused("no answer".to_owned())))?;
     tracing::info!(members = %found, "discovery joined cluster successfully");
     Ok(found)
