@@ -270,8 +270,8 @@ impl Engine {
         let obsolete_bytes = plan.obsolete_bytes();
         let memory_bytes = plan.unwritten_bytes + plan.flushing_bytes;
         EngineStatistics {
-            // Files and memory together. `bytes_without_garbage` is computed from the records, as `bytes_in_use` is, and is never
-            // below it. As a lower bound it keeps a status from showing more bytes in use than there are.
+            // Files and memory together, but at least the size that is computed from the records. The quota's figure
+            // `bytes_in_use` is a part of that computed size, so a status never shows more bytes in use than there are.
             bytes: data
                 .bytes_without_garbage()
                 .max(plan.file_bytes + obsolete_bytes + memory_bytes),

@@ -103,6 +103,7 @@ pub(super) struct Allowance {
 impl Allowance {
     /// A connection's limits at this memory pressure. They shrink as it rises, so that all connections together hold less.
     pub(super) const fn at(level: MemoryPressure) -> Self {
+        /// Limits under memory pressure, with `bytes` of queued responses. Requests get four times as much.
         const fn reduced(bytes: usize) -> Allowance {
             Allowance {
                 queued: bytes,

@@ -61,7 +61,7 @@ impl RecentCounts {
 pub(super) struct Counter {
     keys: u64,
     /// Whether the keys are counted by visiting each one, so that the range scan cannot stop at the request's limit.
-    is_walked: bool,
+    needs_all_keys: bool,
     old: Option<Box<OldCount>>,
 }
 
@@ -79,11 +79,11 @@ struct OldCount {
 
 impl Counter {
     pub(super) fn known(keys: u64) -> Self {
-        Self { keys, is_walked: false, old: None }
+        Self { keys, needs_all_keys: false, old: None }
     }
 
     pub(super) fn walked() -> Self {
-        Self { keys: 0, is_walked: true, old: None }
+        Self { keys: 0, needs_all_keys: true, old: None }
     }
 
     /// Prepares to count the keys that the range `bounds` had at an older revision, just after the change `until`.
@@ -102,13 +102,13 @@ impl Counter {
     }
 
     /// Whether the range scan must visit all keys to count them, even those beyond the request's limit.
-    pub(super) fn is_walked(&self) -> bool {
-        self.is_walked
+    pub(super) fn needs_all_keys(&self) -> bool {
+        self.needs_all_keys
     }
 
     /// Adds one to the count for a key that the range scan has visited. Does nothing if the count is computed without the scan.
     pub(super) fn add_walked(&mut self) {
-        if self.is_walked {
+        if self.needs_all_keys {
             self.keys += 1;
         }
     }

@@ -157,11 +157,11 @@ impl Prefetch<'_> {
         self.lease(LeaseId(request.lease))
     }
 
-    /// Prefetches the newest version of a key, and with `whole` its value.
-    fn newest(&mut self, user_key: &[u8], whole: bool) -> Checked<()> {
+    /// Prefetches the newest version of a key, and with `with_value` its value.
+    fn newest(&mut self, user_key: &[u8], with_value: bool) -> Checked<()> {
         if self.spend(LOOKUP_COST_BYTES) {
             let live = black_box(newest(self.view.snapshot(), user_key)?);
-            if whole && let Some(live) = live {
+            if with_value && let Some(live) = live {
                 black_box(live.record.value.read()?.stored_bytes());
             }
         }
@@ -170,8 +170,8 @@ impl Prefetch<'_> {
 
     fn txn(&mut self, request: &TxnRequest) -> Checked<()> {
         for compare in &request.compare {
-            let whole = compare.target == CompareTarget::Value as i32;
-            self.walk(&compare.key, &compare.range_end, whole)?;
+            let with_values = compare.target == CompareTarget::Value as i32;
+            self.walk(&compare.key, &compare.range_end, with_values)?;
         }
         // Prefetch both branches: the choice depends on entries that are not applied yet.
         for op in request.success.iter().chain(&request.failure) {
@@ -181,18 +181,19 @@ impl Prefetch<'_> {
                     self.walk(&delete.key, &delete.range_end, false)?;
                 }
                 Some(Request::RequestTxn(nested)) => self.txn(nested)?,
+                // Applying does not read a range: the shard that responds does so afterwards.
                 Some(Request::RequestRange(_)) | None => {}
             }
         }
         Ok(())
     }
 
-    /// Prefetches the keys of a range, and with `whole` their values.
-    fn walk(&mut self, key: &[u8], range_end: &[u8], whole: bool) -> Checked<()> {
+    /// Prefetches the keys of a range, and with `with_values` their values.
+    fn walk(&mut self, key: &[u8], range_end: &[u8], with_values: bool) -> Checked<()> {
         let reader = self.view.snapshot();
         // Stop when the prefetch's byte budget is spent. The range's remaining keys are read when the request is applied.
         _ = walk_newest(reader, &mut KeyBounds::new(key, range_end), &mut self.budget, |live| {
-            let value = if whole { live.record.value.read()?.stored_bytes() } else { &[] };
+            let value = if with_values { live.record.value.read()?.stored_bytes() } else { &[] };
             Ok(ControlFlow::Continue(LOOKUP_COST_BYTES + value.len()))
         })?;
         Ok(())

@@ -149,7 +149,7 @@ impl Scan {
         walk.reads_values = if sorts { target == SortTarget::Value } else { !request.keys_only };
         Ok(Self {
             walk,
-            walked: request.count_only && !counter.is_walked(),
+            walked: request.count_only && !counter.needs_all_keys(),
             shape: KeyValueShape::of(request),
             filter: Filter {
                 mod_min: Revision(request.min_mod_revision),
@@ -249,7 +249,8 @@ impl Scan {
     }
 
     /// Visits the range's next keys until `budget` is spent. Those that pass the filters go to `sink`, or into the sort. After
-    /// the limit, the walk goes on only if it has to count the remaining keys.
+    /// the limit, the walk goes on only if it has to count the remaining keys. `limit` bounds the response, and `take` the keys
+    /// that are looked at for it: one more, to learn whether there are `more`, or all that a sort needs.
     fn walk_slice(
         &mut self,
         reader: &EngineReader,
@@ -267,13 +268,14 @@ impl Scan {
                     Order::Sorted(sorted) => bytes = sorted.insert(&live, *limit, *shape)?,
                     Order::ByKey if limit.is_some_and(|limit| *taken > limit) => {
                         *more = true;
+                        // Later slices take nothing, too.
                         *take = Some(0);
                         finished = true;
                     }
                     Order::ByKey => bytes = sink.push(&live, *shape)?,
                 }
             }
-            match finished && !counter.is_walked() {
+            match finished && !counter.needs_all_keys() {
                 true => Ok(ControlFlow::Break(())),
                 false => Ok(ControlFlow::Continue(bytes)),
             }

@@ -171,8 +171,9 @@ impl LogExecutor {
         OpenedData::open(config, &self.raft, &self.claim, archive, alone, cpus).await
     }
 
-    /// Brings the directory's record of its log's id and the members' disks up to date with the store, or creates it. The
-    /// returned `Roster` keeps that record for the handshakes with peers.
+    /// Writes the file that has the random ids of this member's raft log and of each member's data directory (its disk), from
+    /// the file's former content and the ids in the store. With the returned `Roster`, handshakes refuse a peer that has another
+    /// log, or another disk than before.
     fn open_roster(&self, driver: &MemberDriver) -> Result<Rc<Roster>, RunError> {
         let own = self.shared.identity.member;
         let state_dir = self.config.state_dir();

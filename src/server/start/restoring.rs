@@ -70,7 +70,7 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     stop.run_until_stopped(NO_TIMEOUT, work)?.unwrap_or(Err(RunError::Stopped))
 }
 
-/// With `--require-empty-archive`, fails if an empty cluster could begin, although the archive has a backup or cannot be listed.
+/// With `--require-empty-archive`, refuses to begin an empty cluster unless the archive is known to have no backup.
 /// The caller has found the data directory empty. That is also so for a member that restarts itself to replace damaged files
 /// (`had_opened_data`), which begins no cluster.
 pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
@@ -82,6 +82,7 @@ pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result
         return Ok(());
     }
     let place = archive.place.to_string();
+    // It returns the reason to refuse, if there is one.
     let list = move || match ArchiveSource::open(Path::new(&place), None) {
         Ok(source) if source.catalogue().series().is_empty() => None,
         Ok(_) => Some(format!(
@@ -90,8 +91,9 @@ pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result
         )),
         Err(error) => Some(format!("cannot tell whether there is a backup: {error}")),
     };
-    // Another thread lists the archive, so that a signal can end the start meanwhile, with an error. `None` is a timeout.
-    match start.stop.run_until_stopped(NO_TIMEOUT, list)?.ok_or(RunError::Stopped)? {
+    // Another thread lists the archive, so that a signal can end the start meanwhile.
+    let listed = start.stop.run_until_stopped(NO_TIMEOUT, list)?;
+    match listed.ok_or(RunError::Stopped)? {
         Some(reason) if !joins_running_cluster(config, start)? => {
             Err(RunError::ArchiveNotEmpty(reason))
         }

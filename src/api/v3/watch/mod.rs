@@ -216,7 +216,9 @@ pub fn deliver_events<N: WatchAccess>(node: &N) -> bool {
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();
     hub.header = node.header(&published);
+    // `intact` reports damage in the store, and the member then repairs itself.
     let Ok(is_current) = intact(node, hub.step(&published.view)) else { return false };
+    // The events before `hub.next` may now be compacted.
     node.set_watched(hub.next);
     !is_current
 }

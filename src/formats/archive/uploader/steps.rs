@@ -304,17 +304,19 @@ impl Uploader {
         let unfinished_base = self.base.as_ref().map(|base| base.piece);
         let after_base = unfinished_base.map(|base| evidence.place_after_base(catalogue, &base));
         let place = match after_base {
-            // No base is being uploaded, or its series is of no use any more: search all series for one to continue.
+            // No base is being uploaded, or its series has been continued otherwise, or is from before a restore.
+            // Search all series for one to continue.
             None | Some(Place::NewSeries) => evidence.place(catalogue),
             Some(place) => place,
         };
         let newest_own = match place {
+            // `After` may also name the unfinished base, which is not in the archive yet.
             Place::After(file) if Some(file) != unfinished_base => Some(file),
             // No file that is in the archive can be continued. One in the middle of a series may still be the member's own.
             _ => evidence.newest_own(catalogue),
         };
         if after_base == Some(Place::NewSeries) {
-            // Abandon the upload of the useless base.
+            // Abandon the upload of that base.
             self.base = None;
         }
         if let Some(newest_own) = newest_own {

@@ -35,7 +35,7 @@ impl Retention {
     }
 
     /// Stops keeping extra entries in memory for the followers that have caught up to `published` after their snapshots.
-    fn update(&mut self, prs: &ProgressTracker, published: Index) {
+    fn forget_caught_up(&mut self, prs: &ProgressTracker, published: Index) {
         self.catching_up.retain(|member, index| {
             let Some(progress) = prs.get(member.0) else { return false };
             *index = Index(index.0.max(progress.matched));
@@ -80,6 +80,7 @@ impl Retention {
 
     /// Drops old applied entries from memory, except for those that followers need to catch up after a snapshot.
     pub(super) fn shrink_window(&mut self, node: &mut RaftNode, state: &AppliedState) {
+        // An entry may go once the store has applied it and readers see it (it is published).
         let applied = state.published().applied().min(state.store().applied());
         // Entries that were applied ahead of the disk stay: raft-rs reads them until they are durable.
         let applied = applied.min(Index(node.raw.raft.raft_log.applied));
@@ -87,7 +88,7 @@ impl Retention {
             true => (WINDOW_ENTRIES_MAX_ALONE, WINDOW_BYTES_MAX_ALONE),
             false => (self.entries, limits::WINDOW_BYTES_MAX),
         };
-        self.update(node.raw.raft.prs(), state.published().applied());
+        self.forget_caught_up(node.raw.raft.prs(), state.published().applied());
         let not_needed = self.catching_up.values().copied().fold(applied, Index::min);
         let window = node.raw.mut_store();
         window.shrink(not_needed, entries, bytes);
