@@ -161,8 +161,11 @@ fn common(
 }
 
 impl Flags {
-    /// Reads the TLS flags for clients or for peers, and returns also whether auto TLS is on. With auto TLS and without
-    /// certificate files, the flags that verify the other side have no effect, as in etcd.
+    /// Reads the TLS flags for clients or for peers, and returns also whether auto TLS is set. As in etcd:
+    ///
+    /// - With certificate files all flags count. The start prefers the files to auto TLS.
+    /// - With neither, the flags stay unless they contradict each other, which gives a warning.
+    /// - With auto TLS alone, the flags that verify the other side are dropped, with a warning.
     fn read(
         &self,
         settings: &FlagValues,

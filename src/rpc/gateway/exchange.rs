@@ -403,14 +403,17 @@ struct ResponsePieces {
 
 impl Pieces for ResponsePieces {
     /// The next chunk of the HTTP body. `client` is the client's end of the call, at which the service's response arrives.
-    /// A stream that fails ends with a line of JSON that has the error.
+    /// A stream that fails ends with a line of JSON that has the error. A unary call has pieces only for one large message: an
+    /// error before that message was sent as the HTTP status, and one within it aborts the response.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        // The first piece was read earlier, to choose the HTTP status.
         if let Some(first) = self.first.take() {
             return Poll::Ready(Some(first));
         }
         let Some(client) = &self.client else { return Poll::Ready(None) };
         match std::task::ready!(client.poll_next(context)) {
             Ok(piece) => Poll::Ready(Some(piece)),
+            // The call has ended, with `Code::Ok` if it has succeeded.
             Err(status) => {
                 // An error cannot be sent inside a JSON text. So the connection, which reads this flag at the body's end, aborts
                 // a response that ends within a message.

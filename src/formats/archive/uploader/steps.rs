@@ -296,7 +296,8 @@ impl Uploader {
     /// Decides where this member's uploads continue (a [`Place`]): after a file of the archive, in a new series, or not yet,
     /// because the archive is ahead. A series is a snapshot (the base) and the files of the entries that follow it.
     ///
-    /// A file is the member's own, whoever uploaded it, if the member has applied its last entry.
+    /// Every leader uploads. A file counts as this member's own if it belongs to this member's log, that is, if the member has
+    /// applied its last entry. A series can be continued only if its last file is such a one.
     fn locate(&mut self, view: &View) -> Place {
         let catalogue = &self.inventory.catalogue;
         // The member's applied index and the hashes of its recent entries, with which the files' last entries are compared.
@@ -304,15 +305,15 @@ impl Uploader {
         let unfinished_base = self.base.as_ref().map(|base| base.piece);
         let after_base = unfinished_base.map(|base| evidence.place_after_base(catalogue, &base));
         let place = match after_base {
-            // No base is being uploaded, or its series has been continued otherwise, or is from before a restore.
-            // Search all series for one to continue.
+            // No base is being uploaded, or its series cannot be continued: a restore has begun another timeline, or the series
+            // now ends with a file that is not of this log. Only if no other series can be continued either, a new one begins.
             None | Some(Place::NewSeries) => evidence.place(catalogue),
             Some(place) => place,
         };
         let newest_own = match place {
             // `After` may also name the unfinished base, which is not in the archive yet.
             Place::After(file) if Some(file) != unfinished_base => Some(file),
-            // No file that is in the archive can be continued. One in the middle of a series may still be the member's own.
+            // No listed file can be continued. But a member that lags, for example, has applied the first files of a series.
             _ => evidence.newest_own(catalogue),
         };
         if after_base == Some(Place::NewSeries) {
