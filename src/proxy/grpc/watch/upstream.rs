@@ -100,7 +100,7 @@ impl ProxyWatchHub {
     }
 
     /// Handles the cluster's response to the oldest create request on `stream`, and confirms the watchers of that shared
-    /// watch (feed). If the proxy has ended the feed meanwhile, cancels the new watch.
+    /// watch (feed). If the proxy has ended the feed meanwhile, cancels the new watch. `revision` is that of the response.
     fn created(&mut self, stream: usize, response: &WatchResponse, revision: Revision) {
         let upstream = &mut self.upstreams[stream];
         // `place` is the feed's index in `feeds`.
@@ -118,8 +118,8 @@ impl ProxyWatchHub {
         let feed = &mut self.feeds[place];
         feed.state = FeedState::Open(response.watch_id);
         feed.record_creation(revision);
-        // Watchers without a start revision begin after the newest revision that the proxy has seen. The revision in this
-        // response may be older, if it comes from a lagging member.
+        // Watchers without a start revision begin after the newest revision that the proxy has seen (`self.header`).
+        // `feed.next` follows from this response, and may be older if that comes from a lagging member.
         let first_new_revision = feed.next.max(Revision(self.header.revision).next());
         for number in feed.watchers.iter().copied().collect::<Vec<_>>() {
             let watcher = &mut self.watchers[number];
