@@ -220,7 +220,8 @@ impl SegmentHeader {
         record
     }
 
-    /// Checks magic, checksum, version and then the values, so that damage is not taken for a newer version.
+    /// Checks magic, version, checksum and then the values, so that a newer version is not reported as
+    /// damage.
     pub(crate) fn decode(bytes: &[u8]) -> Result<SegmentHeader, HeaderFault> {
         let fault = |offset: usize, found: String, expected: String| {
             Err(HeaderFault::Damaged { offset, found, expected })
@@ -234,15 +235,18 @@ impl SegmentHeader {
             let expected = format!("\"{}\", which every segment begins with", MAGIC.escape_ascii());
             return fault(segment_header::MAGIC, format!("\"{}\"", magic.escape_ascii()), expected);
         }
+        let version = u32_at(record, segment_header::VERSION);
         let found = u32_at(record, segment_header::CRC);
+        // If the header's checksum matches with `VERSION` substituted, a higher version number is damage, not a newer format.
+        let mut repaired = *record;
+        put(&mut repaired, segment_header::VERSION, &VERSION.to_le_bytes());
+        if version > VERSION && header_checksum(&repaired) != found {
+            return Err(HeaderFault::Newer { found: version });
+        }
         let computed = header_checksum(record);
         if found != computed {
             let expected = format!("{computed:08x}, as computed over the header");
             return fault(segment_header::CRC, format!("checksum {found:08x}"), expected);
-        }
-        let version = u32_at(record, segment_header::VERSION);
-        if version > VERSION {
-            return Err(HeaderFault::Newer { found: version });
         }
         let header = SegmentHeader {
             id: SegmentId(u64_at(record, segment_header::ID)),

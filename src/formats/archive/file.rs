@@ -139,13 +139,12 @@ pub(super) fn decode_head(
     if head[..8] != MAGIC {
         return Err(Error::damaged(file, "it does not begin as a file of an archive"));
     }
-    if u32_at(head, 48) != crc32fast::hash(&head[..48]) {
-        return Err(Error::damaged(file, "the checksum of its head is wrong"));
-    }
-    // A later format keeps this checksum in its place, so that damage is not taken for one.
     let found = u32_at(head, 8);
     if found > FORMAT {
         return Err(Error::Newer { file: file.to_owned(), found });
+    }
+    if u32_at(head, 48) != crc32fast::hash(&head[..48]) {
+        return Err(Error::damaged(file, "the checksum of its head is wrong"));
     }
     let found = (u32_at(head, 12), u64_at(head, 32), Index(u64_at(head, 40)));
     if found != (kind_number(piece.kind), tag(piece), piece.first) {

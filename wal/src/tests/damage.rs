@@ -358,7 +358,7 @@ fn rewritten(bytes: &[u8], header: SegmentHeader) -> Vec<u8> {
 }
 
 #[test]
-fn a_header_is_refused_by_magic_then_checksum_then_version() {
+fn a_header_is_refused_by_magic_then_version_then_checksum() {
     let disk = filled(false);
     let name = &segments(&disk)[1];
     let header = SegmentHeader::decode(&disk.bytes(name)).expect("a header");
@@ -369,22 +369,18 @@ fn a_header_is_refused_by_magic_then_checksum_then_version() {
         copy.put(name, bytes);
         try_open(&copy).err().expect("refused").to_string()
     };
+    // A later version may have another layout after the version, so its checksum may differ, too.
     let magic = with(&|bytes| bytes[0..40].fill(b'x'));
     assert!(magic.contains("offset 0: found \"xxxxxxxx\"; expected \"urd-wal\\n\""), "{magic}");
     let version = with(&|bytes| {
         bytes[8] = 9;
         bytes[17] = 9;
-        let crc = crc32fast::hash(&bytes[..32]);
-        bytes[32..36].copy_from_slice(&crc.to_le_bytes());
     });
     assert!(
         version.contains("log format 9") && version.contains(urd_base::version::NEWER),
         "{version}"
     );
-    let flipped = with(&|bytes| {
-        bytes[8] = 9;
-        bytes[17] = 9;
-    });
+    let flipped = with(&|bytes| bytes[8] = 9);
     assert!(flipped.contains("offset 32: found checksum"), "{flipped}");
     let no_version = with(&|bytes| bytes[8] = 0);
     assert!(no_version.contains("offset 32: found checksum"), "{no_version}");

@@ -366,15 +366,8 @@ fn a_newer_format_is_reported() {
     let path = directory.path().join(pieces[0].name());
     let mut bytes = fs::read(&path).unwrap();
     bytes[8] = 9;
-    let error_with = |bytes: &[u8]| {
-        fs::write(&path, bytes).unwrap();
-        restored(directory.path(), RestoreTarget::Newest).err().unwrap().to_string()
-    };
-    let error = error_with(&bytes);
-    assert!(error.contains("damaged: the checksum of its head"), "{error}");
-    let crc = crc32fast::hash(&bytes[..48]);
-    bytes[48..52].copy_from_slice(&crc.to_le_bytes());
-    let error = error_with(&bytes);
+    fs::write(&path, bytes).unwrap();
+    let error = restored(directory.path(), RestoreTarget::Newest).err().unwrap().to_string();
     assert!(error.contains("archive format 9"), "{error}");
 }
 
