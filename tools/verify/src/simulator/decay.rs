@@ -99,6 +99,9 @@ impl Decay {
     }
 }
 
+/// The offset of the format's number in a segment of the log.
+const FORMAT_NUMBER_AT: usize = 8;
+
 impl DecayState {
     /// Flips a bit in one of the bytes before `end` that are not zero, or in many of them.
     fn flip(&mut self, disk: &MemoryDisk, name: &str, end: usize, rng: &mut Rng) {
@@ -110,6 +113,11 @@ impl DecayState {
         }
         for &offset in used.iter().skip(rng.usize(..step)).step_by(step) {
             let mask = 1 << rng.u32(0..8);
+            // A segment with a higher format number and further damage in its header looks like one of a later release. A member
+            // refuses that, and does not repair it: see docs/repair.md.
+            if name.ends_with(".segment") && offset == FORMAT_NUMBER_AT && step < used.len() {
+                continue;
+            }
             disk.decay(name, offset, mask);
             self.last =
                 Some(FlippedByte { name: name.to_owned(), offset, value: bytes[offset] ^ mask });
