@@ -154,7 +154,7 @@ impl Sampler {
         )
     }
 
-    /// Counts a call for its key prefix and its client. It stands for `every` calls, since only one of that many is sampled.
+    /// Counts a call for its key prefix and its client. It represents `every` calls, since only one of that many is sampled.
     fn sample(&self, call: &Call, now: Instant) {
         let mut open = self.open.borrow_mut();
         if now.duration_since(open.begun) >= PERIOD {

@@ -99,8 +99,8 @@ pub(super) struct ServerPolicy {
 }
 
 impl ServerPolicy {
-    /// Prepares the endpoints of `source`, and reads the certificates if one of them uses TLS. `is_proxy`: the client forwards the
-    /// calls of other clients for a proxy.
+    /// Prepares the endpoints of `source`, and reads the certificates if one of them uses TLS. `is_proxy`: the client forwards
+    /// the calls of other clients for a proxy.
     pub(super) fn new(
         source: &SourceCluster,
         is_proxy: bool,

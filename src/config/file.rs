@@ -142,7 +142,7 @@ impl Reader<'_> {
     }
 
     /// Reads the top level of the file (with an empty prefix) or a section. A key sets the flag that `SECTIONS` names for it, or
-    /// at the top level the flag of its own name. Any other key begins a section, or is unknown.
+    /// at the top level the flag with the same name. Any other key begins a section, or is unknown.
     fn section(&mut self, prefix: &str, entries: Vec<YamlEntry>) -> Result<(), ConfigFailure> {
         let keys: Vec<String> =
             entries.iter().map(|entry| entry.key.to_ascii_lowercase()).collect();

@@ -19,7 +19,7 @@ pub(super) fn check_change(
     driver: &MemberDriver<impl Disk>,
     batch: &Bytes,
 ) -> ChangeResponse {
-    // A malformed change has no error of its own. It gets `NoLeader`, like all reasons without a code on the wire.
+    // A malformed change has no separate error. It gets `NoLeader`, like all reasons without a code on the wire.
     let Ok(batch) = Batch::decode(batch.clone()) else { return Err(Unavailable::NoLeader) };
     let [change] = batch.commands() else { return Err(Unavailable::NoLeader) };
     let own = settings.member;

@@ -166,7 +166,7 @@ impl TransportState {
         }
     }
 
-    /// Refuses all connections while this member stops, and members of other clusters. The id 0 stands for a process that is not
+    /// Refuses all connections while this member stops, and members of other clusters. The id 0 means a process that is not
     /// a member yet, or that would join any cluster.
     fn check_cluster(&self, hello: &Hello) -> Result<(), Refused> {
         if self.is_stopping.get() {

@@ -234,7 +234,7 @@ impl Applier<'_> {
         }
     }
 
-    /// Checks and applies a put, in a revision of its own. `values` says whether its value begins with a compression byte.
+    /// Checks and applies a put, in its own revision. `values` says whether its value begins with a compression byte.
     fn put(
         &mut self,
         request: &PutRequest,

@@ -216,7 +216,7 @@ impl Loader {
     }
 
     /// Adds the tables in `contents`, and opens the store at `position`. `contents` must have the lease of each live key, unless
-    /// the loader was told at its start that this lease is missing.
+    /// the loader knew from its start that this lease is missing.
     pub fn finish(
         self,
         contents: &ImportedTables,

@@ -96,7 +96,7 @@ fn sample(sample: &LoadSample, rank: CallerRank) -> Value {
     json!([sample.time, rounded(calls), rounded(sample.writes), stages])
 }
 
-/// The members as JSON for the console, each with the newest report of its own state, and with this member's connection to it.
+/// The members as JSON for the console, each with its newest report about itself, and with this member's connection to it.
 fn members<N: Upkeep>(node: &N) -> Value {
     let published = node.published();
     let reports = node.upkeep().member_reports();
@@ -121,7 +121,7 @@ fn members<N: Upkeep>(node: &N) -> Value {
     published.view.members().iter().map(entry).collect()
 }
 
-/// A member's report of its own state, as JSON for the console. `time` and `started` become seconds of Unix time.
+/// A member's report about itself, as JSON for the console. `time` and `started` become seconds of Unix time.
 fn report(report: &MemberReport) -> Value {
     json!({
         "committed": report.committed,

@@ -248,7 +248,7 @@ impl<H: ShardHost> Shard<H> {
         self.flush.set();
     }
 
-    /// Takes the callers of the batch of writes `key`, whose outcome has arrived. `None` stands for one that has timed out.
+    /// Takes the callers of the batch of writes `key`, whose outcome has arrived. `None` means one that has timed out.
     fn settle(&self, key: RequestKey) -> Vec<Option<WriteWaiter>> {
         let waiters = self.batches.borrow_mut().settle_writes(key);
         // Only a few batches may be in flight, so the next one may have waited for this one.

@@ -166,7 +166,7 @@ fn go_on<N: ApiNode>(node: &Rc<N>, mut call: Call, need: Need, proof: Proof, ser
         _ => Ok(()),
     });
     let status = match checked {
-        // With `--initial-root-password-file`, authentication stays enabled. Only root is told that reason.
+        // With `--initial-root-password-file`, authentication stays enabled. Only root gets that reason.
         Ok(()) if method == Method::AuthDisable && node.state().limits.requires_auth => {
             let denied = auth.check_root(call.reply.caller()).err();
             denied.map_or_else(required_auth::stays_enabled, Status::from)

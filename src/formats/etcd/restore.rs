@@ -24,8 +24,8 @@ use super::buckets::{self, ChangeKey, KeyValue, Lease, auth, meta, refused};
 /// The lowest raft index of a restored store. Index 1 means a new cluster without data.
 const INDEX_MIN: u64 = 2;
 
-/// Builds a store from the contents of an etcd database. `after_change` is called after each change, so that the caller can write a
-/// checkpoint to free memory.
+/// Builds a store from the contents of an etcd database. `after_change` is called after each change, so that the caller can write
+/// a checkpoint to free memory.
 ///
 /// `bump` is added to the newest revision. Unless it is 0, all revisions up to the new one count as compacted, so that clients
 /// never see a revision again that they know from before the restore.

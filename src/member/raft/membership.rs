@@ -85,7 +85,7 @@ impl ReconfigCheck<'_> {
         // A member that is down may be removed without a count of the connected voters, since their number stays the same.
         let is_down = id != self.own && self.peer(id).is_none_or(|peer| peer.connected.is_none());
         let voters = self.members.voters().count();
-        // The 2 stands for the removed member, which is counted as connected, and for the vote above half of the rest.
+        // The 2 is one for the removed member, which is counted as connected, and one for the vote above half of the rest.
         if !is_down && self.connected_voters() < 2 + voters.saturating_sub(1) / 2 {
             return Err(Unavailable::Unhealthy);
         }

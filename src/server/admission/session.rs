@@ -153,7 +153,7 @@ impl Session {
         newcomer: Newcomer,
         listeners: Vec<Listening>,
     ) -> Result<Decision, RunError> {
-        // Id 0 stands for a process that is not a member yet.
+        // Id 0 means a process that is not a member yet.
         let identity =
             MemberIdentity { cluster: newcomer.cluster().unwrap_or_default(), member: MemberId(0) };
         let service = Rc::new(Service {

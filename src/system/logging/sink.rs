@@ -34,7 +34,7 @@ impl Sink {
     pub fn write(&mut self, lines: &[u8], lost_line: &LostLine) -> u64 {
         if self.lost > 0 {
             let mut line = lost_line(self.lost, self.error.as_ref());
-            // End the line that a failed write has cut off, so that the notice has a line of its own.
+            // End the line that a failed write has cut off, so that the notice has its own line.
             if self.is_in_line {
                 line.insert(0, '\n');
             }

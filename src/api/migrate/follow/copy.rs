@@ -125,7 +125,7 @@ impl<M: MigratingMember> Follower<M> {
         let (is_enabled, revision) = restore::auth(database)?;
         let users = Users {
             is_enabled,
-            // Auth revisions begin at 1. The store rejects 0, which stands for a snapshot without one.
+            // Auth revisions begin at 1. The store rejects 0, which means a snapshot without one.
             revision: revision.max(1),
             users: restore::messages(database, buckets::AUTH_USERS)?,
             roles: restore::messages(database, buckets::AUTH_ROLES)?,

@@ -87,7 +87,7 @@ async fn wait_for_users<N: ApiNode>(
             Some(Ok(true)) => is_enabled = true,
             Some(Ok(false)) => break,
             Some(Err(status)) if needs_etcd => return Err(Status::from(status)),
-            // Without a response, go on waiting only if etcd has said before that authentication is enabled.
+            // Without a response, go on waiting only if etcd has reported before that authentication is enabled.
             Some(Err(_)) | None if !is_enabled => break,
             Some(Err(_)) | None => {}
         }

@@ -187,7 +187,7 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Takes the events that `reading` has encoded, with the id of each group of watchers. `None` stands for events that were too
+    /// Takes the events that `reading` has encoded, with the id of each group of watchers. `None` means events that were too
     /// large to buffer: the group's watchers read them from the history.
     fn take_events(&mut self, reading: Reading) -> VecDeque<(u32, Option<EncodedEvents>)> {
         let events = |key: u32| {

@@ -85,7 +85,7 @@ impl Evidence<'_> {
         }
     }
 
-    /// Where the member's uploads continue, among the series of its timeline: after the newest file of its own that ends one.
+    /// Where the member's uploads continue, among the series of its timeline: after its newest own file that ends one.
     /// Without such a file, `Behind` if a series is ahead of the member, and else `NewSeries`.
     pub(super) fn place(&self, catalogue: &Catalogue) -> Place {
         let places = self.related(catalogue).into_iter().map(|series| self.place_in(series));
