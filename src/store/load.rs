@@ -132,8 +132,8 @@ impl ImportedTables {
         loader.finish(&self, position).map_err(LoadError::Store)
     }
 
-    /// Checks that the imported changes are valid and ascend by revision. Returns the orphans: the newest changes of live keys
-    /// whose lease is missing.
+    /// Checks that the imported changes are valid and ascend by revision. Returns the orphans: if a live key names a lease
+    /// that does not exist, its newest change is an orphan.
     fn check<'a, E>(
         &self,
         changes: impl Iterator<Item = Result<ImportedChange<'a>, E>>,

@@ -193,8 +193,8 @@ impl State {
         }
     }
 
-    /// Decides where the socket's next bytes come from, after a completion with `result` and `flags`. Cancels a multishot receive
-    /// whose reader lags, so that further bytes stay in the socket and TCP slows the sender down.
+    /// Decides where the socket's next bytes come from, after a completion with `result` and `flags`. If the reader lags, it
+    /// cancels the multishot receive. Further bytes then stay in the socket, and TCP slows the sender down.
     fn next_source(&self, ring: &Ring, result: Result<usize, Errno>, flags: u32) -> Source {
         match (self.source, result) {
             (Source::Multishot(key), _)
