@@ -13,7 +13,7 @@ use urd_proto::mvccpb::event::EventType;
 use super::client::Client;
 use super::interrupts::Interrupts;
 use super::kv::Span;
-use super::methods::{RANGE, TXN};
+use super::methods::{PUT, RANGE, TXN};
 use super::session::Session;
 use super::watching::ResumingWatch;
 use crate::failure::Failure;
@@ -59,7 +59,7 @@ pub(crate) async fn hold_first_place(
 }
 
 impl Waiter {
-    /// Queues `session` for the lock or election `name`, by creating the key `NAME/LEASE` with `value`.
+    /// Queues the new `session` for the lock or election `name`, by creating the key `NAME/LEASE` with `value`.
     async fn enter(
         client: Rc<Client>,
         session: &Session,
@@ -71,13 +71,8 @@ impl Waiter {
             [&queue.key[..], format!("{:x}", session.lease).as_bytes()].concat().into();
         let put =
             pb::PutRequest { key: key.clone(), value, lease: session.lease, ..Default::default() };
-        let get = pb::RangeRequest { key: key.clone(), ..Default::default() };
-        let request = pb::TxnRequest {
-            compare: vec![created_at(&key, 0)],
-            success: vec![operation(Request::RequestPut(put))],
-            failure: vec![operation(Request::RequestRange(get))],
-        };
-        let response = client.call(&TXN, &request).await?;
+        let response = client.call(&PUT, &put).await?;
+        // The lease is new, so the key is new too: the put's revision is its create revision.
         let revision = response.header.unwrap_or_default().revision;
         Ok(Waiter { client, queue, key, revision })
     }
