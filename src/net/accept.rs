@@ -13,20 +13,20 @@ use super::descriptors;
 use super::listener::{Bound, Listener, ListenerOptions};
 
 /// Pause after `accept` has failed.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Pause between two warnings about connections that were closed for lack of descriptors.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Passes each accepted connection to `take`, unless too few file descriptors are left for a listener of `scope`. Dropping the
-/// future stops that, and closes the listener.
-pub async fn accept(listener: Listener, scope: Scope, take: impl Fn(AcceptedTcpStream)) {
-    let mut warnings = Throttle::new(WARNING_INTERVAL);
+/// Passes each accepted connection to `on_accepted`, unless too few file descriptors are left for a listener of `scope`. Dropping
+/// the future stops that, and closes the listener.
+pub async fn accept(listener: Listener, scope: Scope, on_accepted: impl Fn(AcceptedTcpStream)) {
+    let mut warning_throttle = Throttle::new(WARNING_INTERVAL);
     loop {
         match listener.accept().await {
-            Ok(accepted) if descriptors::has_spare(scope) => take(accepted),
+            Ok(accepted) if descriptors::has_spare_descriptors(scope) => on_accepted(accepted),
             Ok(accepted) => {
                 drop(accepted);
-                if warnings.admit() {
+                if warning_throttle.admit() {
                     tracing::warn!(
                         "closing new connections at {}: few file descriptors are left; raise the limit of open files (ulimit -n)",
                         scope.flag()
@@ -35,7 +35,7 @@ pub async fn accept(listener: Listener, scope: Scope, take: impl Fn(AcceptedTcpS
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
-                runtime::sleep(RETRY).await;
+                runtime::sleep(RETRY_PAUSE).await;
             }
         }
     }

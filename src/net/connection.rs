@@ -34,19 +34,21 @@ pub async fn serve<S: Service>(
     // Disable Nagle's algorithm: the server batches frames itself. Ignore an error: the next read reports a closed socket.
     stream.set_nodelay(true).ok();
     let address = stream.peer_addr().ok();
-    let open = connections.open();
+    let registration = connections.register();
     let stream = match &listener.identity {
         None => ClientStream::Plain(stream),
         // Boxed, so that connections without TLS need no space for a handshake.
-        Some(identity) => match Box::pin(encrypt(stream, identity, &listener, &open)).await {
+        Some(identity) => match Box::pin(accept_tls(stream, identity, &listener, &registration))
+            .await
+        {
             Ok(stream) => stream,
             Err(error) => {
-                connections.handshakes().log(address, &error, connections.second());
+                connections.handshakes().log_failure(address, &error, connections.current_second());
                 return;
             }
         },
     };
-    serve_open(stream, address, &listener, service, open).await;
+    serve_http(stream, address, &listener, service, registration).await;
 }
 
 /// Runs a TLS handshake, with pauses in which the shard serves other connections.
@@ -69,20 +71,20 @@ pub async fn serve_encrypted<S: Service>(
     // Disable Nagle's algorithm: the server batches frames itself. Ignore an error: the next read reports a closed socket.
     stream.inner().set_nodelay(true).ok();
     let address = stream.inner().peer_addr().ok();
-    serve_open(stream, address, &listener, service, connections.open()).await;
+    serve_http(stream, address, &listener, service, connections.register()).await;
 }
 
 /// Serves HTTP/2 or HTTP/1.1 on a connection that is unencrypted or has finished its TLS handshake.
-async fn serve_open<S: Service>(
+async fn serve_http<S: Service>(
     stream: ClientStream,
     address: Option<SocketAddr>,
     listener: &ListenerOptions,
     service: Rc<S>,
-    open: OpenConnection,
+    registration: OpenConnection,
 ) {
-    let OpenConnection { connections, control, .. } = &open;
+    let OpenConnection { connections, control, .. } = &registration;
     let common_name = common_name(&stream, listener);
-    let client = Rc::new(ClientInfo { address, common_name, connection: open.number });
+    let client = Rc::new(ClientInfo { address, common_name, connection: registration.number });
     let served = ServedConnection {
         scope: listener.scope,
         is_encrypted: stream.is_encrypted(),
@@ -92,11 +94,12 @@ async fn serve_open<S: Service>(
         control: Rc::clone(control),
     };
     let transport = Transport::new(stream, Rc::clone(connections), Rc::clone(control));
-    match recognize(&transport, control).await {
+    match detect_protocol(&transport, control).await {
         Some(Protocol::Http2) => http2::serve(&transport, Rc::new(served)).await,
         Some(Protocol::Http1) => http1::serve(&transport, &served).await,
         None => return,
     }
+    // Send the last bytes, and let the client close first: a TCP reset could make it lose them.
     linger(&transport, connections, control).await;
 }
 
@@ -110,31 +113,31 @@ fn common_name(stream: &ClientStream, listener: &ListenerOptions) -> Option<Arc<
 /// Checks that the peer's certificate, if there is one, is valid for the address that the peer connects from.
 ///
 /// # Errors
-/// The certificate is for other hosts. `flag`, which disables this check, is part of the text.
+/// The certificate is for other hosts. `skip_flag`, which disables this check, is part of the text.
 pub async fn check_host(
     stream: &ClientStream,
     identity: &TlsIdentity,
-    flag: &str,
+    skip_flag: &str,
 ) -> Result<(), String> {
-    let (Some(names), Ok(address)) = (stream.names(), stream.inner().peer_addr()) else {
+    let (Some(certified_hosts), Ok(address)) = (stream.names(), stream.inner().peer_addr()) else {
         return Ok(());
     };
     if identity.settings().skip_client_san_verification {
         return Ok(());
     }
-    lookup::check_host(names, address.ip()).await.map_err(|cause| {
-        format!("{cause}: issue one with this address, or set --{flag} where it connects to")
+    lookup::check_host(certified_hosts, address.ip()).await.map_err(|cause| {
+        format!("{cause}: issue one with this address, or set --{skip_flag} where it connects to")
     })
 }
 
 /// Waits for the client's TLS handshake. Where TLS is optional, the client may also begin without one.
-async fn encrypt(
+async fn accept_tls(
     stream: TcpStream,
     identity: &TlsIdentity,
     listener: &ListenerOptions,
-    open: &OpenConnection,
+    registration: &OpenConnection,
 ) -> io::Result<ClientStream> {
-    let OpenConnection { connections, control, .. } = open;
+    let OpenConnection { connections, control, .. } = registration;
     let mut accepting = pin!(async {
         if listener.is_tls_optional && !begins_tls(&stream).await? {
             return Ok(ClientStream::Plain(stream));
@@ -149,13 +152,14 @@ async fn encrypt(
         Ok(stream)
     });
     poll_fn(|context| {
-        control.register(context);
-        if control.close.get() || control.drain.get() {
-            // `close` is set by the handshake's timeout, `drain` by a shutdown. `Interrupted` is logged only at debug level.
-            let timed_out = control.close.get() && !connections.is_draining();
+        control.register_waker(context);
+        if control.must_close.get() || control.must_drain.get() {
+            // A timeout sets `must_close`, and a shutdown `must_drain`. `Interrupted` is logged only at debug level.
+            let timed_out = control.must_close.get() && !connections.is_draining();
             let kind = if timed_out { io::ErrorKind::TimedOut } else { io::ErrorKind::Interrupted };
             return Poll::Ready(Err(kind.into()));
         }
+        // The shard paces its handshakes, so that many new clients do not delay its other connections.
         connections.handshakes().poll(context, |context| accepting.as_mut().poll(context))
     })
     .await
@@ -163,18 +167,19 @@ async fn encrypt(
 
 /// Whether a client's first byte begins a TLS handshake.
 async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
-    let mut first = [0];
-    match stream.peek(&mut first).await? {
+    let mut first_byte = [0];
+    match stream.peek(&mut first_byte).await? {
         0 => Err(io::ErrorKind::UnexpectedEof.into()),
-        _ => Ok(first == [HANDSHAKE_RECORD]),
+        _ => Ok(first_byte == [HANDSHAKE_RECORD]),
     }
 }
 
 /// Waits for the client's first bytes, which show whether it speaks HTTP/2 or HTTP/1.1. `None` if the connection ends first.
-async fn recognize(transport: &Transport, control: &Control) -> Option<Protocol> {
+async fn detect_protocol(transport: &Transport, control: &Control) -> Option<Protocol> {
     let mut protocol = None;
     let sniffing = transport.drive(|context| {
-        if !control.drain.get() {
+        // During a graceful shutdown, a connection that has sent no request is closed without waiting.
+        if !control.must_drain.get() {
             protocol = ready!(transport.poll_protocol(context));
         }
         Poll::Ready(())
@@ -186,16 +191,16 @@ async fn recognize(transport: &Transport, control: &Control) -> Option<Protocol>
 /// Sends the remaining bytes and waits until the client closes its side. To close a socket with unread input resets the
 /// connection, and the client may then lose the last response.
 async fn linger(transport: &Transport, connections: &Connections, control: &Control) {
-    if control.close.get() {
+    if control.must_close.get() {
         return;
     }
-    control.enter(ConnectionPhase::Linger, connections.tick());
-    let mut is_shut_down = false;
+    control.enter_phase(ConnectionPhase::Linger, connections.current_tick());
+    let mut is_sending_shut_down = false;
     let lingering = transport.drive(|context| {
-        if !is_shut_down && ready!(transport.poll_shutdown(context)).is_err() {
+        if !is_sending_shut_down && ready!(transport.poll_shutdown(context)).is_err() {
             return Poll::Ready(());
         }
-        is_shut_down = true;
+        is_sending_shut_down = true;
         transport.poll_discard(context).map(drop)
     });
     lingering.await;

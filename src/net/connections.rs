@@ -17,12 +17,12 @@ use super::control::Control;
 use super::deadline::{self, Deadlines};
 use super::handshakes::Handshakes;
 use super::held_acks::HeldAcks;
-use super::options::{Options, SEND_BUFFER_BYTES, SEND_BUFFERS_KEPT};
-use super::statistics::{Statistics, add};
+use super::options::{Options, POOLED_SEND_BUFFERS_MAX, SEND_BUFFER_BYTES};
+use super::statistics::{Statistics, increase};
 
 /// Sleep of a connection that has reached its per-poll limit of bytes or requests. Even the shortest sleep lets other tasks run
 /// and the executor check for I/O.
-const LOOK_PAUSE: Duration = Duration::from_micros(1);
+const YIELD_PAUSE: Duration = Duration::from_micros(1);
 
 /// The connections of one shard. Created on the shard's executor, and given to each [`serve`](super::serve).
 pub struct Connections {
@@ -30,19 +30,19 @@ pub struct Connections {
     statistics: Statistics,
     controls: RefCell<Slab<Rc<Control>>>,
     deadlines: Deadlines<Expiry>,
-    send_buffers: RefCell<Vec<Vec<u8>>>,
+    spare_send_buffers: RefCell<Vec<Vec<u8>>>,
     /// Connections that have used up the bytes or requests of one poll, and are woken after the executor has checked for I/O.
-    busy: RefCell<Vec<Rc<Control>>>,
+    yielded: RefCell<Vec<Rc<Control>>>,
     held_acks: Rc<HeldAcks>,
     slow_calls: RefCell<Option<Rc<SlowCalls>>>,
     handshakes: Rc<Handshakes>,
-    started: Instant,
+    created_at: Instant,
     tick: Cell<u64>,
     intake: Cell<Intake>,
     /// Set when a connection ends.
-    closed: Signal,
+    connection_closed: Signal,
     /// Interrupts the sleep of the clock task.
-    alarm: Rc<Signal>,
+    clock_wakeup: Rc<Signal>,
     /// When the clock task wakes by itself. `None` while nothing can time out.
     next_check: Cell<Option<Instant>>,
 }
@@ -57,38 +57,38 @@ enum Intake {
 
 /// Lets the shard's task that checks timeouts end a connection's calls when their deadlines pass.
 pub(super) trait Expire {
-    /// Ends the call in slot `key`, whose deadline has passed.
-    fn expire(&self, key: usize);
+    /// Ends the call in `slot`, whose deadline has passed.
+    fn expire(&self, slot: usize);
 }
 
 struct Expiry {
     calls: Weak<dyn Expire>,
-    key: usize,
+    slot: usize,
 }
 
 impl Connections {
     /// Creates a shard's empty set of connections, and spawns the task that checks their timeouts on the current executor.
     pub fn new(mut options: Options) -> Rc<Self> {
         options.streams_max = options.streams_max.clamp(1, limits::STREAMS_PER_CONNECTION_MAX);
-        let alarm = Rc::new(Signal::default());
+        let clock_wakeup = Rc::new(Signal::default());
         let connections = Rc::new(Self {
             options,
             statistics: Statistics::default(),
             controls: RefCell::new(Slab::new()),
             deadlines: Deadlines::new(),
-            send_buffers: RefCell::new(Vec::new()),
-            busy: RefCell::default(),
+            spare_send_buffers: RefCell::new(Vec::new()),
+            yielded: RefCell::default(),
             held_acks: Rc::default(),
             slow_calls: RefCell::default(),
             handshakes: Rc::default(),
-            started: Instant::now(),
+            created_at: Instant::now(),
             tick: Cell::new(0),
             intake: Cell::new(Intake::Open),
-            closed: Signal::default(),
-            alarm: Rc::clone(&alarm),
+            connection_closed: Signal::default(),
+            clock_wakeup: Rc::clone(&clock_wakeup),
             next_check: Cell::new(None),
         });
-        runtime::spawn_local(keep_time(Rc::downgrade(&connections), alarm)).detach();
+        runtime::spawn_local(run_clock(Rc::downgrade(&connections), clock_wakeup)).detach();
         connections
     }
 
@@ -117,7 +117,7 @@ impl Connections {
     pub fn drain(&self) {
         self.intake.set(Intake::Draining);
         for (_, control) in self.controls.borrow().iter() {
-            control.drain.set(true);
+            control.must_drain.set(true);
             control.wake();
         }
     }
@@ -132,6 +132,7 @@ impl Connections {
             return;
         }
         self.intake.set(if sheds { Intake::Shedding } else { Intake::Open });
+        // Each connection's task checks for shedding when it is polled.
         self.controls.borrow().iter().for_each(|(_, control)| control.wake());
     }
 
@@ -143,7 +144,7 @@ impl Connections {
     /// Waits until no connection is open. Only one task may wait at a time.
     pub async fn drained(&self) {
         while self.count() > 0 {
-            self.closed.wait().await;
+            self.connection_closed.wait().await;
         }
     }
 
@@ -168,15 +169,15 @@ impl Connections {
     }
 
     /// Adds a connection to the shard's registry for timeouts and shutdown, until the returned guard is dropped.
-    pub(super) fn open(self: &Rc<Self>) -> OpenConnection {
+    pub(super) fn register(self: &Rc<Self>) -> OpenConnection {
         if self.count() == 0 {
             // The task that checks timeouts sleeps while there are no connections, so update its stale clock and wake it.
             self.tick.set(self.tick_at(Instant::now()));
-            self.alarm.set();
+            self.clock_wakeup.set();
         }
         let control = Rc::new(Control::new(self.tick.get()));
         let key = self.controls.borrow_mut().insert(Rc::clone(&control));
-        add(&self.statistics.accepted, 1);
+        increase(&self.statistics.accepted, 1);
         OpenConnection {
             connections: Rc::clone(self),
             control,
@@ -186,67 +187,68 @@ impl Connections {
     }
 
     /// A coarse clock: the time since this registry was created, in units of [`Options::tick`], as of the last timeout check.
-    pub(super) fn tick(&self) -> u64 {
+    pub(super) fn current_tick(&self) -> u64 {
         self.tick.get()
     }
 
     /// A coarse clock: the seconds since this registry was created, as of the last timeout check.
-    pub(super) fn second(&self) -> u64 {
+    pub(super) fn current_second(&self) -> u64 {
         let nanos = u128::from(self.tick.get()) * self.options.tick.as_nanos();
         u64::try_from(nanos / 1_000_000_000).unwrap_or(u64::MAX)
     }
 
     fn tick_at(&self, now: Instant) -> u64 {
-        let elapsed = now.duration_since(self.started).as_nanos();
+        let elapsed = now.duration_since(self.created_at).as_nanos();
         u64::try_from(elapsed / self.options.tick.as_nanos().max(1)).unwrap_or(u64::MAX)
     }
 
-    /// Schedules `calls.expire(key)` for the time `at`. Wakes the task that checks timeouts if it would sleep past that time.
-    pub(super) fn deadline_insert(
+    /// Schedules `calls.expire(slot)` for the time `at`. Wakes the task that checks timeouts if it would sleep past that time.
+    pub(super) fn insert_deadline(
         &self,
         at: Instant,
         calls: Weak<dyn Expire>,
-        key: usize,
+        slot: usize,
     ) -> deadline::DeadlineKey {
-        let (key, is_earliest) = self.deadlines.insert(at, Expiry { calls, key });
+        let (deadline_key, is_earliest) = self.deadlines.insert(at, Expiry { calls, slot });
         if is_earliest && self.next_check.get().is_none_or(|next_check| at < next_check) {
-            self.alarm.set();
+            self.clock_wakeup.set();
         }
-        key
+        deadline_key
     }
 
-    pub(super) fn deadline_remove(&self, key: deadline::DeadlineKey) {
+    pub(super) fn remove_deadline(&self, key: deadline::DeadlineKey) {
         self.deadlines.remove(key);
     }
 
     /// Takes an empty send buffer from the shard's pool. A connection holds one only while it has unsent frames.
-    pub(super) fn send_buffer_take(&self) -> Vec<u8> {
-        self.send_buffers.borrow_mut().pop().unwrap_or_default()
+    pub(super) fn take_send_buffer(&self) -> Vec<u8> {
+        self.spare_send_buffers.borrow_mut().pop().unwrap_or_default()
     }
 
     /// Keeps a sent buffer in the shard's pool for reuse. Frees it instead if the pool is full or the buffer is oversized.
-    pub(super) fn send_buffer_return(&self, mut buffer: Vec<u8>) {
-        let mut kept = self.send_buffers.borrow_mut();
-        if kept.len() < SEND_BUFFERS_KEPT && buffer.capacity() <= 2 * SEND_BUFFER_BYTES {
+    pub(super) fn return_send_buffer(&self, mut buffer: Vec<u8>) {
+        let mut pool = self.spare_send_buffers.borrow_mut();
+        if pool.len() < POOLED_SEND_BUFFERS_MAX && buffer.capacity() <= 2 * SEND_BUFFER_BYTES {
             buffer.clear();
-            kept.push(buffer);
+            pool.push(buffer);
         }
     }
 
     /// Wakes a connection that has yielded at its per-poll limit of bytes or requests, once the executor has polled the other
     /// sockets. If the connection's task woke itself, the executor would not poll them for milliseconds.
     pub(super) fn continue_later(self: &Rc<Self>, control: &Rc<Control>) {
-        if control.is_busy.replace(true) {
+        if control.has_yielded.replace(true) {
             return;
         }
-        let is_first = self.busy.borrow().is_empty();
-        self.busy.borrow_mut().push(Rc::clone(control));
-        if is_first {
+        let is_first_to_yield = self.yielded.borrow().is_empty();
+        self.yielded.borrow_mut().push(Rc::clone(control));
+        // One timer task wakes all connections that yield before it fires.
+        if is_first_to_yield {
             let connections = Rc::clone(self);
             runtime::spawn_local(async move {
-                Timer::new(LOOK_PAUSE).await;
-                for control in connections.busy.take() {
-                    control.is_busy.set(false);
+                Timer::new(YIELD_PAUSE).await;
+                for control in connections.yielded.take() {
+                    control.has_yielded.set(false);
                     control.wake();
                 }
             })
@@ -255,30 +257,32 @@ impl Connections {
     }
 
     /// Expires connection timeouts and call deadlines. Returns the time until the next check, or `None` if nothing can time out.
-    fn on_time(&self, now: Instant) -> Option<Duration> {
+    fn check_timeouts(&self, now: Instant) -> Option<Duration> {
         let tick = self.tick_at(now);
+        // Connection timeouts are counted in ticks, so check them only when a new tick has begun.
         if tick != self.tick.replace(tick) {
             for (_, control) in self.controls.borrow().iter() {
-                if control.times_out(&self.options, tick) {
-                    add(&self.statistics.timeouts, 1);
+                if control.close_if_timed_out(&self.options, tick) {
+                    increase(&self.statistics.timeouts, 1);
                 }
             }
         }
 
         let mut expired = Vec::new();
         self.deadlines.expire(now, &mut expired);
-        for Expiry { calls, key } in expired {
+        for Expiry { calls, slot } in expired {
             if let Some(calls) = calls.upgrade() {
-                calls.expire(key);
+                calls.expire(slot);
             }
         }
 
-        let tick_next = if self.count() > 0 { Some(self.options.tick) } else { None };
-        let deadline_next = self
+        let until_next_tick = if self.count() > 0 { Some(self.options.tick) } else { None };
+        // Wait at least `GRANULARITY`, since each check for expired deadlines may scan all of them.
+        let until_next_deadline = self
             .deadlines
             .earliest()
             .map(|at| at.saturating_duration_since(now).max(deadline::GRANULARITY));
-        let wait = tick_next.into_iter().chain(deadline_next).min();
+        let wait = until_next_tick.into_iter().chain(until_next_deadline).min();
         self.next_check.set(wait.map(|wait| now + wait));
         wait
     }
@@ -286,17 +290,18 @@ impl Connections {
 
 impl Drop for Connections {
     fn drop(&mut self) {
-        self.alarm.set();
+        self.clock_wakeup.set();
     }
 }
 
-/// The shard's clock task: checks timeouts and deadlines until `connections` is dropped.
-async fn keep_time(connections: Weak<Connections>, alarm: Rc<Signal>) {
+/// The shard's clock task: checks timeouts and deadlines until `connections` is dropped. `clock_wakeup` ends its sleep early, for
+/// a first connection or an earlier deadline.
+async fn run_clock(connections: Weak<Connections>, clock_wakeup: Rc<Signal>) {
     // The task holds no strong reference while it sleeps.
-    while let Some(wait) = connections.upgrade().map(|it| it.on_time(Instant::now())) {
+    while let Some(wait) = connections.upgrade().map(|it| it.check_timeouts(Instant::now())) {
         match wait {
-            Some(wait) => runtime::within(wait, alarm.wait()).await.unwrap_or_default(),
-            None => alarm.wait().await,
+            Some(wait) => runtime::within(wait, clock_wakeup.wait()).await.unwrap_or_default(),
+            None => clock_wakeup.wait().await,
         }
     }
 }
@@ -312,6 +317,6 @@ pub(super) struct OpenConnection {
 impl Drop for OpenConnection {
     fn drop(&mut self) {
         self.connections.controls.borrow_mut().remove(self.key);
-        self.connections.closed.set();
+        self.connections.connection_closed.set();
     }
 }

@@ -26,7 +26,7 @@ pub(super) enum ConnectionPhase {
 }
 
 /// How long the server reads on after it has ended a connection, so that the client receives the reason before a reset.
-const LINGER: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// State that a connection's task shares with the task that checks the shard's timeouts.
 #[derive(Default)]
@@ -34,64 +34,72 @@ pub(super) struct Control {
     waker: RefCell<Option<Waker>>,
     phase: Cell<ConnectionPhase>,
     phase_since: Cell<u64>,
-    received: Cell<u64>,
+    last_received_tick: Cell<u64>,
     /// The clock tick in which the socket's send buffer became full. `None` while the socket accepts bytes.
     blocked_since: Cell<Option<u64>>,
     /// The last tick in which the client read response bytes. `None` while few or no bytes wait for the client.
     unread_since: Cell<Option<u64>>,
     /// The clock tick at which the client was sent a keepalive ping. `None` if any bytes have arrived since.
-    pinged: Cell<Option<u64>>,
+    ping_sent_tick: Cell<Option<u64>>,
 
     /// The connection's task has done the most work allowed in one poll, has yielded, and is queued to be woken again.
-    pub(super) is_busy: Cell<bool>,
+    pub(super) has_yielded: Cell<bool>,
     pub(super) acks: Acks,
 
-    /// Asks the connection's task to close at once. `drain` asks for a graceful shutdown, and `ping` for a keepalive ping.
-    pub(super) close: Cell<bool>,
-    pub(super) drain: Cell<bool>,
-    pub(super) ping: Cell<bool>,
+    /// Asks the connection's task to close at once. `must_drain` asks for a graceful shutdown, and `must_ping` for a keepalive
+    /// ping.
+    pub(super) must_close: Cell<bool>,
+    pub(super) must_drain: Cell<bool>,
+    pub(super) must_ping: Cell<bool>,
 }
 
 impl Control {
     pub(super) fn new(tick: u64) -> Self {
-        Self { phase_since: Cell::new(tick), received: Cell::new(tick), ..Self::default() }
+        Self {
+            phase_since: Cell::new(tick),
+            last_received_tick: Cell::new(tick),
+            ..Self::default()
+        }
     }
 
     /// Sets the task that [`Control::wake`] wakes. Every poll of a connection calls this first.
-    pub(super) fn register(&self, context: &Context<'_>) {
+    pub(super) fn register_waker(&self, context: &Context<'_>) {
         let mut waker = self.waker.borrow_mut();
         if !waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
             *waker = Some(context.waker().clone());
         }
     }
 
+    /// Wakes the connection's task.
     pub(super) fn wake(&self) {
         if let Some(waker) = &*self.waker.borrow() {
             waker.wake_by_ref();
         }
     }
 
-    pub(super) fn enter(&self, phase: ConnectionPhase, tick: u64) {
+    pub(super) fn enter_phase(&self, phase: ConnectionPhase, tick: u64) {
         self.phase.set(phase);
         self.phase_since.set(tick);
     }
 
-    pub(super) fn on_received(&self, tick: u64) {
-        self.received.set(tick);
-        self.pinged.set(None);
+    pub(super) fn record_received(&self, tick: u64) {
+        self.last_received_tick.set(tick);
+        self.ping_sent_tick.set(None);
     }
 
-    pub(super) fn on_blocked(&self, tick: u64) {
+    /// Records that the socket is full, unless it was already. If it stays full for `send_timeout`, the connection is closed.
+    pub(super) fn start_send_timeout(&self, tick: u64) {
         if self.blocked_since.get().is_none() {
             self.blocked_since.set(Some(tick));
         }
     }
 
-    pub(super) fn on_sent(&self) {
+    pub(super) fn stop_send_timeout(&self) {
         self.blocked_since.set(None);
     }
 
-    /// Starts or stops the timeout for unread responses, depending on how many `bytes` of them wait for the client.
+    /// Starts or stops the timeout for unread responses, depending on how many `bytes` of them wait for the client. Under memory
+    /// pressure, that timeout closes the connection.
     pub(super) fn record_unread(&self, bytes: usize, tick: u64) {
         if bytes < UNREAD_BYTES_MIN {
             self.unread_since.set(None);
@@ -101,7 +109,7 @@ impl Control {
     }
 
     /// Restarts the timeouts for unread responses and for idle HTTP/1.1, because the socket has taken bytes.
-    pub(super) fn on_progress(&self, tick: u64) {
+    pub(super) fn record_send_progress(&self, tick: u64) {
         if self.unread_since.get().is_some() {
             self.unread_since.set(Some(tick));
         }
@@ -110,26 +118,27 @@ impl Control {
         }
     }
 
-    /// Closes the connection and returns true if one of its timeouts has passed. Also requests a keepalive ping when due.
-    pub(super) fn times_out(&self, options: &Options, tick: u64) -> bool {
+    /// Asks the connection's task to close if one of its timeouts has passed, and returns true the first time. Also requests a
+    /// keepalive ping when due. `tick` is the current time, in units of `options.tick`.
+    pub(super) fn close_if_timed_out(&self, options: &Options, tick: u64) -> bool {
         // Compare with `>` so that no timeout fires early: the wait may have begun at the very end of the tick `since`.
-        let passed =
+        let has_passed =
             |since: u64, limit: Duration| tick.saturating_sub(since) > options.ticks(limit);
-        let since = self.phase_since.get();
+        let phase_since = self.phase_since.get();
         let mut timed_out = match self.phase.get() {
-            ConnectionPhase::Handshake => passed(since, options.handshake_timeout),
-            ConnectionPhase::Http1Idle => passed(since, options.http1_idle_timeout),
-            ConnectionPhase::Linger => passed(since, LINGER),
+            ConnectionPhase::Handshake => has_passed(phase_since, options.handshake_timeout),
+            ConnectionPhase::Http1Idle => has_passed(phase_since, options.http1_idle_timeout),
+            ConnectionPhase::Linger => has_passed(phase_since, LINGER_TIMEOUT),
             ConnectionPhase::Http1Busy => false,
-            ConnectionPhase::Http2 => match self.pinged.get() {
-                Some(pinged) => passed(pinged, options.keepalive_timeout),
+            ConnectionPhase::Http2 => match self.ping_sent_tick.get() {
+                Some(ping_tick) => has_passed(ping_tick, options.keepalive_timeout),
                 None => {
                     if !options.keepalive_interval.is_zero()
                         && !options.keepalive_timeout.is_zero()
-                        && passed(self.received.get(), options.keepalive_interval)
+                        && has_passed(self.last_received_tick.get(), options.keepalive_interval)
                     {
-                        self.pinged.set(Some(tick));
-                        self.ping.set(true);
+                        self.ping_sent_tick.set(Some(tick));
+                        self.must_ping.set(true);
                         self.wake();
                     }
                     false
@@ -137,13 +146,14 @@ impl Control {
             },
         };
         timed_out |=
-            self.blocked_since.get().is_some_and(|since| passed(since, options.send_timeout));
-        timed_out |= self.unread_since.get().is_some_and(|since| passed(since, UNREAD_TIMEOUT))
+            self.blocked_since.get().is_some_and(|since| has_passed(since, options.send_timeout));
+        // Unread responses hold memory, so under memory pressure a client that reads none of them is disconnected.
+        timed_out |= self.unread_since.get().is_some_and(|since| has_passed(since, UNREAD_TIMEOUT))
             && options.memory.level() > MemoryPressure::Plenty;
-        if !timed_out || self.close.get() {
+        if !timed_out || self.must_close.get() {
             return false;
         }
-        self.close.set(true);
+        self.must_close.set(true);
         self.wake();
         true
     }
@@ -159,10 +169,10 @@ mod tests {
             let keepalive_timeout = Duration::from_secs(seconds);
             let options = Options { keepalive_timeout, ..Options::default() };
             let control = Control::new(0);
-            control.enter(ConnectionPhase::Http2, 0);
+            control.enter_phase(ConnectionPhase::Http2, 0);
             let day = options.ticks(Duration::from_hours(24));
-            assert!(!control.times_out(&options, day));
-            assert_eq!(control.times_out(&options, 2 * day), is_closed);
+            assert!(!control.close_if_timed_out(&options, day));
+            assert_eq!(control.close_if_timed_out(&options, 2 * day), is_closed);
         }
     }
 }

@@ -49,22 +49,23 @@ impl<T> Deadlines<T> {
         self.earliest.get()
     }
 
-    /// Moves the values of expired deadlines to `expired`.
+    /// Moves the values of expired deadlines to `expired`, and updates `earliest`, the lower bound of the remaining deadlines.
+    /// Each entry is a pair of a deadline and its value.
     pub(super) fn expire(&self, now: Instant, expired: &mut Vec<T>) {
         if self.earliest.get().is_none_or(|earliest| now < earliest) {
             return;
         }
         let mut entries = self.entries.borrow_mut();
-        let mut passed = Vec::new();
+        let mut expired_keys = Vec::new();
         let mut earliest: Option<Instant> = None;
-        for (key, (at, _)) in entries.iter() {
-            if *at <= now {
-                passed.push(key);
+        for (key, (deadline, _)) in entries.iter() {
+            if *deadline <= now {
+                expired_keys.push(key);
             } else {
-                earliest = Some(earliest.map_or(*at, |earliest| earliest.min(*at)));
+                earliest = Some(earliest.map_or(*deadline, |earliest| earliest.min(*deadline)));
             }
         }
-        for key in passed {
+        for key in expired_keys {
             expired.push(entries.remove(key).1);
         }
         self.earliest.set(earliest);

@@ -9,13 +9,14 @@ use rustix::process::{Resource, getrlimit};
 use urd_rpc::Scope;
 
 /// Descriptors that clients must leave free, as in etcd. With a low limit they leave a quarter of it.
-const RESERVED: u64 = 150;
+const RESERVED_DESCRIPTORS: u64 = 150;
 
-/// Whether a listener of `scope` may keep the connection that it has just accepted.
-pub(super) fn has_spare(scope: Scope) -> bool {
+/// Whether a listener of `scope` may keep the connection that it has just accepted: enough file descriptors must stay free for
+/// the member's files and peers.
+pub(super) fn has_spare_descriptors(scope: Scope) -> bool {
     let Some(limit) = getrlimit(Resource::Nofile).current else { return true };
-    let reserved = RESERVED.min(limit / 4);
-    // Probes and peers still connect when clients have taken their share.
+    let reserved = RESERVED_DESCRIPTORS.min(limit / 4);
+    // Listeners for metrics and peers leave fewer descriptors free, so they still accept when clients are refused.
     let reserved = match scope {
         Scope::Clients | Scope::Grpc | Scope::Http | Scope::Apart => reserved,
         Scope::Metrics => reserved * 5 / 6,

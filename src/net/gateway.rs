@@ -35,7 +35,7 @@ pub(super) async fn serve<S: Service>(
     connections: &Rc<Connections>,
     request: Request<Body>,
 ) -> Response<Body> {
-    let origin = settings.origins.fields(request.headers());
+    let cors_headers = settings.origins.fields(request.headers());
     let options = connections.options();
     let connection = GatewayConnection {
         client: Rc::clone(client),
@@ -43,25 +43,26 @@ pub(super) async fn serve<S: Service>(
         memory: Arc::clone(&options.memory),
         backlog,
     };
-    let mut response = serve_in_time(service, &settings, &connection, connections, request).await;
-    response.headers_mut().extend(origin);
+    let mut response =
+        serve_within_timeout(service, &settings, &connection, connections, request).await;
+    response.headers_mut().extend(cors_headers);
     response
 }
 
 /// Serves a request to the JSON gateway within the client's `grpc-timeout`, which also covers a streamed response body.
-async fn serve_in_time<S: Service>(
+async fn serve_within_timeout<S: Service>(
     service: &Rc<S>,
     settings: &GatewaySettings<'_>,
     connection: &GatewayConnection,
     connections: &Rc<Connections>,
     request: Request<Body>,
 ) -> Response<Body> {
-    let timeout = match timeout(request.headers()) {
+    let timeout = match parse_timeout_header(request.headers()) {
         Ok(timeout) => timeout,
         Err(status) => return gateway::refuse(&status),
     };
     let response = gateway::serve(settings, connection, request, |call| {
-        service.call(count(call, connections));
+        service.call(attach_meter(call, connections));
     });
     let Some(timeout) = timeout else { return response.await };
     let mut timer = Timer::new(timeout);
@@ -71,9 +72,11 @@ async fn serve_in_time<S: Service>(
     };
     let response = or(response, timed_out).await;
     response.map(|body| match body {
-        Body::Pieces(pieces) => {
-            Body::Pieces(Box::new(Timed { pieces: Some(pieces), timer, is_cut_off: false }))
-        }
+        Body::Pieces(pieces) => Body::Pieces(Box::new(PiecesWithDeadline {
+            pieces: Some(pieces),
+            timer,
+            is_cut_off: false,
+        })),
         body => body,
     })
 }
@@ -84,7 +87,7 @@ pub(super) fn too_many_requests() -> Response<Bytes> {
 }
 
 /// Parses the header `grpc-timeout`. `None` if it is missing or, as in etcd's gateway, zero.
-fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
+fn parse_timeout_header(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
     let timeout = grpc::parse_timeout(value.as_bytes()).map_err(|_| {
         let value = String::from_utf8_lossy(value.as_bytes());
@@ -94,7 +97,7 @@ fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
 }
 
 /// A streamed response with a deadline.
-struct Timed {
+struct PiecesWithDeadline {
     /// The source of the streamed response's remaining chunks. `None` once the response has ended.
     pieces: Option<Box<dyn Pieces>>,
     timer: Timer,
@@ -102,7 +105,9 @@ struct Timed {
     is_cut_off: bool,
 }
 
-impl Pieces for Timed {
+impl Pieces for PiecesWithDeadline {
+    /// The next piece of a streamed JSON response, until `timer` fires at the client's deadline. `is_cut_off` records that the
+    /// body so far ends within a line: the connection aborts a response that ends so.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let Some(pieces) = &mut self.pieces else { return Poll::Ready(None) };
         if Pin::new(&mut self.timer).poll(context).is_ready() {
@@ -126,50 +131,53 @@ impl Pieces for Timed {
     }
 }
 
-/// Counts a call in the statistics and in the memory budget, like a gRPC call.
-fn count(mut call: Call, connections: &Rc<Connections>) -> Call {
+/// Counts the start of a call in the statistics and its request in the memory budget, as for a gRPC call. Wraps its reply in a
+/// `CallMeter`, which counts the response and the call's end.
+fn attach_meter(mut call: Call, connections: &Rc<Connections>) -> Call {
     let method = call.method;
-    let bytes = call.message.len();
-    let start = connections.statistics().call_started(method, ClientVersion::default(), bytes);
-    let mut held = HeldMemory::until_the_end(Arc::clone(&connections.options().memory));
+    let request_bytes = call.message.len();
+    let start =
+        connections.statistics().count_call_start(method, ClientVersion::default(), request_bytes);
+    let mut memory_charge = HeldMemory::until_the_end(Arc::clone(&connections.options().memory));
     // The request counts twice, since most are also copied into a batch for raft.
-    held.set(2 * bytes);
-    let tally = Tally {
-        _held: held,
+    memory_charge.set(2 * request_bytes);
+    let meter = CallMeter {
+        _memory_charge: memory_charge,
         connections: Rc::clone(connections),
         client: call.credentials.client.address,
         method,
         start,
-        received: bytes,
-        sent: 0,
+        request_bytes,
+        last_response_bytes: 0,
         code: None,
     };
-    call.reply = tally.wrap(call.reply);
+    call.reply = meter.wrap(call.reply);
     call
 }
 
 /// Counts a gateway call's messages in the statistics, and the call's end when this value is dropped.
-struct Tally {
+struct CallMeter {
     /// Counts the request, and its copy in a batch of writes, in the memory budget until the call ends.
-    _held: HeldMemory,
+    _memory_charge: HeldMemory,
     connections: Rc<Connections>,
     client: Option<SocketAddr>,
     method: Method,
     start: Instant,
-    received: usize,
+    request_bytes: usize,
     /// Bytes of the last response message.
-    sent: usize,
+    last_response_bytes: usize,
     code: Option<Code>,
 }
 
-impl Tally {
-    fn sent(&mut self, bytes: usize) {
-        self.sent = bytes;
-        self.connections.statistics().call_sent(self.method, bytes);
+impl CallMeter {
+    fn count_response(&mut self, bytes: usize) {
+        self.last_response_bytes = bytes;
+        self.connections.statistics().count_response_message(self.method, bytes);
     }
 }
 
-impl Drop for Tally {
+impl Drop for CallMeter {
+    /// Counts the end of a gateway call in the metrics, and reports the call if it was slow.
     fn drop(&mut self) {
         // A call that ends without a response or a status counts as cancelled.
         let code = self.code.unwrap_or(Code::Cancelled);
@@ -178,25 +186,27 @@ impl Drop for Tally {
             method: self.method,
             took,
             client: self.client,
-            request_bytes: self.received,
-            response_bytes: self.sent,
+            request_bytes: self.request_bytes,
+            response_bytes: self.last_response_bytes,
         });
     }
 }
 
-impl Layer for Tally {
+impl Layer for CallMeter {
     const FOLLOWS_STREAM: bool = true;
 
+    /// Counts a gateway call's messages in the statistics, and keeps its status code, which `drop` counts.
     fn observe(&mut self, step: CallStep<'_>) {
         match step {
             CallStep::Event(_) => {}
             CallStep::Requested(message) => {
-                self.connections.statistics().call_received(self.method, message.len());
+                self.connections.statistics().count_request_message(self.method, message.len());
             }
-            CallStep::Sent(bytes) | CallStep::Begun(bytes) => self.sent(bytes),
+            // `SentInParts` has the size of the whole message, too.
+            CallStep::Sent(bytes) | CallStep::SentInParts(bytes) => self.count_response(bytes),
             CallStep::Unary(message, reply) => {
                 self.code = Some(if reply.cancelled() { Code::Cancelled } else { Code::Ok });
-                self.sent(message.len());
+                self.count_response(message.len());
             }
             CallStep::Status(status) => self.code = Some(status.code),
         }

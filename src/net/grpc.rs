@@ -36,19 +36,19 @@ pub(super) enum Encoding {
 pub(super) struct Assembler {
     bytes_max: usize,
     /// `Some`: the body is one gRPC frame. `None`: it is the message itself, as in a plain HTTP request.
-    framed: Option<Encoding>,
+    frame_encoding: Option<Encoding>,
     body: Vec<u8>,
 }
 
 impl Assembler {
     /// An assembler for a body that is one gRPC frame.
     pub(super) fn framed(bytes_max: usize, encoding: Encoding) -> Self {
-        Self { bytes_max, framed: Some(encoding), body: Vec::new() }
+        Self { bytes_max, frame_encoding: Some(encoding), body: Vec::new() }
     }
 
     /// Creates an assembler for the body of a plain HTTP request, which has no gRPC frame.
     pub(super) fn plain(bytes_max: usize) -> Self {
-        Self { bytes_max, framed: None, body: Vec::new() }
+        Self { bytes_max, frame_encoding: None, body: Vec::new() }
     }
 
     /// Adds the next chunk of the body. After an error, the rest of the body is not needed.
@@ -58,21 +58,21 @@ impl Assembler {
             self.body.reserve_exact(chunk.len());
         }
         self.body.extend_from_slice(chunk);
-        self.check().inspect_err(|_| self.clear())
+        self.check_body().inspect_err(|_| self.clear())
     }
 
-    /// Checks the size limit and the gRPC frame head of the body so far. `framed` is `None` for a plain HTTP body.
-    fn check(&self) -> Result<(), Status> {
-        let bytes = self.body.len();
-        let Some(encoding) = self.framed else {
-            return if bytes > self.bytes_max {
-                Err(too_large(bytes, self.bytes_max))
+    /// Checks the size limit and the gRPC frame head of the body so far. `frame_encoding` is `None` for a plain HTTP body.
+    fn check_body(&self) -> Result<(), Status> {
+        let body_bytes = self.body.len();
+        let Some(encoding) = self.frame_encoding else {
+            return if body_bytes > self.bytes_max {
+                Err(too_large(body_bytes, self.bytes_max))
             } else {
                 Ok(())
             };
         };
-        match check_head(&self.body, self.bytes_max, encoding)? {
-            Some((_, message_bytes)) if bytes > HEAD_BYTES + message_bytes => {
+        match parse_frame_head(&self.body, self.bytes_max, encoding)? {
+            Some((_, message_bytes)) if body_bytes > HEAD_BYTES + message_bytes => {
                 Err(Status::new(Code::Internal, "grpc: more than one request message in the call"))
             }
             _ => Ok(()),
@@ -88,11 +88,12 @@ impl Assembler {
         self.body = Vec::new();
     }
 
-    /// Returns the message, once the whole body has arrived.
+    /// Returns the request message, once the whole body has arrived. A plain HTTP body, which has no `frame_encoding`, is
+    /// returned as it is. A gRPC body must be exactly one frame.
     pub(super) fn finish(self) -> Result<Bytes, Status> {
         let mut body = Bytes::from(self.body);
-        let Some(encoding) = self.framed else { return Ok(body) };
-        match check_head(&body, self.bytes_max, encoding)? {
+        let Some(encoding) = self.frame_encoding else { return Ok(body) };
+        match parse_frame_head(&body, self.bytes_max, encoding)? {
             Some((is_compressed, message_bytes)) if body.len() == HEAD_BYTES + message_bytes => {
                 body.advance(HEAD_BYTES);
                 if is_compressed { gzip::decompress(&body, self.bytes_max) } else { Ok(body) }
@@ -110,21 +111,21 @@ impl Assembler {
 pub(super) struct Deframer {
     bytes: BytesMut,
     /// The encoding of the stream's gRPC frames. `None`: it has no frames, and all bytes received so far are one message.
-    framed: Option<Encoding>,
+    frame_encoding: Option<Encoding>,
 }
 
 impl Deframer {
     pub(super) fn new(encoding: Encoding) -> Self {
-        Self { bytes: BytesMut::new(), framed: Some(encoding) }
+        Self { bytes: BytesMut::new(), frame_encoding: Some(encoding) }
     }
 
     /// Creates a deframer for the body of a plain HTTP request, which has no gRPC frames.
     pub(super) fn plain() -> Self {
-        Self { bytes: BytesMut::new(), framed: None }
+        Self { bytes: BytesMut::new(), frame_encoding: None }
     }
 
     pub(super) fn is_plain(&self) -> bool {
-        self.framed.is_none()
+        self.frame_encoding.is_none()
     }
 
     pub(super) fn push(&mut self, bytes: &[u8]) {
@@ -135,15 +136,16 @@ impl Deframer {
         self.bytes.len()
     }
 
-    /// Takes the next message from the buffered request stream. `None` until one has arrived in full.
+    /// Takes the next message from the buffered request stream. `None` until one has arrived in full. A plain HTTP body has no
+    /// `frame_encoding` and no frames: all its buffered bytes are returned.
     pub(super) fn next(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Status> {
-        let Some(encoding) = self.framed else {
+        let Some(encoding) = self.frame_encoding else {
             if self.bytes.is_empty() {
                 return Ok(None);
             }
             return Ok(Some(std::mem::take(&mut self.bytes).freeze()));
         };
-        match check_head(&self.bytes, bytes_max, encoding)? {
+        match parse_frame_head(&self.bytes, bytes_max, encoding)? {
             Some((is_compressed, message_bytes))
                 if self.bytes.len() >= HEAD_BYTES + message_bytes =>
             {
@@ -164,17 +166,17 @@ impl Deframer {
     }
 }
 
-/// Reads a frame's head: whether the message is compressed, and its length, which must not exceed `bytes_max`. `None`
+/// Reads a gRPC frame's head: whether the message is compressed, and its length, which must not exceed `bytes_max`. `None`
 /// while the head is incomplete.
-fn check_head(
+fn parse_frame_head(
     bytes: &[u8],
     bytes_max: usize,
     encoding: Encoding,
 ) -> Result<Option<(bool, usize)>, Status> {
-    let Some((&[flag, a, b, c, d], _)) = bytes.split_first_chunk::<HEAD_BYTES>() else {
+    let Some((&[compression_flag, a, b, c, d], _)) = bytes.split_first_chunk::<HEAD_BYTES>() else {
         return Ok(None);
     };
-    match flag {
+    match compression_flag {
         0 => {}
         1 if encoding == Encoding::Gzip => {}
         1 => {
@@ -188,7 +190,7 @@ fn check_head(
     }
     let length = u32::from_be_bytes([a, b, c, d]);
     match usize::try_from(length) {
-        Ok(length) if length <= bytes_max => Ok(Some((flag == 1, length))),
+        Ok(length) if length <= bytes_max => Ok(Some((compression_flag == 1, length))),
         _ => Err(too_large(length, bytes_max)),
     }
 }
@@ -201,6 +203,7 @@ pub(super) fn is_grpc(content_type: &[u8]) -> bool {
     })
 }
 
+/// Parses the header `grpc-encoding`, which names the compression of a call's messages.
 pub(super) fn parse_encoding(encoding: &[u8]) -> Result<Encoding, Status> {
     match encoding {
         b"" | b"identity" => Ok(Encoding::Identity),

@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 use urd_runtime as runtime;
 
 /// If one poll of a TLS handshake takes longer than this, it has done costly cryptography, and all handshakes pause briefly.
-const SHORT: Duration = Duration::from_micros(50);
+const CHEAP_POLL_MAX: Duration = Duration::from_micros(50);
 /// Pause of all TLS handshakes after one has done costly cryptography. Any pause lets the executor serve other connections.
-const PAUSE: Duration = Duration::from_micros(10);
+const HANDSHAKE_PAUSE: Duration = Duration::from_micros(10);
 /// Number of throttled TLS handshakes that are woken at a time. More than one, as some may have no data from their client yet.
-const WOKEN: usize = 8;
+const WOKEN_PER_PAUSE: usize = 8;
 /// Most failed TLS handshakes that are logged in one second.
 const LOGGED_PER_SECOND: u32 = 10;
 
@@ -28,10 +28,10 @@ pub(super) struct Handshakes {
     /// Whether TLS handshakes must wait, so that other connections are served after one handshake's costly cryptography.
     is_paused: Cell<bool>,
     /// The task that resumes paused handshakes is running.
-    has_pacer: Cell<bool>,
-    waiting: RefCell<VecDeque<Waker>>,
+    is_pacing_task_running: Cell<bool>,
+    paused_tasks: RefCell<VecDeque<Waker>>,
     /// For the log's rate limit: the second in which a TLS handshake last failed, and the number of failures in that second.
-    logged: Cell<(u64, u32)>,
+    failures_in_second: Cell<(u64, u32)>,
 }
 
 impl Handshakes {
@@ -42,50 +42,51 @@ impl Handshakes {
         handshake: impl FnOnce(&mut Context<'_>) -> Poll<T>,
     ) -> Poll<T> {
         if self.is_paused.get() {
-            self.waiting.borrow_mut().push_back(context.waker().clone());
+            self.paused_tasks.borrow_mut().push_back(context.waker().clone());
             return Poll::Pending;
         }
         let begin = Instant::now();
         let result = handshake(context);
-        if begin.elapsed() > SHORT {
+        // A long poll has done costly cryptography. Pause all handshakes of the shard, until the task `pace` resumes them.
+        if begin.elapsed() > CHEAP_POLL_MAX {
             self.is_paused.set(true);
-            if !self.has_pacer.replace(true) {
+            if !self.is_pacing_task_running.replace(true) {
                 runtime::spawn_local(Rc::clone(self).pace()).detach();
             }
         }
         result
     }
 
-    /// Wakes a few waiting handshakes after each [`PAUSE`], until none is left.
+    /// Ends the pause of TLS handshakes after each [`HANDSHAKE_PAUSE`] and wakes a few of the waiting ones, until none is left.
     async fn pace(self: Rc<Self>) {
         loop {
-            runtime::sleep(PAUSE).await;
+            runtime::sleep(HANDSHAKE_PAUSE).await;
             self.is_paused.set(false);
-            let mut waiting = self.waiting.borrow_mut();
-            if waiting.is_empty() {
-                self.has_pacer.set(false);
+            let mut paused_tasks = self.paused_tasks.borrow_mut();
+            if paused_tasks.is_empty() {
+                self.is_pacing_task_running.set(false);
                 return;
             }
-            let woken = waiting.len().min(WOKEN);
-            waiting.drain(..woken).for_each(Waker::wake);
+            let woken_count = paused_tasks.len().min(WOKEN_PER_PAUSE);
+            paused_tasks.drain(..woken_count).for_each(Waker::wake);
         }
     }
 
     /// Logs a failed TLS handshake, at most `LOGGED_PER_SECOND` times a second. `second` is the current time in whole seconds.
-    pub(super) fn log(&self, address: Option<SocketAddr>, error: &io::Error, second: u64) {
+    pub(super) fn log_failure(&self, address: Option<SocketAddr>, error: &io::Error, second: u64) {
         let remote = address.map(tracing::field::display);
         // Log only at debug level if the client just closed, as health checks and port scanners do, or during a shutdown.
         if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::Interrupted) {
             tracing::debug!(remote, %error, "rejected connection on client endpoint");
             return;
         }
-        let (last, count) = self.logged.get();
-        let count = if last == second { count + 1 } else { 1 };
-        self.logged.set((second, count));
-        if count <= LOGGED_PER_SECOND {
+        let (last_second, failures) = self.failures_in_second.get();
+        let failures = if last_second == second { failures + 1 } else { 1 };
+        self.failures_in_second.set((second, failures));
+        if failures <= LOGGED_PER_SECOND {
             tracing::warn!(remote, %error, "rejected connection on client endpoint");
         }
-        if count == LOGGED_PER_SECOND {
+        if failures == LOGGED_PER_SECOND {
             tracing::warn!("no more rejected connections are logged in this second");
         }
     }

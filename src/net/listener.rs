@@ -77,7 +77,8 @@ impl BindError {
         }
     }
 
-    fn of_socket(path: &Path, source: io::Error) -> Self {
+    /// The error for a failure to bind the unix socket at `path`. `AlreadyExists` means that a file of another type is there.
+    fn of_unix_socket(path: &Path, source: io::Error) -> Self {
         let path = path.to_owned();
         match source.kind() {
             io::ErrorKind::AddrInUse => Self::SocketInUse { path },
@@ -115,19 +116,22 @@ impl Bound {
 
     /// Binds `address`. `sharing` says whether other listeners may use the same address, or its port in the other IP family.
     pub fn bind_shared(address: SocketAddr, sharing: Sharing) -> Result<Self, BindError> {
-        let error = |source| BindError::new(address, source);
-        let listener = tcp::listen(address, sharing).map_err(error)?;
-        let address = SocketAddr::new(address.ip(), listener.local_addr().map_err(error)?.port());
+        let to_bind_error = |source| BindError::new(address, source);
+        let listener = tcp::listen(address, sharing).map_err(to_bind_error)?;
+        // For port 0 the kernel has chosen a port, so read it back.
+        let address =
+            SocketAddr::new(address.ip(), listener.local_addr().map_err(to_bind_error)?.port());
         Ok(Self { listener: listener.into(), address: Some(address), file: None })
     }
 
     /// Binds a unix socket at `path`. As in etcd, the umask decides the file's permissions. The file is removed when the listener
     /// is dropped.
     pub fn bind_unix(path: &Path) -> Result<Self, BindError> {
-        let error = |source| BindError::of_socket(path, source);
-        let (listener, file) = socket::bind_unix(path).map_err(error)?;
+        let to_bind_error = |source| BindError::of_unix_socket(path, source);
+        let (listener, file) = socket::bind_unix(path).map_err(to_bind_error)?;
         // The socket listens already. Calling `listen` again raises its backlog to that of TCP listeners.
-        rustix::net::listen(&listener, tcp::BACKLOG).map_err(|errno| error(errno.into()))?;
+        rustix::net::listen(&listener, tcp::BACKLOG)
+            .map_err(|errno| to_bind_error(errno.into()))?;
         Ok(Self { listener, address: None, file: Some(file) })
     }
 
@@ -156,7 +160,7 @@ impl Listener {
     /// Errors of a single connection are skipped. If the process has no free descriptors, this waits for one. Any other
     /// error means that the listening socket cannot be used any more.
     pub async fn accept(&self) -> io::Result<AcceptedTcpStream> {
-        let mut exhausted = false;
+        let mut has_warned = false;
         loop {
             let error = match self.listener.accept().await {
                 Ok(accepted) => return Ok(accepted),
@@ -165,8 +169,8 @@ impl Listener {
             match error.raw_os_error().map(Errno::from_raw_os_error) {
                 Some(Errno::CONNABORTED | Errno::INTR | Errno::PROTO | Errno::PERM) => {}
                 Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM) => {
-                    if !exhausted {
-                        exhausted = true;
+                    if !has_warned {
+                        has_warned = true;
                         tracing::warn!(
                             %error,
                             "cannot accept connections; raise the limit of open files (ulimit -n)"

@@ -65,23 +65,23 @@ impl Options {
 }
 
 /// Most bytes that a connection's task receives in one poll, so that one client cannot delay the others.
-pub(super) const POLL_RECEIVE_BYTES: usize = 64 * 1024;
+pub(super) const RECEIVE_BYTES_PER_POLL: usize = 64 * 1024;
 /// Most requests that an HTTP/2 connection's task passes to the service in one poll.
-pub(super) const POLL_REQUESTS: usize = 256;
-/// Each multiple of this size in a request's body counts as one more request against the per-poll limit `POLL_REQUESTS`.
-pub(super) const POLL_REQUEST_BYTES: usize = 64 * 1024;
+pub(super) const REQUESTS_PER_POLL: usize = 256;
+/// Each multiple of this size in a request's body counts as one more request against the per-poll limit `REQUESTS_PER_POLL`.
+pub(super) const BYTES_PER_EXTRA_REQUEST: usize = 64 * 1024;
 /// Bytes of frames that are gathered for one send. With smaller sends, clients do not grow their flow-control windows, and large
 /// responses spend most of their time waiting for window updates.
 pub(super) const SEND_BUFFER_BYTES: usize = 512 * 1024;
 /// Bytes that are gathered for one send under memory pressure, and for HTTP/1.1.
-pub(super) const SEND_BUFFER_BYTES_SHORT: usize = 128 * 1024;
+pub(super) const SMALL_SEND_BUFFER_BYTES: usize = 128 * 1024;
 /// Empty send buffers that a shard keeps for reuse.
-pub(super) const SEND_BUFFERS_KEPT: usize = 4;
+pub(super) const POOLED_SEND_BUFFERS_MAX: usize = 4;
 
 /// A connection takes no new requests while more bytes of responses than this are queued.
 pub(super) const QUEUED_BYTES_MAX: usize = 4 * limits::MIB;
 /// A connection takes no new requests while the service works on more bytes of its requests than this.
-pub(super) const HELD_BYTES_MAX: usize = 64 * limits::MIB;
+pub(super) const IN_SERVICE_BYTES_MAX: usize = 64 * limits::MIB;
 /// Most bytes of incomplete requests on a connection. The request that exceeds the limit is refused.
 pub(super) const BODIES_BYTES_MAX: usize = 64 * limits::MIB;
 
@@ -89,36 +89,37 @@ pub(super) const BODIES_BYTES_MAX: usize = 64 * limits::MIB;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Allowance {
     /// Most bytes of responses that may wait to be sent on one connection.
-    pub(super) queued: usize,
+    pub(super) queued_bytes_max: usize,
     /// Most bytes of one connection's requests that the service may be working on.
-    pub(super) held: usize,
+    pub(super) in_service_bytes_max: usize,
     /// Most bytes of partly received request bodies on one connection.
-    pub(super) bodies: usize,
+    pub(super) bodies_bytes_max: usize,
     /// Most bytes of frames that are gathered for one send.
-    pub(super) send_buffer: usize,
+    pub(super) send_buffer_bytes: usize,
     /// Whether the connection's limits are lower than usual because of memory pressure.
     pub(super) is_reduced: bool,
 }
 
 impl Allowance {
     /// A connection's limits at this memory pressure. They shrink as it rises, so that all connections together hold less.
-    pub(super) const fn at(level: MemoryPressure) -> Self {
-        /// Limits under memory pressure, with `bytes` of queued responses. Requests get four times as much.
+    pub(super) const fn at_pressure(level: MemoryPressure) -> Self {
+        /// Limits under memory pressure, with `bytes` of queued responses. The requests that the service works on get four times
+        /// as much, and so do partly received request bodies.
         const fn reduced(bytes: usize) -> Allowance {
             Allowance {
-                queued: bytes,
-                held: 4 * bytes,
-                bodies: 4 * bytes,
-                send_buffer: SEND_BUFFER_BYTES_SHORT,
+                queued_bytes_max: bytes,
+                in_service_bytes_max: 4 * bytes,
+                bodies_bytes_max: 4 * bytes,
+                send_buffer_bytes: SMALL_SEND_BUFFER_BYTES,
                 is_reduced: true,
             }
         }
         match level {
             MemoryPressure::Plenty => Self {
-                queued: QUEUED_BYTES_MAX,
-                held: HELD_BYTES_MAX,
-                bodies: BODIES_BYTES_MAX,
-                send_buffer: SEND_BUFFER_BYTES,
+                queued_bytes_max: QUEUED_BYTES_MAX,
+                in_service_bytes_max: IN_SERVICE_BYTES_MAX,
+                bodies_bytes_max: BODIES_BYTES_MAX,
+                send_buffer_bytes: SEND_BUFFER_BYTES,
                 is_reduced: false,
             },
             MemoryPressure::Short => reduced(limits::MIB),
@@ -128,7 +129,7 @@ impl Allowance {
 
     /// Whether a request of this size is refused because of memory pressure.
     pub(super) const fn refuses_body(&self, bytes: usize) -> bool {
-        self.is_reduced && bytes > self.bodies
+        self.is_reduced && bytes > self.bodies_bytes_max
     }
 }
 

@@ -29,34 +29,34 @@ pub struct Statistics {
 
 impl Statistics {
     /// Counts a new call, and its request message unless the method streams its requests. Returns the call's start time.
-    pub(super) fn call_started(
+    pub(super) fn count_call_start(
         &self,
         method: Method,
-        client: ClientVersion,
+        client_version: ClientVersion,
         message_bytes: usize,
     ) -> Instant {
         if !method.streams_requests() {
-            self.call_received(method, message_bytes);
+            self.count_request_message(method, message_bytes);
         }
-        self.methods.started(method, client)
+        self.methods.started(method, client_version)
     }
 
-    pub(super) fn call_received(&self, method: Method, message_bytes: usize) {
-        add(&self.message_received_bytes, message_bytes as u64);
+    pub(super) fn count_request_message(&self, method: Method, message_bytes: usize) {
+        increase(&self.message_received_bytes, message_bytes as u64);
         self.methods.received(method);
     }
 
-    pub(super) fn call_sent(&self, method: Method, message_bytes: usize) {
-        self.messages_sent(method, 1, message_bytes);
+    pub(super) fn count_response_message(&self, method: Method, message_bytes: usize) {
+        self.count_response_messages(method, 1, message_bytes);
     }
 
     /// Counts messages that have `bytes` bytes together.
-    pub(super) fn messages_sent(&self, method: Method, messages: usize, bytes: usize) {
-        add(&self.message_sent_bytes, bytes as u64);
+    pub(super) fn count_response_messages(&self, method: Method, messages: usize, bytes: usize) {
+        increase(&self.message_sent_bytes, bytes as u64);
         self.methods.sent(method, messages as u64);
     }
 }
 
-pub(super) fn add(counter: &Cell<u64>, amount: u64) {
+pub(super) fn increase(counter: &Cell<u64>, amount: u64) {
     counter.set(counter.get() + amount);
 }

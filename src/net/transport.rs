@@ -1,7 +1,7 @@
 //! A socket, encrypted or not ([`ClientStream`]), that bounds what one poll receives and sends many frames together.
 //!
 //! All connections of a thread receive into one buffer, and parse the bytes there. One poll of a connection receives at most
-//! [`POLL_RECEIVE_BYTES`], so that a client that never stops sending does not delay other connections.
+//! [`RECEIVE_BYTES_PER_POLL`], so that a client that never stops sending does not delay other connections.
 //!
 //! `hyper` uses the socket through [`Http1Io`]. Its writes go to a buffer, which is sent when it is full or flushed. While a
 //! full buffer cannot be sent, `hyper` has to wait.
@@ -19,17 +19,17 @@ use urd_runtime::TcpStream;
 
 use super::connections::Connections;
 use super::control::Control;
-use super::options::{POLL_RECEIVE_BYTES, SEND_BUFFER_BYTES_SHORT};
+use super::options::{RECEIVE_BYTES_PER_POLL, SMALL_SEND_BUFFER_BYTES};
 use super::sniff::{Protocol, sniff};
-use super::statistics::add;
+use super::statistics::increase;
 
 /// A client's connection, encrypted or not.
 pub type ClientStream = urd_client::tls::MaybeTlsStream<TcpStream>;
 
-const RECEIVE_BYTES: usize = 32 * 1024;
+const RECEIVE_BUFFER_BYTES: usize = 32 * 1024;
 
 thread_local! {
-    static RECEIVE_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; RECEIVE_BYTES]);
+    static RECEIVE_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; RECEIVE_BUFFER_BYTES]);
 }
 
 pub(super) struct Transport {
@@ -40,15 +40,15 @@ pub(super) struct Transport {
     /// buffer.
     unread: RefCell<BytesMut>,
     /// Bytes that the connection's task may still read from the socket before it yields to other connections.
-    receive_left: Cell<usize>,
+    receive_bytes_left: Cell<usize>,
     /// The socket had no more bytes in the current poll of the connection's task. The executor wakes the task when some arrive.
-    is_empty: Cell<bool>,
+    is_socket_empty: Cell<bool>,
 
-    unsent: RefCell<Vec<u8>>,
-    /// Bytes at the start of `unsent` that the socket has taken.
-    unsent_sent: RefCell<usize>,
-    /// An HTTP/1.1 write by `hyper` is blocked until the send buffer `unsent` has space.
-    writer_waits: Cell<bool>,
+    send_buffer: RefCell<Vec<u8>>,
+    /// Bytes at the start of `send_buffer` that the socket has taken.
+    send_offset: RefCell<usize>,
+    /// An HTTP/1.1 write by `hyper` is blocked until `send_buffer` has space.
+    is_writer_blocked: Cell<bool>,
 }
 
 impl Transport {
@@ -62,36 +62,39 @@ impl Transport {
             control,
             stream: RefCell::new(stream),
             unread: RefCell::default(),
-            receive_left: Cell::new(POLL_RECEIVE_BYTES),
-            is_empty: Cell::new(false),
-            unsent: RefCell::default(),
-            unsent_sent: RefCell::new(0),
-            writer_waits: Cell::new(false),
+            receive_bytes_left: Cell::new(RECEIVE_BYTES_PER_POLL),
+            is_socket_empty: Cell::new(false),
+            send_buffer: RefCell::default(),
+            send_offset: RefCell::new(0),
+            is_writer_blocked: Cell::new(false),
         }
     }
 
     /// Resets how many bytes the connection's task may read before it yields. Call it at the start of each poll of that task.
     pub(super) fn begin_poll(&self) {
-        self.receive_left.set(POLL_RECEIVE_BYTES);
-        self.is_empty.set(false);
+        self.receive_bytes_left.set(RECEIVE_BYTES_PER_POLL);
+        self.is_socket_empty.set(false);
     }
 
     /// Whether the connection's task must wake itself, since no socket event will: it stopped reading at its byte limit per poll,
     /// or the send buffer has space again for a blocked HTTP/1.1 write.
-    pub(super) fn needs_poll(&self) -> bool {
-        self.receive_left.get() == 0
-            || (self.writer_waits.get() && self.unsent.borrow().len() < SEND_BUFFER_BYTES_SHORT)
+    pub(super) fn must_wake_itself(&self) -> bool {
+        self.receive_bytes_left.get() == 0
+            || (self.is_writer_blocked.get()
+                && self.send_buffer.borrow().len() < SMALL_SEND_BUFFER_BYTES)
     }
 
-    /// Polls `step` until it is ready, or the connection must close. Each poll may read up to the limit of bytes.
+    /// Runs a part of the connection's task: polls `step` until it is ready, or the connection must close. Each poll may read up
+    /// to `RECEIVE_BYTES_PER_POLL` bytes, and then yields.
     pub(super) async fn drive(&self, mut step: impl FnMut(&mut Context<'_>) -> Poll<()>) {
         poll_fn(|context| {
-            self.control.register(context);
+            self.control.register_waker(context);
             self.begin_poll();
-            if self.control.close.get() || step(context).is_ready() {
+            if self.control.must_close.get() || step(context).is_ready() {
                 return Poll::Ready(());
             }
-            if self.needs_poll() {
+            // No socket event follows if reading has stopped at the limit, or if a blocked write has space again.
+            if self.must_wake_itself() {
                 context.waker().wake_by_ref();
             }
             Poll::Pending
@@ -102,7 +105,8 @@ impl Transport {
     /// Receives bytes until they show the protocol. They stay unread. `None` if the socket is closed or broken.
     pub(super) fn poll_protocol(&self, context: &mut Context<'_>) -> Poll<Option<Protocol>> {
         let unread = &mut *self.unread.borrow_mut();
-        while let Ok(1..) = ready!(self.poll_look(context, |bytes| unread.extend_from_slice(bytes)))
+        while let Ok(1..) =
+            ready!(self.poll_receive(context, |bytes| unread.extend_from_slice(bytes)))
         {
             if let Some(protocol) = sniff(unread) {
                 return Poll::Ready(Some(protocol));
@@ -116,48 +120,49 @@ impl Transport {
         self.unread.take().into()
     }
 
-    /// Reads from the socket once, within the byte limit per poll of the task. Passes the bytes to `look`. Returns their
-    /// number, which is 0 at EOF.
-    pub(super) fn poll_look(
+    /// Reads from the socket once, and passes the bytes to `on_bytes`. Returns their number, which is 0 at EOF. Also `Pending` at
+    /// the byte limit per poll of the task: the caller must then check [`Transport::must_wake_itself`].
+    pub(super) fn poll_receive(
         &self,
         context: &mut Context<'_>,
-        look: impl FnOnce(&[u8]),
+        on_bytes: impl FnOnce(&[u8]),
     ) -> Poll<io::Result<usize>> {
-        let left = self.receive_left.get();
-        if self.is_empty.get() || left == 0 {
+        let bytes_left = self.receive_bytes_left.get();
+        if self.is_socket_empty.get() || bytes_left == 0 {
             return Poll::Pending;
         }
         RECEIVE_BUFFER.with_borrow_mut(|buffer| {
-            let space = buffer.get_mut(..left.min(RECEIVE_BYTES)).unwrap_or_default();
+            let space = buffer.get_mut(..bytes_left.min(RECEIVE_BUFFER_BYTES)).unwrap_or_default();
             let read = Pin::new(&mut *self.stream.borrow_mut()).poll_read(context, space);
-            self.is_empty.set(read.is_pending());
+            self.is_socket_empty.set(read.is_pending());
             let received = ready!(read)?;
-            self.receive_left.set(left - received);
-            self.control.on_received(self.connections.tick());
-            add(&self.connections.statistics().received_bytes, received as u64);
-            look(buffer.get(..received).unwrap_or_default());
+            self.receive_bytes_left.set(bytes_left - received);
+            // Any received bytes restart the keepalive timeout.
+            self.control.record_received(self.connections.current_tick());
+            increase(&self.connections.statistics().received_bytes, received as u64);
+            on_bytes(buffer.get(..received).unwrap_or_default());
             Poll::Ready(Ok(received))
         })
     }
 
-    /// Reads at most `space` bytes, from those left unread earlier or else from the socket, and passes them to `take`.
+    /// Reads at most `bytes_max` bytes, from those left unread earlier or else from the socket, and passes them to `on_bytes`.
     fn poll_read(
         &self,
         context: &mut Context<'_>,
-        space: usize,
-        take: impl FnOnce(&[u8]),
+        bytes_max: usize,
+        on_bytes: impl FnOnce(&[u8]),
     ) -> Poll<io::Result<()>> {
         let unread = &mut *self.unread.borrow_mut();
         if unread.is_empty() {
-            let received = self.poll_look(context, |bytes| {
-                let (taken, rest) = bytes.split_at(bytes.len().min(space));
-                take(taken);
+            let received = self.poll_receive(context, |bytes| {
+                let (taken, rest) = bytes.split_at(bytes.len().min(bytes_max));
+                on_bytes(taken);
                 unread.extend_from_slice(rest);
             });
             return received.map_ok(drop);
         }
-        let taken = unread.len().min(space);
-        take(unread.get(..taken).unwrap_or_default());
+        let taken = unread.len().min(bytes_max);
+        on_bytes(unread.get(..taken).unwrap_or_default());
         unread.advance(taken);
         if unread.is_empty() {
             // Free the drained buffer: a connection rarely has unread bytes.
@@ -172,91 +177,96 @@ impl Transport {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let is_full = self.unsent.borrow().len() >= SEND_BUFFER_BYTES_SHORT;
-        if is_full && self.poll_send(context)?.is_pending() {
-            self.writer_waits.set(true);
+        let is_full = self.send_buffer.borrow().len() >= SMALL_SEND_BUFFER_BYTES;
+        if is_full && self.poll_send_buffered(context)?.is_pending() {
+            self.is_writer_blocked.set(true);
             return Poll::Pending;
         }
-        self.writer_waits.set(false);
-        let unsent = &mut *self.unsent.borrow_mut();
-        if unsent.capacity() == 0 {
-            *unsent = self.connections.send_buffer_take();
+        self.is_writer_blocked.set(false);
+        let send_buffer = &mut *self.send_buffer.borrow_mut();
+        // A connection has a send buffer only while it has unsent bytes. Take one from the shard's pool.
+        if send_buffer.capacity() == 0 {
+            *send_buffer = self.connections.take_send_buffer();
         }
-        let taken = bytes.len().min(SEND_BUFFER_BYTES_SHORT - unsent.len());
-        unsent.extend_from_slice(bytes.get(..taken).unwrap_or_default());
+        let taken = bytes.len().min(SMALL_SEND_BUFFER_BYTES - send_buffer.len());
+        send_buffer.extend_from_slice(bytes.get(..taken).unwrap_or_default());
         Poll::Ready(Ok(taken))
     }
 
     /// Sends the bytes that `poll_write` has buffered, or that an ended HTTP/2 connection has left.
-    pub(super) fn poll_send(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(super) fn poll_send_buffered(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.poll_send_all(
             context,
-            &mut self.unsent.borrow_mut(),
-            &mut self.unsent_sent.borrow_mut(),
+            &mut self.send_buffer.borrow_mut(),
+            &mut self.send_offset.borrow_mut(),
         )
     }
 
-    /// Writes `bytes` from offset `sent` on to the socket. Once all are written, gives the buffer back to the shard for reuse.
+    /// Writes `buffer` from `offset` on to the socket. Once all of it is written, gives the buffer back to the shard for reuse.
     pub(super) fn poll_send_all(
         &self,
         context: &mut Context<'_>,
-        bytes: &mut Vec<u8>,
-        sent: &mut usize,
+        buffer: &mut Vec<u8>,
+        offset: &mut usize,
     ) -> Poll<io::Result<()>> {
         let stream = &mut *self.stream.borrow_mut();
-        while *sent < bytes.len() {
-            let rest = bytes.get(*sent..).unwrap_or_default();
+        while *offset < buffer.len() {
+            let rest = buffer.get(*offset..).unwrap_or_default();
             match Pin::new(&mut *stream).poll_write(context, rest) {
                 Poll::Pending => {
-                    self.control.on_blocked(self.connections.tick());
+                    self.control.start_send_timeout(self.connections.current_tick());
                     return Poll::Pending;
                 }
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(Ok(written)) => {
-                    self.control.on_sent();
-                    self.control.on_progress(self.connections.tick());
-                    *sent += written;
+                    self.control.stop_send_timeout();
+                    self.control.record_send_progress(self.connections.current_tick());
+                    *offset += written;
                 }
             }
         }
         if stream.is_encrypted() {
             // Flush the TLS records that the socket has not taken yet.
             if Pin::new(&mut *stream).poll_flush(context)?.is_pending() {
-                self.control.on_blocked(self.connections.tick());
+                self.control.start_send_timeout(self.connections.current_tick());
                 return Poll::Pending;
             }
-            self.control.on_sent();
+            self.control.stop_send_timeout();
         }
-        if bytes.capacity() > 0 {
-            *sent = 0;
-            self.connections.send_buffer_return(std::mem::take(bytes));
+        // A buffer without capacity has no allocation to reuse.
+        if buffer.capacity() > 0 {
+            *offset = 0;
+            self.connections.return_send_buffer(std::mem::take(buffer));
         }
         Poll::Ready(Ok(()))
     }
 
     /// Stores `bytes`, which [`Transport::poll_shutdown`] sends from offset `sent` on before it shuts the socket down.
     pub(super) fn leave_unsent(&self, bytes: Vec<u8>, sent: usize) {
-        self.unsent.replace(bytes);
-        self.unsent_sent.replace(sent);
+        self.send_buffer.replace(bytes);
+        self.send_offset.replace(sent);
     }
 
     /// Sends all buffered bytes, and shuts down the socket's sending side.
     pub(super) fn poll_shutdown(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writer_waits.set(false);
-        ready!(self.poll_send(context))?;
+        // No write follows, so the task need not wake itself for one that was blocked.
+        self.is_writer_blocked.set(false);
+        ready!(self.poll_send_buffered(context))?;
         Pin::new(&mut *self.stream.borrow_mut()).poll_close(context)
     }
 
     /// Discards received bytes until the client closes its side.
     pub(super) fn poll_discard(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while ready!(self.poll_look(context, |_| ()))? > 0 {}
+        while ready!(self.poll_receive(context, |_| ()))? > 0 {}
         Poll::Ready(Ok(()))
     }
 }
 
 /// Implements the I/O traits of `hyper` for a [`Transport`].
-pub(super) struct Http1Io<'a>(pub(super) &'a Transport);
+pub(super) struct Http1Io<'a> {
+    pub(super) transport: &'a Transport,
+}
 
 impl hyper::rt::Read for Http1Io<'_> {
     fn poll_read(
@@ -264,7 +274,7 @@ impl hyper::rt::Read for Http1Io<'_> {
         context: &mut Context<'_>,
         mut buffer: hyper::rt::ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        self.0.poll_read(context, buffer.remaining(), |bytes| buffer.put_slice(bytes))
+        self.transport.poll_read(context, buffer.remaining(), |bytes| buffer.put_slice(bytes))
     }
 }
 
@@ -274,14 +284,14 @@ impl hyper::rt::Write for Http1Io<'_> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.0.poll_write(context, bytes)
+        self.transport.poll_write(context, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.0.poll_send(context)
+        self.transport.poll_send_buffered(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.0.poll_shutdown(context)
+        self.transport.poll_shutdown(context)
     }
 }

@@ -54,6 +54,7 @@ pub fn check_json_values(json: &[u8]) -> Result<(), String> {
             _ if is_escaped => is_escaped = false,
             b'\\' if is_in_string => is_escaped = true,
             b'"' => is_in_string = !is_in_string,
+            // Each value in an object or array follows an opening bracket or a comma.
             b'{' | b'[' | b',' if !is_in_string => values += 1,
             _ => {}
         }

@@ -4,31 +4,34 @@ use http::{HeaderMap, HeaderValue, header};
 
 /// The origins of `--cors`, whose web pages may use this member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Origins(Vec<String>);
+pub struct Origins {
+    /// Empty if all origins are allowed.
+    allowed: Vec<String>,
+}
 
 impl Origins {
     /// An empty list, or one with `*`, allows all origins.
     #[must_use]
     pub fn new(list: Vec<String>) -> Self {
-        Self(if list.iter().any(|origin| origin == "*") { Vec::new() } else { list })
+        Self { allowed: if list.iter().any(|origin| origin == "*") { Vec::new() } else { list } }
     }
 
     /// `Access-Control-Allow-Origin` for a request: `*` if all origins are allowed, as in etcd. `None` if its origin is not.
-    fn allowed(&self, request: &HeaderMap) -> Option<HeaderValue> {
-        if self.0.is_empty() {
+    fn allow_origin_header(&self, request_headers: &HeaderMap) -> Option<HeaderValue> {
+        if self.allowed.is_empty() {
             return Some(HeaderValue::from_static("*"));
         }
-        let origin = request.get(header::ORIGIN)?;
-        let is_allowed = self.0.iter().any(|known| known.as_bytes() == origin.as_bytes());
+        let origin = request_headers.get(header::ORIGIN)?;
+        let is_allowed = self.allowed.iter().any(|known| known.as_bytes() == origin.as_bytes());
         if is_allowed { Some(origin.clone()) } else { None }
     }
 
     /// The CORS header fields of the response. Empty if the request's origin is not allowed.
     pub fn fields(
         &self,
-        request: &HeaderMap,
+        request_headers: &HeaderMap,
     ) -> impl Iterator<Item = (http::HeaderName, HeaderValue)> + use<> {
-        let origin = self.allowed(request);
+        let origin = self.allow_origin_header(request_headers);
         origin.into_iter().flat_map(|origin| {
             let methods = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
             let headers = HeaderValue::from_static("accept, content-type, authorization");

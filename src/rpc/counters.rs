@@ -52,19 +52,23 @@ impl Count {
 
 /// The version of etcd's API that a client sends, such as `3.7`. Empty if it sends none, truncated if it is long.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ClientVersion([u8; 15]);
+pub struct ClientVersion {
+    /// The text, padded with zeros.
+    padded_text: [u8; 15],
+}
 
 impl From<&str> for ClientVersion {
+    /// Copies the version that a client has sent into a fixed array. A longer text is truncated.
     fn from(text: &str) -> Self {
         let mut version = Self::default();
-        version.0.iter_mut().zip(text.bytes()).for_each(|(slot, byte)| *slot = byte);
+        version.padded_text.iter_mut().zip(text.bytes()).for_each(|(slot, byte)| *slot = byte);
         version
     }
 }
 
 impl fmt::Display for ClientVersion {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = String::from_utf8_lossy(&self.0);
+        let text = String::from_utf8_lossy(&self.padded_text);
         let text = text.trim_end_matches('\0');
         formatter.write_str(if text.is_empty() { "unknown" } else { text })
     }
@@ -110,6 +114,7 @@ impl Default for CallCounters {
                 received: Count::default(),
                 sent: Count::default(),
                 handled: Default::default(),
+                // `took` has the durations of all calls. `requests` has those of failed calls, then those of successful ones.
                 took: Histogram::new(&BOUNDS),
                 requests: [const { Histogram::new(&REQUEST_BOUNDS) }; 2],
             }),
@@ -129,9 +134,9 @@ impl CallCounters {
     pub fn started(&self, method: Method, version: ClientVersion) -> Instant {
         self.method(method).started.add(1);
         // A new client version takes the first free slot. Once all are taken, further versions are counted together.
-        let is_known =
+        let takes_version =
             |client: &&ClientVersionCounts| *client.version.get_or_init(|| version) == version;
-        let client = self.clients.iter().find(is_known).unwrap_or(&self.other_clients);
+        let client = self.clients.iter().find(takes_version).unwrap_or(&self.other_clients);
         match method.streaming() {
             Streaming::Unary => client.unary.add(1),
             Streaming::Answers | Streaming::Both => client.streams.add(1),
@@ -151,13 +156,14 @@ impl CallCounters {
 
     /// Counts the end of a call that started at `start`. Returns its duration.
     pub fn handled(&self, method: Method, code: Code, start: Instant) -> Duration {
-        let counted = self.method(method);
-        if let Some(count) = counted.handled.get(code as usize) {
+        let counters = self.method(method);
+        if let Some(count) = counters.handled.get(code as usize) {
             count.add(1);
         }
         let took = start.elapsed();
-        counted.took.observe_as_only_writer(took);
-        counted.requests[usize::from(code == Code::Ok)].observe_as_only_writer(took);
+        // Two histograms get the duration: `took` has all calls, and `requests` has one for failures and one for successes.
+        counters.took.observe_as_only_writer(took);
+        counters.requests[usize::from(code == Code::Ok)].observe_as_only_writer(took);
         took
     }
 

@@ -5,7 +5,9 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 
 /// An encoded message with space for gRPC's frame head in front, so that framing it copies nothing.
 #[derive(Debug)]
-pub struct Encoded(BytesMut);
+pub struct Encoded {
+    buffer: BytesMut,
+}
 
 impl Encoded {
     /// Bytes of gRPC's frame head: a compression flag and the message's length, big-endian.
@@ -13,11 +15,11 @@ impl Encoded {
     /// Bytes to reserve before a protobuf field's content, for gRPC's frame head and the field's tag and length.
     pub const FIELD_HEAD_BYTES: usize = 24;
 
-    /// An empty message with space for `payload` bytes.
-    pub fn with_capacity(payload: usize) -> Self {
-        let mut buffer = BytesMut::with_capacity(Self::HEAD_BYTES + payload);
+    /// An empty message with space for `payload_bytes` bytes, after the bytes that are reserved for gRPC's frame head.
+    pub fn with_capacity(payload_bytes: usize) -> Self {
+        let mut buffer = BytesMut::with_capacity(Self::HEAD_BYTES + payload_bytes);
         buffer.put_bytes(0, Self::HEAD_BYTES);
-        Self(buffer)
+        Self { buffer }
     }
 
     /// An empty message whose frame head has the compression flag set. The caller appends compressed bytes.
@@ -25,7 +27,7 @@ impl Encoded {
         let mut buffer = BytesMut::new();
         buffer.put_u8(1);
         buffer.put_bytes(0, Self::HEAD_BYTES - 1);
-        Self(buffer)
+        Self { buffer }
     }
 
     pub fn new(message: &impl prost::Message) -> Self {
@@ -36,60 +38,61 @@ impl Encoded {
 
     /// Makes a protobuf message with one field, without copying. `buffer` has [`Encoded::FIELD_HEAD_BYTES`] spare bytes for the
     /// headers, then the field's content.
-    pub fn of_field(mut buffer: BytesMut, field: u32) -> Self {
-        let content = buffer.len() - Self::FIELD_HEAD_BYTES;
+    pub fn of_field(mut buffer: BytesMut, field_number: u32) -> Self {
+        let content_bytes = buffer.len() - Self::FIELD_HEAD_BYTES;
         let mut head = vec![0; Self::HEAD_BYTES];
-        encode_key(field, WireType::LengthDelimited, &mut head);
-        encode_varint(content as u64, &mut head);
+        encode_key(field_number, WireType::LengthDelimited, &mut head);
+        encode_varint(content_bytes as u64, &mut head);
+        // Put the headers right before the content, and drop the spare bytes before them.
         let begin = Self::FIELD_HEAD_BYTES - head.len();
         buffer[begin..Self::FIELD_HEAD_BYTES].copy_from_slice(&head);
         buffer.advance(begin);
-        Self(buffer)
+        Self { buffer }
     }
 
     /// Appends the fields of `message`. Concatenated protobuf messages are one message.
     pub fn append(&mut self, message: &impl prost::Message) {
-        message.encode(&mut self.0).expect("invariant: a BytesMut grows as needed");
+        message.encode(&mut self.buffer).expect("invariant: a BytesMut grows as needed");
     }
 
     /// The message's buffer, to which the caller may append encoded protobuf fields.
     pub fn buffer(&mut self) -> &mut BytesMut {
-        &mut self.0
+        &mut self.buffer
     }
 
     /// Bytes of the message, without gRPC's frame head.
     pub fn payload_len(&self) -> usize {
-        self.0.len() - Self::HEAD_BYTES
+        self.buffer.len() - Self::HEAD_BYTES
     }
 
     /// The message without gRPC's frame head.
     pub fn payload(&self) -> &[u8] {
-        self.0.get(Self::HEAD_BYTES..).unwrap_or_default()
+        self.buffer.get(Self::HEAD_BYTES..).unwrap_or_default()
     }
 
     /// The message without gRPC's frame head.
     pub fn into_payload(self) -> Bytes {
-        self.0.freeze().slice(Self::HEAD_BYTES..)
+        self.buffer.freeze().slice(Self::HEAD_BYTES..)
     }
 
-    /// The head of an uncompressed gRPC frame with `payload` bytes.
-    pub fn head(payload: u32) -> [u8; Self::HEAD_BYTES] {
-        let [a, b, c, d] = payload.to_be_bytes();
+    /// The head of an uncompressed gRPC frame with `payload_bytes` bytes.
+    pub fn head(payload_bytes: u32) -> [u8; Self::HEAD_BYTES] {
+        let [a, b, c, d] = payload_bytes.to_be_bytes();
         [0, a, b, c, d]
     }
 
-    /// The message as a gRPC frame, or `None` if its length does not fit the head's four bytes.
+    /// Writes the message's length into gRPC's frame head, and returns the frame. `None` if the length does not fit four bytes.
     pub fn frame(&mut self) -> Option<&[u8]> {
         let length = u32::try_from(self.payload_len()).ok()?;
-        let (head, _) = self.0.split_at_mut_checked(Self::HEAD_BYTES)?;
-        let (_flag, bytes) = head.split_first_mut()?;
-        bytes.copy_from_slice(&length.to_be_bytes());
-        Some(&self.0)
+        let (head, _) = self.buffer.split_at_mut_checked(Self::HEAD_BYTES)?;
+        let (_flag, length_bytes) = head.split_first_mut()?;
+        length_bytes.copy_from_slice(&length.to_be_bytes());
+        Some(&self.buffer)
     }
 
     /// The message with gRPC's frame head. Call [`Encoded::frame`] first: it writes the length into the head.
     pub fn into_bytes(self) -> Bytes {
-        self.0.freeze()
+        self.buffer.freeze()
     }
 }
 
@@ -97,7 +100,7 @@ impl Encoded {
 #[derive(Debug, Default)]
 pub struct Frames {
     bytes: BytesMut,
-    messages: usize,
+    message_count: usize,
 }
 
 impl Frames {
@@ -110,19 +113,20 @@ impl Frames {
         let begin = self.bytes.len();
         self.bytes.put_bytes(0, Encoded::HEAD_BYTES);
         write(&mut self.bytes);
-        let payload = u32::try_from(self.bytes.len() - begin - Encoded::HEAD_BYTES);
-        let head = Encoded::head(payload.expect("invariant: long messages are sent in parts"));
+        let payload_bytes = u32::try_from(self.bytes.len() - begin - Encoded::HEAD_BYTES);
+        let head =
+            Encoded::head(payload_bytes.expect("invariant: long messages are sent in parts"));
         self.bytes[begin..begin + Encoded::HEAD_BYTES].copy_from_slice(&head);
-        self.messages += 1;
+        self.message_count += 1;
     }
 
     /// Number of gRPC messages in the buffer.
     pub fn len(&self) -> usize {
-        self.messages
+        self.message_count
     }
 
     pub fn is_empty(&self) -> bool {
-        self.messages == 0
+        self.message_count == 0
     }
 
     /// The size of each message, without gRPC's frame head.
@@ -130,9 +134,9 @@ impl Frames {
         let mut rest = &self.bytes[..];
         std::iter::from_fn(move || {
             let ([_, length @ ..], after) = rest.split_first_chunk::<{ Encoded::HEAD_BYTES }>()?;
-            let payload = u32::from_be_bytes(*length) as usize;
-            rest = after.get(payload..)?;
-            Some(payload)
+            let payload_bytes = u32::from_be_bytes(*length) as usize;
+            rest = after.get(payload_bytes..)?;
+            Some(payload_bytes)
         })
     }
 
@@ -145,11 +149,12 @@ impl Frames {
         self.bytes.freeze()
     }
 
+    /// Splits the buffer into its messages, without copying. Each has a frame head: a compression flag and the length.
     pub fn into_messages(mut self) -> impl Iterator<Item = Encoded> {
         std::iter::from_fn(move || {
             let [_, length @ ..] = *self.bytes.first_chunk::<{ Encoded::HEAD_BYTES }>()?;
-            let payload = u32::from_be_bytes(length) as usize;
-            Some(Encoded(self.bytes.split_to(Encoded::HEAD_BYTES + payload)))
+            let payload_bytes = u32::from_be_bytes(length) as usize;
+            Some(Encoded { buffer: self.bytes.split_to(Encoded::HEAD_BYTES + payload_bytes) })
         })
     }
 }

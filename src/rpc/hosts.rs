@@ -10,7 +10,7 @@ use super::responses::text;
 use super::scope::Scope;
 
 /// The error response for a request without TLS whose host is not in `--host-whitelist`. `None` if it is allowed.
-pub fn refuse(
+pub fn refusal_of_host(
     allowed: &[String],
     scope: Scope,
     uri: &Uri,
@@ -33,6 +33,7 @@ fn host<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> &'a str {
     }
     let header = headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let host = header.unwrap_or_default();
+    // An IPv6 address is in brackets, and has colons itself.
     match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((address, _)) => address,
         None => host.split_once(':').map_or(host, |(name, _)| name),
@@ -47,7 +48,8 @@ mod tests {
     fn other_hosts_are_refused_wherever_the_console_is() {
         let allowed = ["etcd.example".to_owned()];
         let status = |scope, uri: &str| {
-            let refusal = refuse(&allowed, scope, &uri.parse().unwrap(), &HeaderMap::new());
+            let refusal =
+                refusal_of_host(&allowed, scope, &uri.parse().unwrap(), &HeaderMap::new());
             refusal.map(|response| response.status().as_u16())
         };
         for scope in [Scope::Clients, Scope::Http, Scope::Apart] {

@@ -18,7 +18,7 @@ pub enum CallStep<'a> {
     /// A whole message of a stream is sent, with this many bytes.
     Sent(usize),
     /// The server begins to send a response message in parts. The number is the size of the whole message, in bytes.
-    Begun(usize),
+    SentInParts(usize),
     /// A unary call succeeds. Holds the encoded response, and the wrapped reply that will send it.
     Unary(&'a [u8], &'a dyn Reply),
     /// The call ends with this gRPC status. It is an error, except at the end of a stream, where it may be `OK`.
@@ -78,6 +78,7 @@ impl<L: Layer> Reply for Wrapped<L, dyn Reply> {
         self.inner.connection()
     }
 
+    /// Starts the streaming response. The layer observes the stream if it has set `FOLLOWS_STREAM`, and is dropped otherwise.
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
         let Self { layer, inner } = *self;
         let inner = inner.stream();
@@ -125,7 +126,7 @@ impl<L: Layer> ReplyStream for Wrapped<L, dyn ReplyStream> {
     }
 
     fn begin_message(&mut self, bytes: u32) {
-        self.layer.observe(CallStep::Begun(bytes as usize));
+        self.layer.observe(CallStep::SentInParts(bytes as usize));
         self.inner.begin_message(bytes);
     }
 

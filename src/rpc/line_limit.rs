@@ -9,24 +9,24 @@ const LINES_PER_SECOND: u64 = 10;
 #[derive(Debug, Default)]
 pub struct LineLimit {
     /// The second of the last line.
-    second: AtomicU64,
+    last_line_second: AtomicU64,
     /// Lines in that second, logged or not.
-    lines: AtomicU64,
-    left_out: AtomicU64,
+    lines_in_second: AtomicU64,
+    lines_left_out: AtomicU64,
 }
 
 impl LineLimit {
     /// Counts a line in `second`, of any clock. `None` if the line must be left out; otherwise the number of lines that were left
     /// out since the last logged one.
     pub fn admit(&self, second: u64) -> Option<u64> {
-        if self.second.swap(second, Relaxed) != second {
-            self.lines.store(0, Relaxed);
+        if self.last_line_second.swap(second, Relaxed) != second {
+            self.lines_in_second.store(0, Relaxed);
         }
-        if self.lines.fetch_add(1, Relaxed) >= LINES_PER_SECOND {
-            self.left_out.fetch_add(1, Relaxed);
+        if self.lines_in_second.fetch_add(1, Relaxed) >= LINES_PER_SECOND {
+            self.lines_left_out.fetch_add(1, Relaxed);
             return None;
         }
-        Some(self.left_out.swap(0, Relaxed))
+        Some(self.lines_left_out.swap(0, Relaxed))
     }
 }
 

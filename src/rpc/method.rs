@@ -36,6 +36,7 @@ macro_rules! methods {
                 }
             }
 
+            /// Which side of this method's calls sends a stream of messages.
             pub const fn streaming(self) -> Streaming {
                 match self {
                     $(Self::$method => Streaming::$streaming,)+

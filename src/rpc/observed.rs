@@ -25,16 +25,19 @@ pub trait CallObserver: Sized + 'static {
     fn ended(self, end: CallEnding<'_>);
 
     fn attach(self, reply: Box<dyn Reply>) -> Box<dyn Reply> {
-        Observed(Some(self)).wrap(reply)
+        Observed { observer: Some(self) }.wrap(reply)
     }
 }
 
 /// Connects an observer to a gRPC call's reply. Taking the observer out ensures that [`CallObserver::ended`] is called only once.
-struct Observed<O: CallObserver>(Option<O>);
+struct Observed<O: CallObserver> {
+    observer: Option<O>,
+}
 
 impl<O: CallObserver> Observed<O> {
-    fn end(&mut self, end: CallEnding<'_>) {
-        if let Some(observer) = self.0.take() {
+    /// Reports the call's outcome to the observer. Only the first outcome counts: the observer is then gone.
+    fn report_end(&mut self, end: CallEnding<'_>) {
+        if let Some(observer) = self.observer.take() {
             observer.ended(end);
         }
     }
@@ -42,7 +45,7 @@ impl<O: CallObserver> Observed<O> {
 
 impl<O: CallObserver> Drop for Observed<O> {
     fn drop(&mut self) {
-        self.end(CallEnding::Dropped);
+        self.report_end(CallEnding::Dropped);
     }
 }
 
@@ -53,10 +56,10 @@ impl<O: CallObserver> Layer for Observed<O> {
         match step {
             // The outcome of a write is known once it is applied, even if sending its response fails later.
             CallStep::Unary(message, _) | CallStep::Event(CallEvent::Applied(message)) => {
-                self.end(CallEnding::Message(message));
+                self.report_end(CallEnding::Message(message));
             }
-            CallStep::Status(status) => self.end(CallEnding::Status(status)),
-            step => self.0.iter_mut().for_each(|observer| observer.observe(step)),
+            CallStep::Status(status) => self.report_end(CallEnding::Status(status)),
+            step => self.observer.iter_mut().for_each(|observer| observer.observe(step)),
         }
     }
 }

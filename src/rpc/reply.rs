@@ -79,10 +79,11 @@ pub trait Reply: Respond {
     fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()>;
     /// Whether so many bytes are queued for the client's connection that a large response has to wait.
     fn congested(&self) -> bool;
-    /// The user for a read's permission check, with its token's auth revision, else `revision`. `None` without authentication.
-    fn reader(&self, revision: u64) -> Option<Caller> {
+    /// The user for a read's permission check. Its auth revision is the one that its credentials name (`is_at_revision`), or else
+    /// `current_revision`. `None` without authentication.
+    fn reader(&self, current_revision: u64) -> Option<Caller> {
         let Proven { caller, is_at_revision } = self.proven()?;
-        let revision = if *is_at_revision { caller.revision } else { revision };
+        let revision = if *is_at_revision { caller.revision } else { current_revision };
         Some(Caller { revision, ..caller.clone() })
     }
 }
@@ -186,6 +187,7 @@ pub async fn unless_cancelled<T>(
     reply: &dyn Reply,
     work: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
+    // `gone` yields the error once the call is cancelled. `or` returns the result of the future that is ready first.
     let gone = after(poll_fn(|context| reply.poll_cancelled(context)), Err(CANCELLED));
     or(gone, work).await
 }
@@ -195,5 +197,6 @@ pub async fn response_to(request: impl FnOnce(Box<dyn Respond>)) -> Result<Encod
     let (sender, receiver) = oneshot::channel();
     // Ignore a failed send: nobody waits for the response any more.
     request(callback(move |response| drop(sender.send(response))));
+    // A responder that is dropped without a response is reported as a stopped server.
     receiver.await.unwrap_or_else(|_| Err(Unavailable::Stopped.into()))
 }

@@ -30,30 +30,36 @@ pub struct SlowLog {
     /// `--warning-unary-request-duration`: a slower call is logged.
     pub request: Duration,
     /// The rate limits count seconds from this time on. A warning reports how many were left out before it.
-    begun: Instant,
-    applies: LineLimit,
-    requests: LineLimit,
+    created_at: Instant,
+    apply_line_limit: LineLimit,
+    request_line_limit: LineLimit,
 }
 
 impl SlowLog {
+    /// Creates the log of slow requests. It warns of an apply that takes longer than `apply`, and of a call that takes longer
+    /// than `request`. Each kind of warning has its own rate limit.
     pub fn new(apply: Duration, request: Duration) -> Self {
         Self {
             apply,
             request,
-            begun: Instant::now(),
-            applies: LineLimit::default(),
-            requests: LineLimit::default(),
+            created_at: Instant::now(),
+            apply_line_limit: LineLimit::default(),
+            request_line_limit: LineLimit::default(),
         }
     }
 
-    /// Warns that a write or a read took long to apply. `prefix` is the log field of that name in etcd: empty for writes.
+    /// Logs etcd's warning that a write or a read took long to apply, unless the rate limit leaves it out. `prefix` is the log
+    /// field of that name in etcd: empty for writes. The field `requests` counts the writes that were applied together.
     pub fn warn_of_apply(
         &self,
         took: Duration,
         prefix: &str,
         details: impl FnOnce() -> SlowCallDetails,
     ) {
-        let Some(left_out) = self.applies.admit(self.begun.elapsed().as_secs()) else { return };
+        let Some(left_out) = self.apply_line_limit.admit(self.created_at.elapsed().as_secs())
+        else {
+            return;
+        };
         let SlowCallDetails { content, requests, response_bytes, response_count, .. } = details();
         let size = response_bytes.map_or_else(String::new, |bytes| format!("size:{bytes}"));
         let response = match response_count {
@@ -76,12 +82,15 @@ impl SlowLog {
 
     /// Logs etcd's warning `request stats` for a slow call, with etcd's field names, unless the rate limit leaves it out.
     fn warn_of_request(&self, call: &SlowCall, details: impl FnOnce() -> SlowCallDetails) {
-        let Some(left_out) = self.requests.admit(self.begun.elapsed().as_secs()) else { return };
+        let Some(left_out) = self.request_line_limit.admit(self.created_at.elapsed().as_secs())
+        else {
+            return;
+        };
         let SlowCallDetails { content, request_count, response_count, stages, .. } = details();
         let start = DateTime::<Utc>::from(SystemTime::now() - call.took);
         let remote = call.client.map_or_else(|| "unix socket".to_owned(), |it| it.to_string());
-        let stage = |of: fn(&WriteStages) -> Duration| {
-            stages.as_ref().map(|stages| GoDuration(of(stages)).to_string())
+        let stage_text = |duration_of: fn(&WriteStages) -> Duration| {
+            stages.as_ref().map(|stages| GoDuration(duration_of(stages)).to_string())
         };
         tracing::warn!(
             {
@@ -94,10 +103,10 @@ impl SlowLog {
                 "response count" = response_count,
                 "response size" = call.response_bytes,
                 "request content" = content,
-                queue = stage(|stages| stages.queue),
-                "log write" = stage(|stages| stages.log_write),
-                replication = stage(|stages| stages.replication),
-                apply = stage(|stages| stages.apply),
+                queue = stage_text(|stages| stages.queue),
+                "log write" = stage_text(|stages| stages.log_write),
+                replication = stage_text(|stages| stages.replication),
+                apply = stage_text(|stages| stages.apply),
                 "lines left out" = NonZeroU64::new(left_out),
             },
             "request stats"
@@ -150,6 +159,7 @@ impl SlowCallDetails {
     pub fn of_range(request: &RangeRequest, count: Option<i64>) -> Self {
         Self {
             content: content::of_range(request),
+            // etcd logs a `request count` of 0 for a range.
             request_count: Some(0),
             response_count: count,
             ..Self::default()
@@ -182,13 +192,13 @@ impl SlowCallDetails {
 pub struct SlowCalls {
     log: Arc<SlowLog>,
     /// True while `SlowCalls::answer` runs. It defers the warning about a slow call, in order to add the request's details.
-    has_details: Cell<bool>,
-    pending: RefCell<Option<SlowCall>>,
+    is_answering: Cell<bool>,
+    deferred_call: RefCell<Option<SlowCall>>,
 }
 
 impl SlowCalls {
     pub fn new(log: Arc<SlowLog>) -> Self {
-        Self { log, has_details: Cell::new(false), pending: RefCell::default() }
+        Self { log, is_answering: Cell::new(false), deferred_call: RefCell::default() }
     }
 
     /// Logs a slow unary call, or keeps it until the responding service has added the request's content. Ignores streams.
@@ -200,8 +210,8 @@ impl SlowCalls {
         // Round the call's duration to microseconds, which are precise enough for the warning.
         let took = Duration::from_micros((call.took.as_nanos() as u64 + 500) / 1000);
         let call = SlowCall { took, ..call };
-        if self.has_details.get() {
-            self.pending.replace(Some(call));
+        if self.is_answering.get() {
+            self.deferred_call.replace(Some(call));
         } else {
             self.warn(&call, SlowCallDetails::default);
         }
@@ -222,17 +232,19 @@ impl SlowCalls {
         answer: impl FnOnce(),
         details: impl Fn() -> SlowCallDetails,
     ) {
-        self.has_details.set(true);
+        // If the call is slow, its connection calls `record` during `answer`. With this flag, `record` defers the warning.
+        self.is_answering.set(true);
         answer();
-        self.has_details.set(false);
-        if self.pending.borrow().is_some() {
-            self.warn_of_pending(took, details);
+        self.is_answering.set(false);
+        if self.deferred_call.borrow().is_some() {
+            self.warn_of_deferred_call(took, details);
         }
     }
 
+    /// Logs the slow call that `record` has kept until the service could add `details`. `took`, if given, replaces its duration.
     #[cold]
-    fn warn_of_pending(&self, took: Option<Duration>, details: impl Fn() -> SlowCallDetails) {
-        if let Some(call) = self.pending.take() {
+    fn warn_of_deferred_call(&self, took: Option<Duration>, details: impl Fn() -> SlowCallDetails) {
+        if let Some(call) = self.deferred_call.take() {
             self.warn(&SlowCall { took: took.unwrap_or(call.took), ..call }, details);
         }
     }

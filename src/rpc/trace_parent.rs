@@ -14,12 +14,12 @@ pub struct TraceParent {
 }
 
 impl TraceParent {
-    /// Parses `VERSION-TRACE-SPAN-FLAGS`. `None` if it is invalid: then the call begins a new trace.
+    /// Parses the header `traceparent`: `VERSION-TRACE-SPAN-FLAGS`. `None` if it is invalid: then the call begins a new trace.
     pub fn parse(text: &[u8]) -> Option<Self> {
-        let (version, rest) = field::<1>(text)?;
-        let (trace, rest) = field::<16>(rest.strip_prefix(b"-")?)?;
-        let (span, rest) = field::<8>(rest.strip_prefix(b"-")?)?;
-        let ([flags], rest) = field::<1>(rest.strip_prefix(b"-")?)?;
+        let (version, rest) = parse_hex::<1>(text)?;
+        let (trace, rest) = parse_hex::<16>(rest.strip_prefix(b"-")?)?;
+        let (span, rest) = parse_hex::<8>(rest.strip_prefix(b"-")?)?;
+        let ([flags], rest) = parse_hex::<1>(rest.strip_prefix(b"-")?)?;
         // Only version 0 must end after the flags: later versions may have more fields. Version 0xff is invalid.
         let is_valid = match version {
             [0] => rest.is_empty(),
@@ -34,7 +34,7 @@ impl TraceParent {
 }
 
 /// Reads `N` bytes in lower-case hexadecimal digits. Returns them and the rest of the text.
-fn field<const N: usize>(text: &[u8]) -> Option<([u8; N], &[u8])> {
+fn parse_hex<const N: usize>(text: &[u8]) -> Option<([u8; N], &[u8])> {
     let (digits, rest) = text.split_at_checked(2 * N)?;
     let mut bytes = [0; N];
     HEXLOWER.decode_mut(digits, &mut bytes).ok()?;

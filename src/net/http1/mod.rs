@@ -39,37 +39,39 @@ use super::served::ServedConnection;
 use super::transport::{Http1Io, Transport};
 
 /// Largest head of a request, as in Go's servers.
-const HEAD_BYTES_MAX: usize = 1 << 20;
+const REQUEST_HEAD_BYTES_MAX: usize = 1 << 20;
 
 /// Serves an HTTP/1.1 connection until it ends. After a websocket handshake, serves the websocket on the same socket.
 pub(super) async fn serve<S: Service>(transport: &Transport, served: &ServedConnection<S>) {
     let ServedConnection { connections, control, .. } = served;
-    control.enter(ConnectionPhase::Http1Idle, connections.tick());
-    let handler = &Handler { served, backlog: Rc::new(OneAtATime), upgrade: Cell::default() };
+    control.enter_phase(ConnectionPhase::Http1Idle, connections.current_tick());
+    let handler =
+        &Handler { served, backlog: Rc::new(OneAtATime), websocket_request: Cell::default() };
     let service =
         service_fn(|request| async move { Ok::<_, Infallible>(handler.serve(request).await) });
-    let mut connection = pin!(builder().serve_connection(Http1Io(transport), service));
-    let mut draining = false;
+    let mut connection = pin!(hyper_builder().serve_connection(Http1Io { transport }, service));
+    let mut is_shutting_down = false;
     let serving = transport.drive(|context| {
-        if control.drain.get() && !draining {
-            draining = true;
+        if control.must_drain.get() && !is_shutting_down {
+            is_shutting_down = true;
             connection.as_mut().graceful_shutdown();
         }
         // Ignore the connection's error: it concerns only the client, and `hyper` has sent a response where possible.
         connection.as_mut().poll(context).map(drop)
     });
     serving.await;
-    if let Some(request) = handler.upgrade.take()
-        && !control.close.get()
+    if let Some(request) = handler.websocket_request.take()
+        && !control.must_close.get()
     {
-        control.enter(ConnectionPhase::Http1Busy, connections.tick());
+        control.enter_phase(ConnectionPhase::Http1Busy, connections.current_tick());
         websocket::serve(transport, served, request).await;
     }
 }
 
-fn builder() -> http1::Builder {
+/// The settings of `hyper` for serving an HTTP/1.1 connection.
+fn hyper_builder() -> http1::Builder {
     let mut builder = http1::Builder::new();
-    builder.max_buf_size(HEAD_BYTES_MAX);
+    builder.max_buf_size(REQUEST_HEAD_BYTES_MAX);
     // Capitalize header names as Go does: scripts search the output of `curl -i` for names such as `X-Etcd-Index`.
     builder.title_case_headers(true);
     builder
@@ -80,38 +82,42 @@ struct Handler<'a, S> {
     served: &'a ServedConnection<S>,
     backlog: Rc<dyn Backlog>,
     /// The request of a websocket handshake, which is served once `hyper` has answered the handshake and released the socket.
-    upgrade: Cell<Option<Request<()>>>,
+    websocket_request: Cell<Option<Request<()>>>,
 }
 
 impl<S: Service> Handler<'_, S> {
-    /// Responds to a request if `--host-whitelist` allows its host. The idle timeout restarts when `busy` is dropped.
-    async fn serve(&self, request: Request<Incoming>) -> Response<Sending> {
-        let response = match self.served.refuse_host(request.uri(), request.headers()) {
+    /// Responds to a request if `--host-whitelist` allows its host. The idle timeout restarts when `busy_guard` is dropped.
+    async fn serve(&self, request: Request<Incoming>) -> Response<ResponseBody> {
+        let response = match self.served.host_refusal(request.uri(), request.headers()) {
             Some(refused) => refused.map(Body::Whole),
             None => self.respond(request).await,
         };
         let ServedConnection { connections, control, .. } = self.served;
-        let busy = Busy { connections: Rc::clone(connections), control: Rc::clone(control) };
+        let busy_guard =
+            BusyGuard { connections: Rc::clone(connections), control: Rc::clone(control) };
         let memory = &connections.options().memory;
         response.map(|body| match body {
             // A complete response body lets the idle timeout start at once. Only a streamed one keeps the connection marked busy.
             Body::Whole(bytes) => {
-                Sending { body: Body::Whole(counted(memory, bytes)), _busy: None }
+                // `counted` charges a large body to the memory budget until `hyper` drops its bytes.
+                ResponseBody { body: Body::Whole(counted(memory, bytes)), _busy_guard: None }
             }
-            Body::Pieces(_) => Sending { body, _busy: Some(busy) },
+            Body::Pieces(_) => ResponseBody { body, _busy_guard: Some(busy_guard) },
         })
     }
 
     /// Accepts a websocket, or reads the request's body unless that is a stream, and passes the request on.
     async fn respond(&self, request: Request<Incoming>) -> Response<Body> {
         let ServedConnection { connections, control, .. } = self.served;
-        let is_for_gateway = self.served.gateway(request.method(), request.uri().path()).is_some();
-        if is_for_gateway && let Some(accepted) = websocket::accept(&request) {
-            self.upgrade.set(Some(websocket::request(request)));
+        let is_for_gateway =
+            self.served.gateway_settings(request.method(), request.uri().path()).is_some();
+        if is_for_gateway && let Some(accepted) = websocket::accept_handshake(&request) {
+            // The connection's task serves the websocket once `hyper` has sent this response and released the socket.
+            self.websocket_request.set(Some(websocket::to_gateway_request(request)));
             return accepted;
         }
         let request = if is_for_gateway && streams_requests(request.uri().path()) {
-            Ok(request.map(|body| Body::Pieces(Box::new(IncomingPieces(body)))))
+            Ok(request.map(|body| Body::Pieces(Box::new(IncomingPieces { body }))))
         } else {
             let Options { message_bytes_max, memory, .. } = connections.options();
             let bytes_max = if is_for_gateway {
@@ -119,10 +125,11 @@ impl<S: Service> Handler<'_, S> {
             } else {
                 *message_bytes_max
             };
-            let request = whole(request, bytes_max, memory).await;
+            let request = read_whole_body(request, bytes_max, memory).await;
             request.map(|request| request.map(Body::Whole))
         };
-        control.enter(ConnectionPhase::Http1Busy, connections.tick());
+        // Stop the idle timeout while the server responds.
+        control.enter_phase(ConnectionPhase::Http1Busy, connections.current_tick());
         match request {
             Ok(request) => self.served.respond(request, Rc::clone(&self.backlog)).await,
             Err(refusal) => refusal.map(Body::Whole),
@@ -131,12 +138,15 @@ impl<S: Service> Handler<'_, S> {
 }
 
 /// A request body that is passed on as it arrives.
-struct IncomingPieces(Incoming);
+struct IncomingPieces {
+    body: Incoming,
+}
 
 impl Pieces for IncomingPieces {
+    /// The next chunk of a streamed request body. Trailers are skipped.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         loop {
-            let frame = ready!(Pin::new(&mut self.0).poll_frame(context));
+            let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
             // End the body after an error: the client has disconnected, and `hyper` closes the connection.
             let Some(Ok(frame)) = frame else { return Poll::Ready(None) };
             if let Ok(data) = frame.into_data() {
@@ -147,7 +157,7 @@ impl Pieces for IncomingPieces {
 }
 
 /// Reads a request's whole body, up to `bytes_max`, and charges it to `memory` until dropped. `Err` is the HTTP response to send.
-async fn whole(
+async fn read_whole_body(
     request: Request<Incoming>,
     bytes_max: usize,
     memory: &Arc<MemoryBudget>,
@@ -155,50 +165,51 @@ async fn whole(
     let (parts, mut body) = request.into_parts();
     // The request body so far; `None` once the request is refused under memory pressure. The rest is then read and discarded,
     // because a client that is still sending would otherwise miss the error response.
-    let mut kept = Some(BytesMut::new());
-    let mut held = HeldMemory::new(Arc::clone(memory));
-    let mut bytes = 0;
+    let mut kept_body = Some(BytesMut::new());
+    let mut memory_charge = HeldMemory::new(Arc::clone(memory));
+    let mut body_bytes = 0;
     while let Some(frame) = body.frame().await {
         let unreadable = |_| plain(StatusCode::BAD_REQUEST, "the request body cannot be read\n");
         let Ok(data) = frame.map_err(unreadable)?.into_data() else { continue };
-        bytes += data.len();
-        if bytes > bytes_max {
+        body_bytes += data.len();
+        if body_bytes > bytes_max {
             return Err(plain(StatusCode::PAYLOAD_TOO_LARGE, "the request body is too large\n"));
         }
-        if Allowance::at(memory.level()).refuses_body(bytes) {
-            kept = None;
+        if Allowance::at_pressure(memory.level()).refuses_body(body_bytes) {
+            kept_body = None;
         }
-        if let Some(kept) = &mut kept {
-            kept.extend_from_slice(&data);
+        if let Some(kept_body) = &mut kept_body {
+            kept_body.extend_from_slice(&data);
         }
-        held.set(kept.as_ref().map_or(0, BytesMut::capacity));
+        memory_charge.set(kept_body.as_ref().map_or(0, BytesMut::capacity));
     }
-    let Some(body) = kept else {
+    let Some(body) = kept_body else {
         memory.count_refused();
         return Err(gateway::too_many_requests());
     };
+    // `counted` charges a large body to the memory budget until its bytes are dropped.
     Ok(Request::from_parts(parts, counted(memory, body.freeze())))
 }
 
 /// Marks the connection as busy with a request until this value is dropped.
-struct Busy {
+struct BusyGuard {
     connections: Rc<Connections>,
     control: Rc<Control>,
 }
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
-        self.control.enter(ConnectionPhase::Http1Idle, self.connections.tick());
+        self.control.enter_phase(ConnectionPhase::Http1Idle, self.connections.current_tick());
     }
 }
 
 /// A response body for `hyper`.
-struct Sending {
+struct ResponseBody {
     body: Body,
-    _busy: Option<Busy>,
+    _busy_guard: Option<BusyGuard>,
 }
 
-impl hyper::body::Body for Sending {
+impl hyper::body::Body for ResponseBody {
     type Data = Bytes;
     /// After an error, `hyper` closes the connection without the final chunk, so the client sees an incomplete body.
     type Error = io::Error;
@@ -209,6 +220,7 @@ impl hyper::body::Body for Sending {
     ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
         Poll::Ready(match ready!(self.body.poll_piece(context)) {
             Some(piece) => Some(Ok(Frame::data(piece))),
+            // The body has ended within a message. After an error `hyper` omits the final chunk, so the client notices.
             None if self.body.is_cut_off() => Some(Err(io::ErrorKind::UnexpectedEof.into())),
             None => None,
         })

@@ -14,38 +14,42 @@ use hyper::service::service_fn;
 use urd_base::waker::WakerSlot;
 use urd_rpc::{Body, Scope, Service};
 
-use super::{Sending, builder, whole};
+use super::{ResponseBody, hyper_builder, read_whole_body};
 
 /// The client's end of an in-memory HTTP/1.1 connection, for fuzzing. [`serve`] has the server's end.
 #[derive(Clone, Default)]
-pub struct Client(Rc<RefCell<Wire>>);
+pub struct Client {
+    wire: Rc<RefCell<Wire>>,
+}
 
 #[derive(Default)]
 struct Wire {
-    received: Vec<u8>,
+    to_server: Vec<u8>,
     is_closed: bool,
     /// Wakes the server's task when it waits for bytes from the simulated client.
-    reader: WakerSlot,
-    sent: Vec<u8>,
+    server_waker: WakerSlot,
+    to_client: Vec<u8>,
 }
 
 impl Client {
+    /// Sends `bytes` from the fuzzer's client over the in-memory connection.
     pub fn send(&self, bytes: &[u8]) {
-        let mut wire = self.0.borrow_mut();
-        wire.received.extend_from_slice(bytes);
-        wire.reader.wake();
+        let mut wire = self.wire.borrow_mut();
+        wire.to_server.extend_from_slice(bytes);
+        wire.server_waker.wake();
     }
 
+    /// Closes the client's side of the in-memory connection. The server reads EOF after the remaining bytes.
     pub fn close(&self) {
-        let mut wire = self.0.borrow_mut();
+        let mut wire = self.wire.borrow_mut();
         wire.is_closed = true;
-        wire.reader.wake();
+        wire.server_waker.wake();
     }
 
     /// Removes and returns the bytes that the server has sent to this simulated client.
     #[must_use]
     pub fn take(&self) -> Vec<u8> {
-        std::mem::take(&mut self.0.borrow_mut().sent)
+        std::mem::take(&mut self.wire.borrow_mut().to_client)
     }
 }
 
@@ -55,24 +59,27 @@ pub fn serve<S: Service>(
     service: Rc<S>,
     message_bytes_max: usize,
 ) -> impl Future<Output = ()> + 'static {
-    let server = Server(Rc::clone(&client.0));
+    let server = Server { wire: Rc::clone(&client.wire) };
     async move {
         let handler = service_fn(|request| {
             let service = Rc::clone(&service);
             async move {
-                let response = match whole(request, message_bytes_max, &Arc::default()).await {
-                    Ok(request) => service.http(Scope::Clients, &Rc::default(), request).await,
-                    Err(refusal) => refusal.map(Body::Whole),
-                };
-                Ok::<_, Infallible>(response.map(|body| Sending { body, _busy: None }))
+                let response =
+                    match read_whole_body(request, message_bytes_max, &Arc::default()).await {
+                        Ok(request) => service.http(Scope::Clients, &Rc::default(), request).await,
+                        Err(refusal) => refusal.map(Body::Whole),
+                    };
+                Ok::<_, Infallible>(response.map(|body| ResponseBody { body, _busy_guard: None }))
             }
         });
         // Ignore the connection's error: it concerns only the client.
-        builder().serve_connection(server, handler).await.ok();
+        hyper_builder().serve_connection(server, handler).await.ok();
     }
 }
 
-struct Server(Rc<RefCell<Wire>>);
+struct Server {
+    wire: Rc<RefCell<Wire>>,
+}
 
 impl hyper::rt::Read for Server {
     fn poll_read(
@@ -80,14 +87,14 @@ impl hyper::rt::Read for Server {
         context: &mut Context<'_>,
         mut buffer: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut wire = self.0.borrow_mut();
-        if wire.received.is_empty() && !wire.is_closed {
-            wire.reader.register(context.waker());
+        let mut wire = self.wire.borrow_mut();
+        if wire.to_server.is_empty() && !wire.is_closed {
+            wire.server_waker.register(context.waker());
             return Poll::Pending;
         }
-        let taken = wire.received.len().min(buffer.remaining());
-        buffer.put_slice(wire.received.get(..taken).unwrap_or_default());
-        wire.received.drain(..taken);
+        let taken = wire.to_server.len().min(buffer.remaining());
+        buffer.put_slice(wire.to_server.get(..taken).unwrap_or_default());
+        wire.to_server.drain(..taken);
         Poll::Ready(Ok(()))
     }
 }
@@ -98,7 +105,7 @@ impl hyper::rt::Write for Server {
         _: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.0.borrow_mut().sent.extend_from_slice(bytes);
+        self.wire.borrow_mut().to_client.extend_from_slice(bytes);
         Poll::Ready(Ok(bytes.len()))
     }
 

@@ -36,7 +36,7 @@ use crate::served::ServedConnection;
 use crate::transport::{Http1Io, Transport};
 
 /// Hashed with the client's key for the response to its handshake (RFC 6455, section 1.3).
-const HANDSHAKE_ID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+const RFC_6455_GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Number of received but unprocessed requests at which the server stops reading from a websocket.
 const WAITING_REQUESTS_MAX: usize = 16;
 /// Bytes of received but unprocessed requests at which the server stops reading from a websocket.
@@ -47,23 +47,23 @@ const CONTROL_HEAD_BYTES: usize = 6;
 const BUFFER_BYTES: usize = 4096;
 
 /// The response to a websocket handshake. `None` if the request is something else.
-pub(super) fn accept<B>(request: &Request<B>) -> Option<Response<Body>> {
+pub(super) fn accept_handshake<B>(request: &Request<B>) -> Option<Response<Body>> {
     let headers = request.headers();
-    let has = |name, value: &str| {
+    let lists_value = |name, value: &str| {
         headers.get_all(name).iter().any(|field| {
             let mut values = field.to_str().unwrap_or_default().split(',');
-            values.any(|one| one.trim().eq_ignore_ascii_case(value))
+            values.any(|listed| listed.trim().eq_ignore_ascii_case(value))
         })
     };
     let is_handshake = request.method() == Method::GET
-        && has(header::CONNECTION, "upgrade")
-        && has(header::UPGRADE, "websocket")
-        && has(header::SEC_WEBSOCKET_VERSION, "13");
+        && lists_value(header::CONNECTION, "upgrade")
+        && lists_value(header::UPGRADE, "websocket")
+        && lists_value(header::SEC_WEBSOCKET_VERSION, "13");
     if !is_handshake {
         return None;
     }
     let key = headers.get(header::SEC_WEBSOCKET_KEY)?;
-    let hash = Sha1::new().chain_update(key.as_bytes()).chain_update(HANDSHAKE_ID).finalize();
+    let hash = Sha1::new().chain_update(key.as_bytes()).chain_update(RFC_6455_GUID).finalize();
 
     let mut response = with_status(StatusCode::SWITCHING_PROTOCOLS).map(Body::Whole);
     let fields = response.headers_mut();
@@ -81,17 +81,17 @@ pub(super) fn accept<B>(request: &Request<B>) -> Option<Response<Body>> {
 }
 
 /// Turns a websocket handshake into the head of a POST to the JSON gateway. The websocket's messages will be the body.
-pub(super) fn request<B>(handshake: Request<B>) -> Request<()> {
+pub(super) fn to_gateway_request<B>(handshake: Request<B>) -> Request<()> {
     let mut request = handshake.map(drop);
     *request.method_mut() = Method::POST;
-    if let Some(token) = token(request.headers()) {
+    if let Some(token) = bearer_token(request.headers()) {
         request.headers_mut().insert(header::AUTHORIZATION, token);
     }
     request
 }
 
 /// The auth token as an `Authorization` value: from the cookie `token`, or else from the websocket's subprotocol.
-fn token(headers: &HeaderMap) -> Option<HeaderValue> {
+fn bearer_token(headers: &HeaderMap) -> Option<HeaderValue> {
     let text = |name| headers.get(name).and_then(|field| field.to_str().ok());
     let mut cookies = text(header::COOKIE).unwrap_or_default().split(';');
     let cookie = cookies.find_map(|cookie| cookie.trim().strip_prefix("token="));
@@ -109,7 +109,7 @@ pub(super) async fn serve<S: Service>(
     served: &ServedConnection<S>,
     request: Request<()>,
 ) {
-    let requests = Requests { shared: Rc::default(), control: Rc::clone(&served.control) };
+    let requests = Requests { queue: Rc::default(), control: Rc::clone(&served.control) };
     let message_bytes_max = body_bytes_max(served.connections.options().message_bytes_max);
     let config = WebSocketConfig::default()
         .read_buffer_size(BUFFER_BYTES)
@@ -121,17 +121,17 @@ pub(super) async fn serve<S: Service>(
         transport,
         protocol: WebSocketContext::new(Role::Server, Some(config)),
         requests: requests.clone(),
-        response: Reading::Awaited(Box::pin(respond(served, request, requests))),
-        is_in_message: false,
-        incomplete: 0,
-        held: HeldMemory::new(Arc::clone(memory)),
+        response: ResponseProgress::Awaited(Box::pin(respond(served, request, requests))),
+        is_sending_message: false,
+        partial_message_bytes: 0,
+        memory_charge: HeldMemory::new(Arc::clone(memory)),
         memory,
-        is_blocked: false,
+        is_socket_full: false,
     };
     let serving = transport.drive(|context| {
         // A graceful shutdown closes the websocket at once if no response has begun. Otherwise the service ends the response.
-        let is_waiting = matches!(socket.response, Reading::Awaited(_));
-        let is_drained = served.control.drain.get() && is_waiting;
+        let awaits_response = matches!(socket.response, ResponseProgress::Awaited(_));
+        let is_drained = served.control.must_drain.get() && awaits_response;
         if is_drained || socket.poll(context).is_err() { Poll::Ready(()) } else { Poll::Pending }
     });
     serving.await;
@@ -146,6 +146,7 @@ async fn respond<S: Service>(
     let body = if streams_requests(request.uri().path()) {
         Body::Pieces(Box::new(requests))
     } else {
+        // A method without a request stream takes only the first message.
         Body::Whole(poll_fn(|context| requests.poll_piece(context)).await.unwrap_or_default())
     };
     served.respond(request.map(|()| body), Rc::new(OneAtATime)).await
@@ -154,47 +155,50 @@ async fn respond<S: Service>(
 /// The client's messages as a request body. Clones share the queue.
 #[derive(Clone)]
 struct Requests {
-    shared: Rc<RefCell<Waiting>>,
+    queue: Rc<RefCell<RequestQueue>>,
     control: Rc<Control>,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct RequestQueue {
     messages: VecDeque<Bytes>,
-    service: WakerSlot,
+    service_waker: WakerSlot,
 }
 
 impl Requests {
+    /// Whether the queue of requests that the service has not read is below its limits. If not, the socket is not read.
     fn has_space(&self) -> bool {
-        let messages = &self.shared.borrow().messages;
+        let messages = &self.queue.borrow().messages;
         messages.len() < WAITING_REQUESTS_MAX
             && messages.iter().map(Bytes::len).sum::<usize>() < WAITING_BYTES_MAX
     }
 
+    /// Queues a message of the client as the next request, and wakes the service that reads the requests.
     fn push(&self, message: Bytes) {
-        let mut waiting = self.shared.borrow_mut();
-        waiting.messages.push_back(message);
-        waiting.service.wake();
+        let mut queue = self.queue.borrow_mut();
+        queue.messages.push_back(message);
+        queue.service_waker.wake();
     }
 }
 
 impl Pieces for Requests {
+    /// The client's next websocket message, as a piece of the request body. The body never ends.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let was_full = !self.has_space();
-        let mut waiting = self.shared.borrow_mut();
-        if let Some(message) = waiting.messages.pop_front() {
+        let mut queue = self.queue.borrow_mut();
+        if let Some(message) = queue.messages.pop_front() {
             // The connection's task has stopped reading the socket at the full queue. Wake it, since there is space again.
             if was_full {
                 self.control.wake();
             }
             return Poll::Ready(Some(message));
         }
-        waiting.service.register(context.waker());
+        queue.service_waker.register(context.waker());
         Poll::Pending
     }
 }
 
-enum Reading<'a> {
+enum ResponseProgress<'a> {
     Awaited(Pin<Box<dyn Future<Output = Response<Body>> + 'a>>),
     Begun(Body),
 }
@@ -203,92 +207,95 @@ struct Socket<'a> {
     transport: &'a Transport,
     protocol: WebSocketContext,
     requests: Requests,
-    response: Reading<'a>,
+    response: ResponseProgress<'a>,
     /// An outgoing message is incomplete, so the next frame is a continuation frame.
-    is_in_message: bool,
+    is_sending_message: bool,
     /// Bytes received of the client's incomplete message.
-    incomplete: usize,
-    held: HeldMemory,
+    partial_message_bytes: usize,
+    memory_charge: HeldMemory,
     memory: &'a MemoryBudget,
     /// The socket's send buffer is full.
-    is_blocked: bool,
+    is_socket_full: bool,
 }
 
-struct Ended;
+struct ConnectionEnded;
 
 impl Socket<'_> {
-    /// Receives the client's messages, and sends the response as far as the socket allows. `Ended`: the connection must close.
-    fn poll(&mut self, context: &mut Context<'_>) -> Result<(), Ended> {
+    /// Receives the client's messages, and sends the response as far as the socket allows. `ConnectionEnded`: the connection must
+    /// close.
+    fn poll(&mut self, context: &mut Context<'_>) -> Result<(), ConnectionEnded> {
         self.receive(context)?;
         loop {
-            let has_ended = self.send(context)?;
-            let was_blocked = self.is_blocked;
+            let has_response_ended = self.send(context)?;
+            let was_socket_full = self.is_socket_full;
             let stream = &mut Stream::new(self.transport, context);
-            let flushed = match has_ended {
+            let flushed = match has_response_ended {
                 true => self.protocol.close(stream, None),
                 false => self.protocol.flush(stream),
             };
-            self.is_blocked = !is_done(flushed)?;
-            if has_ended {
-                return Err(Ended);
+            self.is_socket_full = !has_completed(flushed)?;
+            if has_response_ended {
+                return Err(ConnectionEnded);
             }
             // Loop again if the socket has just become writable. While it was full, the response body was not polled, so that
             // body has no waker for this task.
-            if !was_blocked || self.is_blocked {
+            if !was_socket_full || self.is_socket_full {
                 return Ok(());
             }
         }
     }
 
-    /// Reads the client's messages into the queue of requests, until it is full or the socket is empty. `Ended`: the websocket
-    /// is closed or broken, or a large message is refused under memory pressure.
-    fn receive(&mut self, context: &mut Context<'_>) -> Result<(), Ended> {
+    /// Reads the client's messages into the queue of requests, until it is full or the socket is empty. `ConnectionEnded`: the
+    /// websocket is closed or broken, or a large message is refused under memory pressure.
+    fn receive(&mut self, context: &mut Context<'_>) -> Result<(), ConnectionEnded> {
         let stream = &mut Stream::new(self.transport, context);
         while self.requests.has_space() {
             let message = self.protocol.read(stream);
-            let received = std::mem::take(&mut stream.received);
-            // A partly received message counts against the memory budget (`held`) until it is whole.
-            self.incomplete = match &message {
+            let received_bytes = std::mem::take(&mut stream.received_bytes);
+            // A partly received message counts against the memory budget until it is whole.
+            self.partial_message_bytes = match &message {
                 Ok(Message::Text(_) | Message::Binary(_)) => 0,
                 // A control frame, such as a ping, may come between a message's frames. Its bytes are no part of the message.
-                Ok(control) => {
-                    (self.incomplete + received).saturating_sub(control.len() + CONTROL_HEAD_BYTES)
-                }
-                Err(_) => self.incomplete + received,
+                Ok(control_frame) => (self.partial_message_bytes + received_bytes)
+                    .saturating_sub(control_frame.len() + CONTROL_HEAD_BYTES),
+                Err(_) => self.partial_message_bytes + received_bytes,
             };
-            self.held.set(self.incomplete);
-            if Allowance::at(self.memory.level()).refuses_body(self.incomplete) {
+            self.memory_charge.set(self.partial_message_bytes);
+            if Allowance::at_pressure(self.memory.level()).refuses_body(self.partial_message_bytes)
+            {
                 self.memory.count_refused();
-                return Err(Ended);
+                return Err(ConnectionEnded);
             }
             match message {
                 Ok(Message::Text(text)) => self.requests.push(text.into()),
                 Ok(Message::Binary(bytes)) => self.requests.push(bytes),
                 Ok(_) => {}
                 Err(Error::Io(error)) if error.kind() == ErrorKind::WouldBlock => break,
-                Err(_) => return Err(Ended),
+                Err(_) => return Err(ConnectionEnded),
             }
         }
         Ok(())
     }
 
     /// Sends the response's available pieces, a frame each, until the socket blocks. Returns true at the response's end.
-    fn send(&mut self, context: &mut Context<'_>) -> Result<bool, Ended> {
-        while !self.is_blocked {
-            let (mut piece, is_last) = match &mut self.response {
-                Reading::Awaited(response) => match response.as_mut().poll(context) {
+    fn send(&mut self, context: &mut Context<'_>) -> Result<bool, ConnectionEnded> {
+        while !self.is_socket_full {
+            let (mut piece, ends_response) = match &mut self.response {
+                ResponseProgress::Awaited(response) => match response.as_mut().poll(context) {
                     Poll::Ready(response) => {
-                        self.response = Reading::Begun(response.into_body());
+                        self.response = ResponseProgress::Begun(response.into_body());
                         continue;
                     }
                     Poll::Pending => return Ok(false),
                 },
-                Reading::Begun(Body::Whole(bytes)) if bytes.is_empty() => return Ok(true),
-                Reading::Begun(Body::Whole(bytes)) => (std::mem::take(bytes), true),
-                Reading::Begun(Body::Pieces(pieces)) => match pieces.poll_piece(context) {
+                ResponseProgress::Begun(Body::Whole(bytes)) if bytes.is_empty() => return Ok(true),
+                ResponseProgress::Begun(Body::Whole(bytes)) => (std::mem::take(bytes), true),
+                ResponseProgress::Begun(Body::Pieces(pieces)) => match pieces.poll_piece(context) {
                     Poll::Ready(Some(piece)) => (piece, false),
-                    Poll::Ready(None) if pieces.is_cut_off() => return Err(Ended),
-                    Poll::Ready(None) if self.is_in_message => (Bytes::new(), true),
+                    // The response has broken off within a line. End the connection, so that the client notices.
+                    Poll::Ready(None) if pieces.is_cut_off() => return Err(ConnectionEnded),
+                    // The last line has no line end. An empty final frame completes its websocket message.
+                    Poll::Ready(None) if self.is_sending_message => (Bytes::new(), true),
                     Poll::Ready(None) => return Ok(true),
                     Poll::Pending => return Ok(false),
                 },
@@ -296,23 +303,23 @@ impl Socket<'_> {
             // Each line of the response is one websocket message, without its line end.
             let ends_line = piece.ends_with(b"\n");
             piece.truncate(piece.len() - usize::from(ends_line));
-            let is_final = is_last || ends_line;
-            let continues = std::mem::replace(&mut self.is_in_message, !is_final);
-            let kind = OpCode::Data(if continues { Data::Continue } else { Data::Text });
-            let frame = Message::Frame(Frame::message(piece, kind, is_final));
+            let ends_message = ends_response || ends_line;
+            let is_continuation = std::mem::replace(&mut self.is_sending_message, !ends_message);
+            let kind = OpCode::Data(if is_continuation { Data::Continue } else { Data::Text });
+            let frame = Message::Frame(Frame::message(piece, kind, ends_message));
             let stream = &mut Stream::new(self.transport, context);
-            self.is_blocked = !is_done(self.protocol.write(stream, frame))?;
+            self.is_socket_full = !has_completed(self.protocol.write(stream, frame))?;
         }
         Ok(false)
     }
 }
 
 /// Whether a websocket operation has completed. False if it has to wait for the socket. Any other error ends the connection.
-fn is_done(result: Result<(), Error>) -> Result<bool, Ended> {
+fn has_completed(result: Result<(), Error>) -> Result<bool, ConnectionEnded> {
     match result {
         Ok(()) => Ok(true),
         Err(Error::Io(error)) if error.kind() == ErrorKind::WouldBlock => Ok(false),
-        Err(_) => Err(Ended),
+        Err(_) => Err(ConnectionEnded),
     }
 }
 
@@ -321,16 +328,17 @@ struct Stream<'a, 'b> {
     transport: &'a Transport,
     context: &'a mut Context<'b>,
     /// Bytes read from the socket, for the memory budget.
-    received: usize,
+    received_bytes: usize,
 }
 
 impl<'a, 'b> Stream<'a, 'b> {
     fn new(transport: &'a Transport, context: &'a mut Context<'b>) -> Self {
-        Self { transport, context, received: 0 }
+        Self { transport, context, received_bytes: 0 }
     }
 }
 
-fn now<T>(poll: Poll<io::Result<T>>) -> io::Result<T> {
+/// Converts the result of a poll to that of a non-blocking socket, which `tungstenite` expects.
+fn pending_to_would_block<T>(poll: Poll<io::Result<T>>) -> io::Result<T> {
     match poll {
         Poll::Ready(result) => result,
         Poll::Pending => Err(ErrorKind::WouldBlock.into()),
@@ -338,20 +346,24 @@ fn now<T>(poll: Poll<io::Result<T>>) -> io::Result<T> {
 }
 
 impl io::Read for Stream<'_, '_> {
+    /// Reads from the socket for `tungstenite` without blocking, and counts the bytes for the memory budget.
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let mut buffer = ReadBuf::new(bytes);
-        now(Pin::new(&mut Http1Io(self.transport)).poll_read(self.context, buffer.unfilled()))?;
-        self.received += buffer.filled().len();
+        pending_to_would_block(
+            Pin::new(&mut Http1Io { transport: self.transport })
+                .poll_read(self.context, buffer.unfilled()),
+        )?;
+        self.received_bytes += buffer.filled().len();
         Ok(buffer.filled().len())
     }
 }
 
 impl io::Write for Stream<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        now(self.transport.poll_write(self.context, bytes))
+        pending_to_would_block(self.transport.poll_write(self.context, bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        now(self.transport.poll_send(self.context))
+        pending_to_would_block(self.transport.poll_send_buffered(self.context))
     }
 }

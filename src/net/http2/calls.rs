@@ -38,21 +38,24 @@ pub(crate) struct Calls {
     control: Rc<Control>,
     client: Rc<ClientInfo>,
     session: RefCell<Session>,
-    memory: RefCell<HeldMemory>,
+    /// The share of the memory budget that is charged for unread responses and for buffered request bodies.
+    buffers_charge: RefCell<HeldMemory>,
     /// The share of the memory budget that is charged for this connection's requests while they are being handled.
-    handed_memory: RefCell<HeldMemory>,
-    /// The number of requests that the service is working on. `held` has their bytes.
-    handed: Cell<usize>,
-    held: Cell<usize>,
+    in_service_charge: RefCell<HeldMemory>,
+    /// The number of requests that the service is working on. `bytes_in_service` has their bytes.
+    requests_in_service: Cell<usize>,
+    bytes_in_service: Cell<usize>,
     /// The connection's task has been woken and has not run since.
-    woken: Cell<bool>,
+    is_connection_woken: Cell<bool>,
     /// Whether a stream waits to send, and must be woken once the connection's queue of unsent bytes has space.
-    waiting: Cell<bool>,
+    has_blocked_streams: Cell<bool>,
     /// Whether received requests wait because the connection is at its limits. If so, a call that ends wakes the connection.
-    pub(super) parked: Cell<bool>,
+    pub(super) has_waiting_requests: Cell<bool>,
 }
 
 impl Calls {
+    /// Creates the state that an HTTP/2 connection's task shares with its calls. Requests in the service are charged to the
+    /// memory budget separately, because only the end of their calls frees them.
     pub(super) fn new(
         connections: Rc<Connections>,
         control: Rc<Control>,
@@ -61,101 +64,110 @@ impl Calls {
     ) -> Rc<Self> {
         let memory = &connections.options().memory;
         Rc::new(Self {
-            memory: RefCell::new(HeldMemory::new(Arc::clone(memory))),
-            handed_memory: RefCell::new(HeldMemory::until_the_end(Arc::clone(memory))),
+            buffers_charge: RefCell::new(HeldMemory::new(Arc::clone(memory))),
+            in_service_charge: RefCell::new(HeldMemory::until_the_end(Arc::clone(memory))),
             connections,
             control,
             client,
             session: RefCell::new(session),
-            handed: Cell::new(0),
-            held: Cell::new(0),
-            woken: Cell::new(false),
-            waiting: Cell::new(false),
-            parked: Cell::new(false),
+            requests_in_service: Cell::new(0),
+            bytes_in_service: Cell::new(0),
+            is_connection_woken: Cell::new(false),
+            has_blocked_streams: Cell::new(false),
+            has_waiting_requests: Cell::new(false),
         })
     }
 
     /// Borrows the HTTP/2 session, and gives it a send buffer from the shard's pool if it has none.
     pub(super) fn session(&self) -> RefMut<'_, Session> {
         let mut session = self.session.borrow_mut();
-        if session.sender.out.capacity() == 0 {
-            session.sender.renew(self.connections.send_buffer_take());
+        if session.sender.buffer.capacity() == 0 {
+            session.sender.replace_buffer(self.connections.take_send_buffer());
         }
         session
     }
 
     /// Lets calls wake the connection's task again. Must be called at the start of each poll of that task.
     pub(super) fn begin_poll(&self) {
-        self.woken.set(false);
+        self.is_connection_woken.set(false);
     }
 
-    fn wake(&self) {
-        if !self.woken.replace(true) {
+    /// Wakes the connection's task, which sends the written frames. Does nothing if it was woken since its last poll began.
+    fn wake_connection(&self) {
+        if !self.is_connection_woken.replace(true) {
             self.control.wake();
         }
     }
 
-    /// Whether the connection may pass another request to the service.
+    /// Whether the connection may pass another request to the service. The number and the bytes of the requests in the service
+    /// are limited, and so are the bytes of queued responses.
     pub(super) fn has_capacity(&self) -> bool {
         let session = self.session.borrow();
-        self.handed.get() < self.connections.options().streams_max as usize
-            && self.held.get() <= session.bounds.allowance.held
+        self.requests_in_service.get() < self.connections.options().streams_max as usize
+            && self.bytes_in_service.get() <= session.bounds.allowance.in_service_bytes_max
             && session.has_capacity()
     }
 
     /// Charges the connection's unread responses and its requests to the memory budget. A request that is being handled counts
     /// twice, since most are also copied into a batch for raft.
-    pub(super) fn count_memory(&self) {
+    pub(super) fn update_memory_charge(&self) {
         let session = self.session.borrow();
-        let unread = session.unread_bytes();
-        self.memory.borrow_mut().set(unread + session.bodies_bytes);
-        self.handed_memory.borrow_mut().set(2 * self.held.get());
-        self.control.record_unread(unread, self.connections.tick());
+        let unread_bytes = session.unread_bytes();
+        self.buffers_charge.borrow_mut().set(unread_bytes + session.bodies_bytes);
+        self.in_service_charge.borrow_mut().set(2 * self.bytes_in_service.get());
+        self.control.record_unread(unread_bytes, self.connections.current_tick());
     }
 
     /// Wakes the streams that wait to send, if the connection's send queue has space. The connection calls this after each send.
-    pub(super) fn wake_waiting(&self) {
-        if self.waiting.get() && self.session.borrow().has_capacity() {
-            self.waiting.set(false);
+    pub(super) fn wake_blocked_streams(&self) {
+        if self.has_blocked_streams.get() && self.session.borrow().has_capacity() {
+            self.has_blocked_streams.set(false);
             self.session.borrow_mut().wake_all();
         }
     }
 
-    /// Sets or removes a call's deadline. `is_ours`: it is the server's timeout for receiving the body, not `grpc-timeout`.
-    pub(super) fn set_deadline(self: &Rc<Self>, key: usize, at: Option<Instant>, is_ours: bool) {
+    /// Sets or removes a call's deadline. `is_body_timeout`: it is the server's timeout for receiving the body, not
+    /// `grpc-timeout`.
+    pub(super) fn set_deadline(
+        self: &Rc<Self>,
+        slot: usize,
+        at: Option<Instant>,
+        is_body_timeout: bool,
+    ) {
         let deadline = at.map(|at| {
             let calls: Weak<Self> = Rc::downgrade(self);
-            self.connections.deadline_insert(at, calls, key)
+            self.connections.insert_deadline(at, calls, slot)
         });
-        let before = match self.session.borrow_mut().streams.get_mut(key) {
+        let unused_deadline = match self.session.borrow_mut().streams.get_mut(slot) {
             Some(stream) => {
-                stream.call.deadline_is_ours = is_ours;
+                stream.call.is_body_timeout = is_body_timeout;
                 std::mem::replace(&mut stream.call.deadline, deadline)
             }
+            // The stream is gone, so the new deadline is removed again.
             None => deadline,
         };
-        if let Some(before) = before {
-            self.connections.deadline_remove(before);
+        if let Some(unused_deadline) = unused_deadline {
+            self.connections.remove_deadline(unused_deadline);
         }
     }
 
-    /// Builds the `Call` that passes the gRPC request in slot `key` to the service, and counts it in the connection's limits.
+    /// Builds the `Call` that passes the gRPC request in `slot` to the service, and counts it in the connection's limits.
     pub(super) fn start(
         self: &Rc<Self>,
-        key: usize,
+        slot: usize,
         method: Method,
         metadata: Metadata,
         message: Bytes,
     ) -> Call {
         let Metadata { needs_leader, token, is_from_gateway, parent, version } = metadata;
-        let start = self.connections.statistics().call_started(method, version, message.len());
-        self.hand_over(key, message.len());
+        let start = self.connections.statistics().count_call_start(method, version, message.len());
+        self.mark_in_service(slot, message.len());
         let reply = Box::new(CallResponder {
             calls: Rc::clone(self),
-            key,
+            slot,
             method,
             start,
-            sent: 0,
+            last_response_bytes: 0,
             code: None,
         });
         // A gateway calls on behalf of others, so its certificate must not name the user.
@@ -169,56 +181,59 @@ impl Calls {
     }
 
     /// Ends a call that has not reached the service.
-    pub(super) fn refuse(&self, key: usize, http: StatusCode, status: &Status) {
-        self.session().respond_status(key, http, status);
-        self.release(key);
+    pub(super) fn refuse(&self, slot: usize, http_status: StatusCode, status: &Status) {
+        self.session().respond_status(slot, http_status, status);
+        self.release(slot);
     }
 
-    /// Records that the service gets the request in slot `key`. The request and its `bytes` count against the connection's
+    /// Records that the service gets the request in `slot`. The request and its `bytes` count against the connection's
     /// limits until [`Calls::release`].
-    pub(super) fn hand_over(&self, key: usize, bytes: usize) {
-        if let Some(stream) = self.session.borrow_mut().streams.get_mut(key) {
-            stream.call.handed = true;
-            stream.call.held = bytes;
+    pub(super) fn mark_in_service(&self, slot: usize, bytes: usize) {
+        if let Some(stream) = self.session.borrow_mut().streams.get_mut(slot) {
+            stream.call.is_in_service = true;
+            stream.call.request_bytes = bytes;
         }
-        self.held.set(self.held.get() + bytes);
-        self.handed.set(self.handed.get() + 1);
+        self.bytes_in_service.set(self.bytes_in_service.get() + bytes);
+        self.requests_in_service.set(self.requests_in_service.get() + 1);
     }
 
-    pub(super) fn respond_http(&self, key: usize, response: Response<Bytes>) {
-        self.session().respond_http(key, response);
-        self.release(key);
-        self.wake();
+    /// Sends the whole response to a non-gRPC request, and frees the request's `slot` in the table of streams.
+    pub(super) fn respond_http(&self, slot: usize, response: Response<Bytes>) {
+        self.session().respond_http(slot, response);
+        self.release(slot);
+        self.wake_connection();
     }
 
     /// Responds to a non-gRPC request with a body in pieces, until its end or until the client resets the stream.
     pub(super) async fn respond_in_pieces(
         &self,
-        key: usize,
+        slot: usize,
         head: &http::response::Parts,
         mut pieces: Box<dyn Pieces>,
     ) {
-        self.session().begin_http(key, head);
-        self.wake();
-        while let Some(piece) = poll_fn(|context| self.poll_piece(key, &mut *pieces, context)).await
+        self.session().begin_http(slot, head);
+        self.wake_connection();
+        while let Some(piece) =
+            poll_fn(|context| self.poll_piece(slot, &mut *pieces, context)).await
         {
-            self.session().send_part(key, piece);
-            self.wake();
+            self.session().send_part(slot, piece);
+            self.wake_connection();
         }
+        // If the body has ended within a message, reset the stream so that the client notices. `end` then does nothing.
         if pieces.is_cut_off() {
-            self.session().abort(key, ErrorCode::INTERNAL_ERROR);
+            self.session().abort(slot, ErrorCode::INTERNAL_ERROR);
         }
-        self.session().end(key, ResponseEnd::Plain);
-        self.release(key);
-        self.wake();
+        self.session().end(slot, ResponseEnd::Plain);
+        self.release(slot);
+        self.wake_connection();
     }
 
-    /// Ready when the stream in slot `key` can take the next message. Otherwise records that a stream waits, so that the
+    /// Ready when the stream in `slot` can take the next message. Otherwise records that a stream waits, so that the
     /// connection wakes it once its send queue has space.
-    fn poll_ready(&self, key: usize, context: &Context<'_>) -> Poll<Result<(), Cancelled>> {
-        let ready = self.session().poll_ready(key, context);
+    fn poll_ready(&self, slot: usize, context: &Context<'_>) -> Poll<Result<(), Cancelled>> {
+        let ready = self.session().poll_ready(slot, context);
         if ready.is_pending() {
-            self.waiting.set(true);
+            self.has_blocked_streams.set(true);
         }
         ready
     }
@@ -226,109 +241,117 @@ impl Calls {
     /// The next piece of a response body, once the stream can send. `None` at the end, or if the client has reset the stream.
     fn poll_piece(
         &self,
-        key: usize,
+        slot: usize,
         pieces: &mut dyn Pieces,
         context: &mut Context<'_>,
     ) -> Poll<Option<Bytes>> {
-        if ready!(self.poll_ready(key, context)).is_err() {
+        if ready!(self.poll_ready(slot, context)).is_err() {
             return Poll::Ready(None);
         }
         let piece = pieces.poll_piece(context);
-        if piece.is_pending() && self.session().poll_cancelled(key, context).is_ready() {
+        // While no piece is ready, also wait for a reset of the stream.
+        if piece.is_pending() && self.session().poll_cancelled(slot, context).is_ready() {
             return Poll::Ready(None);
         }
         piece
     }
 
-    /// Frees slot `key`, once the service has dropped the call or will never get it. Returns the call's last state.
-    pub(super) fn release(&self, key: usize) -> CallState {
+    /// Frees a stream's `slot`, once the service has dropped the call or will never get it. Returns the call's last state.
+    pub(super) fn release(&self, slot: usize) -> CallState {
         let mut session = self.session();
-        let Some(stream) = session.streams.get_mut(key) else { return CallState::default() };
+        let Some(stream) = session.streams.get_mut(slot) else { return CallState::default() };
         let call = std::mem::take(&mut stream.call);
-        session.release(key);
+        session.release(slot);
         drop(session);
 
-        self.handed.set(self.handed.get() - usize::from(call.handed));
-        self.held.set(self.held.get() - call.held);
+        self.requests_in_service
+            .set(self.requests_in_service.get() - usize::from(call.is_in_service));
+        self.bytes_in_service.set(self.bytes_in_service.get() - call.request_bytes);
         if let Some(deadline) = call.deadline {
-            self.connections.deadline_remove(deadline);
+            self.connections.remove_deadline(deadline);
         }
-        if self.parked.get() {
-            self.wake();
+        // Requests that wait at the connection's limits may start now.
+        if self.has_waiting_requests.get() {
+            self.wake_connection();
         }
         call
     }
 
-    pub(super) fn stream_id(&self, key: usize) -> Option<u32> {
-        self.session.borrow().streams.get(key).map(|stream| stream.id)
+    pub(super) fn stream_id(&self, slot: usize) -> Option<u32> {
+        self.session.borrow().streams.get(slot).map(|stream| stream.id)
     }
 
-    /// Whether stream `id` is still in slot `key`, and waits for a response.
-    pub(super) fn awaits_response(&self, key: usize, id: u32) -> bool {
+    /// Whether stream `id` is still in `slot`, and waits for a response.
+    pub(super) fn awaits_response(&self, slot: usize, id: u32) -> bool {
         let session = self.session.borrow();
-        session.streams.get(key).is_some_and(|stream| stream.id == id && !stream.is_answered())
+        session.streams.get(slot).is_some_and(|stream| stream.id == id && !stream.is_answered())
     }
 }
 
 impl Backlog for Calls {
     fn under_way(&self) -> usize {
-        self.handed.get()
+        self.requests_in_service.get()
     }
 
     fn congested(&self) -> bool {
-        let queued = self.session.borrow().queued;
-        queued > 0 && queued > Allowance::at(self.connections.options().memory.level()).queued
+        let queued_bytes = self.session.borrow().queued_bytes;
+        queued_bytes > 0
+            && queued_bytes
+                > Allowance::at_pressure(self.connections.options().memory.level()).queued_bytes_max
     }
 }
 
 impl Expire for Calls {
-    fn expire(&self, key: usize) {
+    /// Ends the call in `slot` with `DEADLINE_EXCEEDED`, and wakes the tasks that wait on its stream.
+    fn expire(&self, slot: usize) {
         let mut session = self.session();
-        let Some(stream) = session.streams.get_mut(key) else { return };
+        let Some(stream) = session.streams.get_mut(slot) else { return };
+        // Forget the deadline's key: the shard removes an expired deadline itself, and another deadline may reuse the key.
         stream.call.deadline = None;
         stream.call.expired = true;
         stream.wake();
-        // If the service has the call (`handed`), the slot stays taken until the service drops it.
-        let handed = stream.call.handed;
-        session.expire(key, &DEADLINE_EXCEEDED);
+        // If the service has the call, the slot stays taken until the service drops it.
+        let is_in_service = stream.call.is_in_service;
+        session.expire(slot, &DEADLINE_EXCEEDED);
         drop(session);
-        if !handed {
-            self.release(key);
+        if !is_in_service {
+            self.release(slot);
         }
-        self.wake();
+        self.wake_connection();
     }
 }
 
 /// The service's handle for responding to a call. Dropping it frees the call's slot. An unanswered call gets `INTERNAL`.
 struct CallResponder {
     calls: Rc<Calls>,
-    key: usize,
+    slot: usize,
     method: Method,
     /// When the service got the call.
     start: Instant,
     /// Bytes of the last response message.
-    sent: usize,
+    last_response_bytes: usize,
     /// The gRPC status code under which the metrics count this call. `None` until the service responds.
     code: Option<Code>,
 }
 
 impl CallResponder {
     /// The gRPC code to count in the metrics: `code`, or [`Code::Cancelled`] if the client no longer waits for a response.
-    fn delivered(&self, code: Code) -> Code {
-        if self.calls.session().awaits_response(self.key) { code } else { Code::Cancelled }
+    fn code_unless_cancelled(&self, code: Code) -> Code {
+        if self.calls.session().awaits_response(self.slot) { code } else { Code::Cancelled }
     }
 
     fn count_sent(&mut self, bytes: usize) {
-        self.sent = bytes;
-        self.calls.connections.statistics().call_sent(self.method, bytes);
+        self.last_response_bytes = bytes;
+        self.calls.connections.statistics().count_response_message(self.method, bytes);
     }
 }
 
 impl Drop for CallResponder {
+    /// Ends a call that the service has dropped: frees its slot, counts it in the metrics, and reports it if it was slow.
     fn drop(&mut self) {
         // If the service has dropped the call without a response, a client that still waits gets `INTERNAL`.
-        let code = self.code.unwrap_or_else(|| self.delivered(Code::Internal));
-        let call = self.calls.release(self.key);
+        let code = self.code.unwrap_or_else(|| self.code_unless_cancelled(Code::Internal));
+        let call = self.calls.release(self.slot);
         let code = if call.expired { Code::DeadlineExceeded } else { code };
         let connections = &self.calls.connections;
         let took = connections.statistics().methods.handled(self.method, code, self.start);
@@ -336,32 +359,32 @@ impl Drop for CallResponder {
             method: self.method,
             took,
             client: self.calls.client.address,
-            request_bytes: call.held,
-            response_bytes: if code == Code::Ok { self.sent } else { 0 },
+            request_bytes: call.request_bytes,
+            response_bytes: if code == Code::Ok { self.last_response_bytes } else { 0 },
         });
-        self.calls.wake();
+        self.calls.wake_connection();
     }
 }
 
 impl Respond for CallResponder {
     /// Queues the call's only response on its HTTP/2 connection, and ends the call.
     fn unary(mut self: Box<Self>, message: Encoded) {
-        let answered = self.calls.session().respond_unary(self.key, message);
-        if self.calls.session.borrow().queued > 0 {
+        let sent_bytes = self.calls.session().respond_unary(self.slot, message);
+        if self.calls.session.borrow().queued_bytes > 0 {
             // Response bytes wait in the connection's queue. Update the memory budget now: many more responses may be queued
             // before the connection's task does so.
-            self.calls.count_memory();
+            self.calls.update_memory_charge();
         }
-        if let Ok(bytes) = answered {
+        if let Ok(bytes) = sent_bytes {
             self.count_sent(bytes);
         }
         // `drop` counts the call in the metrics under this code.
-        self.code = Some(answered.err().unwrap_or(Code::Ok));
+        self.code = Some(sent_bytes.err().unwrap_or(Code::Ok));
     }
 
     fn fail(mut self: Box<Self>, status: Status) {
-        self.code = Some(self.delivered(status.code));
-        self.calls.session().respond_status(self.key, StatusCode::OK, &status);
+        self.code = Some(self.code_unless_cancelled(status.code));
+        self.calls.session().respond_status(self.slot, StatusCode::OK, &status);
     }
 
     fn under_way(&self) -> usize {
@@ -376,18 +399,19 @@ impl Respond for CallResponder {
 }
 
 impl Reply for CallResponder {
+    /// Writes the headers of a streamed response. The same responder then sends its messages.
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
-        self.calls.session().begin_stream(self.key);
-        self.calls.wake();
+        self.calls.session().begin_stream(self.slot);
+        self.calls.wake_connection();
         self
     }
 
     fn cancelled(&self) -> bool {
-        !self.calls.session().awaits_response(self.key)
+        !self.calls.session().awaits_response(self.slot)
     }
 
     fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()> {
-        self.calls.session().poll_cancelled(self.key, context)
+        self.calls.session().poll_cancelled(self.slot, context)
     }
 
     fn congested(&self) -> bool {
@@ -401,57 +425,62 @@ impl Reply for CallResponder {
 
 impl ReplyStream for CallResponder {
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
-        self.calls.poll_ready(self.key, context)
+        self.calls.poll_ready(self.slot, context)
     }
 
     fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        self.calls.session().poll_cancelled(self.key, context)
+        self.calls.session().poll_cancelled(self.slot, context)
     }
 
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        let request = self.calls.session().poll_request(self.key, context);
+        let request = self.calls.session().poll_request(self.slot, context);
         if let Poll::Ready(Some(Ok(message))) = &request {
-            self.calls.connections.statistics().call_received(self.method, message.len());
+            self.calls.connections.statistics().count_request_message(self.method, message.len());
         }
         request
     }
 
     fn send(&mut self, message: Encoded) {
-        let sent = self.calls.session().send(self.key, message);
-        if let Some(bytes) = sent {
+        let sent_bytes = self.calls.session().send(self.slot, message);
+        if let Some(bytes) = sent_bytes {
             self.count_sent(bytes);
         }
-        self.calls.wake();
+        self.calls.wake_connection();
     }
 
     fn send_all(&mut self, messages: Frames) {
         // With gzip, each message is compressed by itself. Otherwise the buffer already has the form in which it is sent.
-        if self.calls.session().is_compressed(self.key) {
+        if self.calls.session().is_compressed(self.slot) {
             return messages.into_messages().for_each(|message| self.send(message));
         }
-        let payload = messages.bytes() - messages.len() * Encoded::HEAD_BYTES;
-        self.calls.connections.statistics().messages_sent(self.method, messages.len(), payload);
-        self.calls.session().send_part(self.key, messages.into_bytes());
-        self.calls.wake();
+        let payload_bytes = messages.bytes() - messages.len() * Encoded::HEAD_BYTES;
+        self.calls.connections.statistics().count_response_messages(
+            self.method,
+            messages.len(),
+            payload_bytes,
+        );
+        self.calls.session().send_part(self.slot, messages.into_bytes());
+        self.calls.wake_connection();
     }
 
+    /// Begins a response message of `bytes` bytes, which follows in parts. The metrics count the whole message now.
     fn begin_message(&mut self, bytes: u32) {
-        self.calls.session().begin_message(self.key, bytes);
+        self.calls.session().begin_message(self.slot, bytes);
         self.count_sent(bytes as usize);
-        self.calls.wake();
+        self.calls.wake_connection();
     }
 
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
-        self.calls.session().poll_capacity(self.key, context)
+        self.calls.session().poll_capacity(self.slot, context)
     }
 
     fn send_part(&mut self, part: Bytes) {
-        self.calls.session().send_part(self.key, part);
-        self.calls.wake();
+        self.calls.session().send_part(self.slot, part);
+        self.calls.wake_connection();
     }
 
     fn finish(mut self: Box<Self>, status: Status) {
-        self.code = Some(self.delivered(status.code));
-        self.calls.session().end(self.key, ResponseEnd::Status(status));
+        self.code = Some(self.code_unless_cancelled(status.code));
+        self.calls.session().end(self.slot, ResponseEnd::Status(status));
     }
 }

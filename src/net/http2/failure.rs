@@ -16,10 +16,10 @@ impl From<Flood> for Http2Failure {
     }
 }
 
-pub(super) fn protocol(reason: &'static str) -> Http2Failure {
+pub(super) fn protocol_error(reason: &'static str) -> Http2Failure {
     Http2Failure::Protocol(ErrorCode::PROTOCOL_ERROR, reason)
 }
 
-pub(super) fn frame_size() -> Http2Failure {
+pub(super) fn frame_size_error() -> Http2Failure {
     Http2Failure::Protocol(ErrorCode::FRAME_SIZE_ERROR, "frame of a wrong size")
 }

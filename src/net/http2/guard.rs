@@ -4,7 +4,8 @@
 //!   calls in progress: sooner than two hours) is a strike. The third strike ends the connection with `too_many_pings`.
 //!   Clients also send pings to measure the bandwidth, one for each round trip in which data arrives. Such a ping follows
 //!   HEADERS, DATA or WINDOW_UPDATE frames that the server has written since the last ping
-//!   ([`Sender::take_measurable`](super::sender::Sender::take_measurable)). It is free, and clears earlier strikes.
+//!   ([`Sender::take_expects_bandwidth_probe`](super::sender::Sender::take_expects_bandwidth_probe)). It is free, and clears
+//!   earlier strikes.
 //! - Idle frames (settings, acknowledgements, priorities, empty data, unknown types): a budget for each second. A client that
 //!   receives 100 MB sends about ten settings frames as its windows grow. Window updates cost little and are not counted.
 //! - Resets: a budget that allows a burst of four times the open calls, and then refills slowly. A client resets all its calls
@@ -23,7 +24,7 @@ const PING_IDLE_INTERVAL: Duration = Duration::from_secs(2 * 3600);
 pub(super) struct FloodLimits {
     pub(super) idle_frames_per_second: u32,
     /// The most RST_STREAM frames that a client may send in a burst.
-    pub(super) resets_at_once: u32,
+    pub(super) reset_burst_max: u32,
     /// The sustained rate of RST_STREAM frames that a client may send.
     pub(super) resets_per_second: u32,
     /// Shortest allowed interval between a client's pings while calls are in progress.
@@ -53,62 +54,71 @@ impl Flood {
 pub(super) struct Guard {
     limits: FloodLimits,
     second: u64,
-    idle_frames: u32,
+    idle_frames_in_second: u32,
     /// A leaky bucket of the client's RST_STREAM frames, which drains at `resets_per_second`.
-    resets: u32,
-    ping_last: Option<Instant>,
+    recent_resets: u32,
+    last_ping_at: Option<Instant>,
     ping_strikes: u32,
 }
 
 impl Guard {
     pub(super) fn new(limits: FloodLimits) -> Self {
-        Self { limits, second: 0, idle_frames: 0, resets: 0, ping_last: None, ping_strikes: 0 }
+        Self {
+            limits,
+            second: 0,
+            idle_frames_in_second: 0,
+            recent_resets: 0,
+            last_ping_at: None,
+            ping_strikes: 0,
+        }
     }
 
     /// Advances the time to `second`, which refills the client's budgets of resets and of frames without useful content.
     pub(super) fn set_second(&mut self, second: u64) {
         if second != self.second {
-            let passed = u32::try_from(second.saturating_sub(self.second)).unwrap_or(u32::MAX);
+            let seconds_passed =
+                u32::try_from(second.saturating_sub(self.second)).unwrap_or(u32::MAX);
             self.second = second;
-            self.idle_frames = 0;
-            self.resets =
-                self.resets.saturating_sub(self.limits.resets_per_second.saturating_mul(passed));
+            self.idle_frames_in_second = 0;
+            self.recent_resets = self
+                .recent_resets
+                .saturating_sub(self.limits.resets_per_second.saturating_mul(seconds_passed));
         }
     }
 
     /// Counts a frame that carries no request, such as SETTINGS or PRIORITY. Fails if the client sends too many in a second.
-    pub(super) fn idle_frame(&mut self) -> Result<(), Flood> {
-        self.idle_frames += 1;
-        if self.idle_frames > self.limits.idle_frames_per_second {
+    pub(super) fn count_idle_frame(&mut self) -> Result<(), Flood> {
+        self.idle_frames_in_second += 1;
+        if self.idle_frames_in_second > self.limits.idle_frames_per_second {
             return Err(Flood::Frames);
         }
         Ok(())
     }
 
     /// Counts an RST_STREAM frame of the client. Fails if the client has used up its budget of resets.
-    pub(super) fn reset(&mut self) -> Result<(), Flood> {
-        self.resets += 1;
-        if self.resets > self.limits.resets_at_once {
+    pub(super) fn count_reset(&mut self) -> Result<(), Flood> {
+        self.recent_resets += 1;
+        if self.recent_resets > self.limits.reset_burst_max {
             return Err(Flood::Resets);
         }
         Ok(())
     }
 
     /// Enforces gRPC's minimum interval between a client's pings: one that comes too soon is a strike, and too many strikes end
-    /// the connection. `measures`: the ping may be a bandwidth probe, which is exempt and clears the strikes.
-    pub(super) fn ping(
+    /// the connection. A ping that may be a probe to measure the bandwidth is exempt, and clears the strikes.
+    pub(super) fn check_ping(
         &mut self,
         now: Instant,
         has_calls: bool,
-        measures: bool,
+        may_be_bandwidth_probe: bool,
     ) -> Result<(), Flood> {
-        let last = self.ping_last.replace(now);
-        if measures {
+        let previous_ping_at = self.last_ping_at.replace(now);
+        if may_be_bandwidth_probe {
             self.ping_strikes = 0;
             return Ok(());
         }
         let interval = if has_calls { self.limits.ping_interval_min } else { PING_IDLE_INTERVAL };
-        if last.is_some_and(|last| now.duration_since(last) < interval) {
+        if previous_ping_at.is_some_and(|at| now.duration_since(at) < interval) {
             self.ping_strikes += 1;
         }
         if self.ping_strikes > PING_STRIKES_MAX {
@@ -124,7 +134,7 @@ mod tests {
 
     const LIMITS: FloodLimits = FloodLimits {
         idle_frames_per_second: 3,
-        resets_at_once: 5,
+        reset_burst_max: 5,
         resets_per_second: 2,
         ping_interval_min: Duration::from_secs(5),
     };
@@ -134,22 +144,22 @@ mod tests {
         let mut guard = Guard::new(LIMITS);
         for second in 1..4 {
             guard.set_second(second);
-            assert!((0..3).all(|_| guard.idle_frame().is_ok()));
+            assert!((0..3).all(|_| guard.count_idle_frame().is_ok()));
         }
-        assert_eq!(guard.idle_frame(), Err(Flood::Frames));
+        assert_eq!(guard.count_idle_frame(), Err(Flood::Frames));
     }
 
     #[test]
     fn the_budget_of_resets_allows_a_burst_and_refills_slowly() {
         let mut guard = Guard::new(LIMITS);
-        assert!((0..5).all(|_| guard.reset().is_ok()));
+        assert!((0..5).all(|_| guard.count_reset().is_ok()));
         for second in 1..4 {
             guard.set_second(second);
-            assert!((0..2).all(|_| guard.reset().is_ok()));
+            assert!((0..2).all(|_| guard.count_reset().is_ok()));
         }
         guard.set_second(1_000_000_000_000);
-        assert!((0..5).all(|_| guard.reset().is_ok()));
-        assert_eq!(guard.reset(), Err(Flood::Resets));
+        assert!((0..5).all(|_| guard.count_reset().is_ok()));
+        assert_eq!(guard.count_reset(), Err(Flood::Resets));
     }
 
     #[test]
@@ -157,9 +167,13 @@ mod tests {
         let mut guard = Guard::new(LIMITS);
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        assert!([0, 5, 10].into_iter().all(|second| guard.ping(at(second), true, false).is_ok()));
-        assert!([11, 12].into_iter().all(|second| guard.ping(at(second), true, false).is_ok()));
-        assert_eq!(guard.ping(at(13), true, false), Err(Flood::Pings));
+        assert!(
+            [0, 5, 10].into_iter().all(|second| guard.check_ping(at(second), true, false).is_ok())
+        );
+        assert!(
+            [11, 12].into_iter().all(|second| guard.check_ping(at(second), true, false).is_ok())
+        );
+        assert_eq!(guard.check_ping(at(13), true, false), Err(Flood::Pings));
     }
 
     #[test]
@@ -167,11 +181,11 @@ mod tests {
         let mut guard = Guard::new(LIMITS);
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        assert!((0..100).all(|_| guard.ping(begin, true, true).is_ok()));
-        assert!([1, 2].into_iter().all(|second| guard.ping(at(second), true, false).is_ok()));
-        assert!(guard.ping(at(3), true, true).is_ok());
-        assert!([4, 5].into_iter().all(|second| guard.ping(at(second), true, false).is_ok()));
-        assert_eq!(guard.ping(at(6), true, false), Err(Flood::Pings));
+        assert!((0..100).all(|_| guard.check_ping(begin, true, true).is_ok()));
+        assert!([1, 2].into_iter().all(|second| guard.check_ping(at(second), true, false).is_ok()));
+        assert!(guard.check_ping(at(3), true, true).is_ok());
+        assert!([4, 5].into_iter().all(|second| guard.check_ping(at(second), true, false).is_ok()));
+        assert_eq!(guard.check_ping(at(6), true, false), Err(Flood::Pings));
     }
 
     #[test]
@@ -179,7 +193,7 @@ mod tests {
         let mut guard = Guard::new(LIMITS);
         let begin = Instant::now();
         let at = |minutes: u64| begin + Duration::from_secs(60 * minutes);
-        let ping = |guard: &mut Guard, minute| guard.ping(at(minute), false, false);
+        let ping = |guard: &mut Guard, minute| guard.check_ping(at(minute), false, false);
         assert!([0, 121, 242].into_iter().all(|minute| ping(&mut guard, minute).is_ok()));
         assert!([300, 360].into_iter().all(|minute| ping(&mut guard, minute).is_ok()));
         assert_eq!(ping(&mut guard, 400), Err(Flood::Pings));

@@ -56,11 +56,11 @@ pub(super) struct Http2RequestHead {
 }
 
 /// A gRPC call's method, timeout and message encoding.
-type Called = (Method, Option<Duration>, Encoding);
+type CallParameters = (Method, Option<Duration>, Encoding);
 
 /// The raw values of the request headers that the server interprets.
 #[derive(Default)]
-struct Known<'a> {
+struct KnownHeaders<'a> {
     method: Option<&'a [u8]>,
     scheme: Option<&'a [u8]>,
     path: Option<&'a [u8]>,
@@ -72,7 +72,7 @@ struct Known<'a> {
     needs_leader: Option<&'a [u8]>,
     token: Option<&'a [u8]>,
     authorization: Option<&'a [u8]>,
-    gateway_accept: Option<&'a [u8]>,
+    grpcgateway_accept: Option<&'a [u8]>,
     client_version: Option<&'a [u8]>,
     trace_parent: Option<&'a [u8]>,
 }
@@ -80,25 +80,28 @@ struct Known<'a> {
 /// Validates a request's header fields, and finds its target: a gRPC call, or a plain HTTP request. An invalid gRPC call is
 /// not an error here: its target has the response that refuses it.
 pub(super) fn read(fields: &HeaderFields) -> Result<Http2RequestHead, MalformedHeaders> {
-    let known = Known::of(fields)?;
-    let method = known.method.ok_or(MalformedHeaders)?;
+    let known = KnownHeaders::collect(fields)?;
+    let http_method = known.method.ok_or(MalformedHeaders)?;
     let path =
         known.path.and_then(|path| std::str::from_utf8(path).ok()).ok_or(MalformedHeaders)?;
     if known.scheme.is_none() || path.is_empty() {
         return Err(MalformedHeaders);
     }
-    let content_length = known.content_length.map(parse_length).transpose()?;
+    let content_length = known.content_length.map(parse_content_length).transpose()?;
     let (target, timeout, encoding) = if known.content_type.is_some_and(grpc::is_grpc) {
-        match route(method, path, &known) {
+        match parse_call(http_method, path, &known) {
             Ok((method, timeout, encoding)) => {
                 (RequestTarget::Call(method, known.metadata()), timeout, encoding)
             }
-            Err((http, status)) => (RequestTarget::Refused(http, status), None, Encoding::Identity),
+            Err((http_status, status)) => {
+                (RequestTarget::Refused(http_status, status), None, Encoding::Identity)
+            }
         }
     } else if Method::parse(path).is_some() {
+        // The path is a gRPC method's, but the content type is not gRPC's.
         (RequestTarget::Unsupported, None, Encoding::Identity)
     } else {
-        let parts = Box::new(parts(fields, method, path, known.authority)?);
+        let parts = Box::new(to_http_parts(fields, http_method, path, known.authority)?);
         (RequestTarget::Http(parts), None, Encoding::Identity)
     };
     Ok(Http2RequestHead { target, timeout, content_length, encoding })
@@ -109,14 +112,14 @@ pub(super) fn check_trailers(fields: &HeaderFields) -> Result<(), MalformedHeade
     if fields.iter().all(|(name, _)| is_field_name(name)) { Ok(()) } else { Err(MalformedHeaders) }
 }
 
-impl<'a> Known<'a> {
+impl<'a> KnownHeaders<'a> {
     /// Picks the headers that the server interprets; of a repeated one, the first. Fails for those that HTTP/2 forbids, and for
     /// a pseudo-header that is repeated or follows a regular header.
-    fn of(fields: &'a HeaderFields) -> Result<Self, MalformedHeaders> {
+    fn collect(fields: &'a HeaderFields) -> Result<Self, MalformedHeaders> {
         let mut known = Self::default();
-        let mut regular = false;
+        let mut has_seen_regular_header = false;
         for (name, value) in fields.iter() {
-            let place = match name {
+            let known_value = match name {
                 b":method" => &mut known.method,
                 b":scheme" => &mut known.scheme,
                 b":path" => &mut known.path,
@@ -128,35 +131,36 @@ impl<'a> Known<'a> {
                 b"hasleader" => &mut known.needs_leader,
                 b"token" => &mut known.token,
                 b"authorization" => &mut known.authorization,
-                b"grpcgateway-accept" => &mut known.gateway_accept,
+                b"grpcgateway-accept" => &mut known.grpcgateway_accept,
                 b"client-api-version" => &mut known.client_version,
                 b"traceparent" => &mut known.trace_parent,
                 b"te" if value != b"trailers" => return Err(MalformedHeaders),
                 b"connection" | b"keep-alive" | b"proxy-connection" | b"transfer-encoding"
                 | b"upgrade" => return Err(MalformedHeaders),
                 name if is_field_name(name) => {
-                    regular = true;
+                    has_seen_regular_header = true;
                     continue;
                 }
                 _ => return Err(MalformedHeaders),
             };
             let is_pseudo = name.first() == Some(&b':');
-            if is_pseudo && (regular || place.is_some()) {
+            if is_pseudo && (has_seen_regular_header || known_value.is_some()) {
                 return Err(MalformedHeaders);
             }
-            regular |= !is_pseudo;
-            place.get_or_insert(value);
+            has_seen_regular_header |= !is_pseudo;
+            known_value.get_or_insert(value);
         }
         Ok(known)
     }
 
+    /// The gRPC metadata that etcd uses, from a call's headers. The header `grpcgateway-accept` marks a call from a gateway.
     fn metadata(&self) -> Metadata {
         let token = self.token.or(self.authorization);
         let version = std::str::from_utf8(self.client_version.unwrap_or_default());
         Metadata {
             needs_leader: self.needs_leader == Some(b"true"),
             token: token.map(|token| Secret(Bytes::copy_from_slice(token))),
-            is_from_gateway: self.gateway_accept.is_some(),
+            is_from_gateway: self.grpcgateway_accept.is_some(),
             parent: self.trace_parent.and_then(TraceParent::parse),
             version: version.unwrap_or_default().into(),
         }
@@ -172,7 +176,8 @@ fn is_field_name(name: &[u8]) -> bool {
         })
 }
 
-fn parse_length(text: &[u8]) -> Result<u64, MalformedHeaders> {
+/// Parses the header `content-length`: only digits, without the sign that `str::parse` would accept.
+fn parse_content_length(text: &[u8]) -> Result<u64, MalformedHeaders> {
     if !text.iter().all(u8::is_ascii_digit) {
         return Err(MalformedHeaders);
     }
@@ -181,11 +186,11 @@ fn parse_length(text: &[u8]) -> Result<u64, MalformedHeaders> {
 }
 
 /// Reads the method, the timeout and the message encoding of a gRPC call. The error is the response to an invalid call.
-fn route(
+fn parse_call(
     http_method: &[u8],
     path: &str,
-    known: &Known<'_>,
-) -> Result<Called, (StatusCode, Status)> {
+    known: &KnownHeaders<'_>,
+) -> Result<CallParameters, (StatusCode, Status)> {
     if http_method != b"POST" {
         let method = String::from_utf8_lossy(http_method);
         let text = format!("a gRPC call needs the method POST, not {method}");
@@ -206,7 +211,7 @@ fn route(
 }
 
 /// Converts the header fields of a non-gRPC request to the `http` crate's form. `:authority` replaces a missing `Host`.
-fn parts(
+fn to_http_parts(
     fields: &HeaderFields,
     method: &[u8],
     path: &str,
@@ -294,7 +299,7 @@ mod tests {
     #[test]
     fn invalid_calls_get_the_status_of_gos_grpc() {
         let refused = |change: &[(&str, &str)]| match with(change).unwrap().target {
-            RequestTarget::Refused(http, status) => (http.as_u16(), status.code),
+            RequestTarget::Refused(http_status, status) => (http_status.as_u16(), status.code),
             other => panic!("{other:?}"),
         };
         assert_eq!(refused(&[(":method", "GET")]), (405, Code::Internal));

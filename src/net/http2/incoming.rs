@@ -7,16 +7,16 @@ use std::cell::Cell;
 use urd_proto::http2::frame::{ErrorCode, FrameHeader, HEAD_BYTES, PAYLOAD_BYTES_MAX, flag};
 use urd_proto::http2::hpack::{HeaderDecoder, HeaderFields, TABLE_BYTES_DEFAULT};
 
-use super::failure::{Http2Failure, frame_size, protocol};
+use super::failure::{Http2Failure, frame_size_error, protocol_error};
 use crate::options::HEADER_LIST_BYTES;
 
 /// A header block may have this many CONTINUATION frames, and one more for each `CONTINUATION_BYTES_MIN` bytes.
 const CONTINUATIONS_MAX: usize = 16;
 const CONTINUATION_BYTES_MIN: usize = 4096;
 /// The buffer for a partly received frame is reused up to this capacity. A larger one is freed.
-pub(super) const KEPT_BYTES: usize = 1024;
+pub(super) const REUSED_FRAME_BYTES_MAX: usize = 1024;
 /// The buffer of a decoded header list is freed above this size. A short HPACK block can decode to megabytes.
-const KEPT_LIST_BYTES: usize = 16 * 1024;
+const REUSED_LIST_BYTES_MAX: usize = 16 * 1024;
 
 thread_local! {
     /// The memory of the last header list. The connections of a thread share it, so that it stays in the CPU's cache.
@@ -25,8 +25,8 @@ thread_local! {
 
 #[derive(Debug)]
 pub(super) struct Incoming {
-    frame: Vec<u8>,
-    block: Option<Box<HeaderBlock>>,
+    partial_frame: Vec<u8>,
+    partial_block: Option<Box<HeaderBlock>>,
     decoder: HeaderDecoder,
     /// The client's first SETTINGS frame has arrived.
     pub(super) has_settings: bool,
@@ -44,55 +44,58 @@ pub(super) struct HeaderBlock {
 impl Incoming {
     pub(super) fn new() -> Self {
         Self {
-            frame: Vec::new(),
-            block: None,
+            partial_frame: Vec::new(),
+            partial_block: None,
             decoder: HeaderDecoder::new(TABLE_BYTES_DEFAULT),
             has_settings: false,
         }
     }
 
-    pub(super) fn has_frame(&self) -> bool {
-        !self.frame.is_empty()
+    pub(super) fn has_partial_frame(&self) -> bool {
+        !self.partial_frame.is_empty()
     }
 
-    pub(super) fn begin_frame(&mut self, bytes: &[u8]) {
-        self.frame.extend_from_slice(bytes);
+    pub(super) fn keep_partial_frame(&mut self, bytes: &[u8]) {
+        self.partial_frame.extend_from_slice(bytes);
     }
 
-    /// Fills a partly received frame from `input`. Returns the frame once complete; give its buffer back to [`Incoming::reuse`].
+    /// Fills a partly received frame from `input`. Returns the frame once complete; give its buffer back to
+    /// [`Incoming::reuse_frame_buffer`].
     pub(super) fn complete_frame(
         &mut self,
         input: &mut &[u8],
     ) -> Result<Option<(FrameHeader, Vec<u8>)>, Http2Failure> {
-        self.add_up_to(HEAD_BYTES, input);
-        let Some(head) = FrameHeader::parse(&self.frame) else { return Ok(None) };
-        check_length(head)?;
-        self.add_up_to(HEAD_BYTES + head.length, input);
-        if self.frame.len() != HEAD_BYTES + head.length {
+        self.fill_frame_up_to(HEAD_BYTES, input);
+        let Some(head) = FrameHeader::parse(&self.partial_frame) else { return Ok(None) };
+        check_frame_length(head)?;
+        self.fill_frame_up_to(HEAD_BYTES + head.length, input);
+        if self.partial_frame.len() != HEAD_BYTES + head.length {
             return Ok(None);
         }
-        Ok(Some((head, std::mem::take(&mut self.frame))))
+        Ok(Some((head, std::mem::take(&mut self.partial_frame))))
     }
 
-    fn add_up_to(&mut self, bytes: usize, input: &mut &[u8]) {
-        let missing = bytes.saturating_sub(self.frame.len()).min(input.len());
-        self.frame.extend_from_slice(input.split_off(..missing).unwrap_or_default());
+    fn fill_frame_up_to(&mut self, bytes: usize, input: &mut &[u8]) {
+        let missing = bytes.saturating_sub(self.partial_frame.len()).min(input.len());
+        self.partial_frame.extend_from_slice(input.split_off(..missing).unwrap_or_default());
     }
 
-    pub(super) fn reuse(&mut self, mut frame: Vec<u8>) {
+    /// Keeps the buffer of a handled frame for the next frame that arrives in parts, unless the buffer is large.
+    pub(super) fn reuse_frame_buffer(&mut self, mut frame: Vec<u8>) {
         frame.clear();
-        if frame.capacity() <= KEPT_BYTES {
-            self.frame = frame;
+        if frame.capacity() <= REUSED_FRAME_BYTES_MAX {
+            self.partial_frame = frame;
         }
     }
 
-    pub(super) fn has_block(&self) -> bool {
-        self.block.is_some()
+    pub(super) fn has_partial_block(&self) -> bool {
+        self.partial_block.is_some()
     }
 
     pub(super) fn begin_block(&mut self, stream: u32, ends_stream: bool, block: &[u8]) {
         let bytes = block.to_vec();
-        self.block = Some(Box::new(HeaderBlock { stream, ends_stream, bytes, continuations: 0 }));
+        self.partial_block =
+            Some(Box::new(HeaderBlock { stream, ends_stream, bytes, continuations: 0 }));
     }
 
     /// Adds a CONTINUATION frame to the header block. Returns the block when it is complete.
@@ -101,9 +104,9 @@ impl Incoming {
         head: FrameHeader,
         payload: &[u8],
     ) -> Result<Option<Box<HeaderBlock>>, Http2Failure> {
-        let Some(mut block) = self.block.take() else { return Ok(None) };
+        let Some(mut block) = self.partial_block.take() else { return Ok(None) };
         if block.stream != head.stream {
-            return Err(protocol("CONTINUATION for another stream"));
+            return Err(protocol_error("CONTINUATION for another stream"));
         }
         block.continuations += 1;
         block.bytes.extend_from_slice(payload);
@@ -119,11 +122,12 @@ impl Incoming {
         if head.has(flag::END_HEADERS) {
             return Ok(Some(block));
         }
-        self.block = Some(block);
+        self.partial_block = Some(block);
         Ok(None)
     }
 
-    /// Decodes a complete header block. Give the result back to [`reuse_fields`].
+    /// Decodes a complete HPACK header block, into the thread's spare header list if there is one. Give the result to
+    /// [`reuse_fields`], which makes it the spare one.
     pub(super) fn decode(&mut self, block: &[u8]) -> Result<HeaderFields, Http2Failure> {
         let spare = SPARE_FIELDS.take();
         let mut fields = spare.unwrap_or_else(|| HeaderFields::new(HEADER_LIST_BYTES as usize));
@@ -136,11 +140,11 @@ impl Incoming {
 
 /// Keeps the memory of a header list for the next one, unless the list is long.
 pub(super) fn reuse_fields(fields: HeaderFields) {
-    if fields.list_bytes() <= KEPT_LIST_BYTES {
+    if fields.list_bytes() <= REUSED_LIST_BYTES_MAX {
         SPARE_FIELDS.set(Some(fields));
     }
 }
 
-pub(super) fn check_length(head: FrameHeader) -> Result<(), Http2Failure> {
-    if head.length > PAYLOAD_BYTES_MAX { Err(frame_size()) } else { Ok(()) }
+pub(super) fn check_frame_length(head: FrameHeader) -> Result<(), Http2Failure> {
+    if head.length > PAYLOAD_BYTES_MAX { Err(frame_size_error()) } else { Ok(()) }
 }

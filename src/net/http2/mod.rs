@@ -51,10 +51,11 @@ use super::connections::{Connections, Expire};
 use super::control::{ConnectionPhase, Control};
 use super::gateway::too_many_requests;
 use super::options::{
-    Allowance, IDLE_FRAMES_PER_SECOND, POLL_REQUEST_BYTES, POLL_REQUESTS, RESETS_PER_SECOND,
+    Allowance, BYTES_PER_EXTRA_REQUEST, IDLE_FRAMES_PER_SECOND, REQUESTS_PER_POLL,
+    RESETS_PER_SECOND,
 };
 use super::served::ServedConnection;
-use super::statistics::add;
+use super::statistics::increase;
 use super::transport::Transport;
 
 /// Serves a connection that has sent HTTP/2's preface, until it ends. Leaves its last frames, such as a GOAWAY with the
@@ -62,11 +63,11 @@ use super::transport::Transport;
 pub(super) async fn serve<S: Service>(transport: &Transport, served: Rc<ServedConnection<S>>) {
     let ServedConnection { client, connections, control, .. } = &*served;
     let options = connections.options();
-    control.enter(ConnectionPhase::Http2, connections.tick());
+    control.enter_phase(ConnectionPhase::Http2, connections.current_tick());
     let guard = Guard::new(FloodLimits {
         idle_frames_per_second: IDLE_FRAMES_PER_SECOND,
         // A client may reset all its calls at once, and some reset a stream twice. Allow a burst of two such rounds.
-        resets_at_once: RESETS_PER_SECOND.max(options.streams_max.saturating_mul(4)),
+        reset_burst_max: RESETS_PER_SECOND.max(options.streams_max.saturating_mul(4)),
         resets_per_second: RESETS_PER_SECOND,
         ping_interval_min: options.keepalive_min_time,
     });
@@ -81,44 +82,44 @@ pub(super) async fn serve<S: Service>(transport: &Transport, served: Rc<ServedCo
         calls: &calls,
         served: &served,
         unread,
-        opened: Vec::new(),
-        parked: VecDeque::new(),
-        requests: 0,
-        now: None,
+        slots_awaiting_body: Vec::new(),
+        waiting_requests: VecDeque::new(),
+        requests_in_poll: 0,
+        cached_now: None,
         // Send no frame until the first poll has checked whether this member sends new clients to other members.
-        welcome: Welcome::Withheld,
+        greeting: Greeting::Withheld,
     };
     let end = poll_fn(|context| connection.poll(context)).await;
 
     let mut session = calls.session();
     session.close();
-    if let End::Failed(failure) = end {
+    if let ConnectionEnd::Failed(failure) = end {
         if matches!(failure, Http2Failure::Flood(_)) {
-            add(&connections.statistics().floods, 1);
+            increase(&connections.statistics().floods, 1);
         }
-        session.fail(failure);
+        session.write_failure_goaway(failure);
     }
-    let unsent = std::mem::take(&mut session.sender.out);
-    let sent = std::mem::take(&mut session.sender.sent);
-    transport.leave_unsent(unsent, sent);
+    let unsent = std::mem::take(&mut session.sender.buffer);
+    let sent_bytes = std::mem::take(&mut session.sender.sent_bytes);
+    transport.leave_unsent(unsent, sent_bytes);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum ConnectionEnd {
     /// The connection has ended because of a shutdown, a closed or broken socket, or a timeout.
-    Done,
+    Closed,
     /// The client violated the protocol or a limit.
     Failed(Http2Failure),
 }
 
 /// How a connection began, with respect to the [shedding](Connections::set_shedding) of clients.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Welcome {
+enum Greeting {
     /// The server sheds clients, and has sent no frame yet.
     Withheld,
     /// The client has sent a request without waiting. A GOAWAY would only make it connect again.
-    Forced,
-    Given,
+    ForcedByRequest,
+    Normal,
 }
 
 struct Connection<'a, S> {
@@ -129,126 +130,134 @@ struct Connection<'a, S> {
     served: &'a Rc<ServedConnection<S>>,
     /// Received bytes that are left for the next poll.
     unread: Vec<u8>,
-    /// Slab keys of the streams that were opened in the current poll without a complete body, and may need a body timeout.
-    opened: Vec<usize>,
-    /// Complete requests that wait because the connection is at its limits: slab key, and stream id to detect a reused key.
-    parked: VecDeque<(usize, u32)>,
+    /// Slots of the streams that were opened in the current poll without a complete body, and may need a body timeout.
+    slots_awaiting_body: Vec<usize>,
+    /// Complete requests that wait because the connection is at its limits: slot, and stream id to detect a reused slot.
+    waiting_requests: VecDeque<(usize, u32)>,
     /// Number of requests passed to the service in the current poll of the connection's task. Large ones count as several.
-    requests: usize,
+    requests_in_poll: usize,
     /// The current time, cached for one poll of the connection's task. `None` until it is first needed.
-    now: Option<Instant>,
-    welcome: Welcome,
+    cached_now: Option<Instant>,
+    greeting: Greeting,
 }
 
 /// The body of a non-gRPC request that is passed on as it arrives.
 struct IncomingPieces {
     calls: Rc<Calls>,
-    key: usize,
+    slot: usize,
     /// The request's HTTP/2 stream id, to detect that its slot in the table of streams was reused for a new stream.
     id: u32,
 }
 
 impl Pieces for IncomingPieces {
+    /// The next bytes of a streamed non-gRPC request body. The body ends early if its stream was reset or its response has ended.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        if !self.calls.awaits_response(self.key, self.id) {
+        if !self.calls.awaits_response(self.slot, self.id) {
             return Poll::Ready(None);
         }
-        let piece = self.calls.session().poll_request(self.key, context);
+        let piece = self.calls.session().poll_request(self.slot, context);
         piece.map(|piece| piece.and_then(Result::ok))
     }
 }
 
 impl<S: Service> Connection<'_, S> {
-    /// One run of the connection's task: starts the requests that waited for capacity (`parked`), receives, and sends. If a
-    /// limit per poll stops it, it continues after the shard's other connections. Ready when the connection ends.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<End> {
-        self.control.register(context);
+    /// One run of the connection's task: starts the requests that waited for capacity, receives, and sends. If a limit per poll
+    /// stops it, it continues after the shard's other connections. Ready when the connection ends.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<ConnectionEnd> {
+        self.control.register_waker(context);
         self.transport.begin_poll();
-        self.now = None;
-        self.requests = 0;
-        if self.control.close.get() {
-            return Poll::Ready(End::Done);
+        self.cached_now = None;
+        self.requests_in_poll = 0;
+        if self.control.must_close.get() {
+            return Poll::Ready(ConnectionEnd::Closed);
         }
         self.calls.begin_poll();
-        self.prepare();
-        self.unpark();
-        let received = self.receive(context);
-        let stopped = !self.calls.session().sender.has_capacity();
-        self.limit_body_times();
-        let sent = self.send(context);
-        match (received, sent) {
+        self.apply_limits_and_controls();
+        self.start_waiting_requests();
+        let has_more_to_receive = self.receive(context);
+        let was_send_buffer_full = !self.calls.session().sender.has_capacity();
+        self.set_body_timeouts();
+        let has_more_to_send = self.send(context);
+        match (has_more_to_receive, has_more_to_send) {
             (Err(end), _) | (_, Err(end)) => return Poll::Ready(end),
             (Ok(true), Ok(_)) | (Ok(_), Ok(true)) => self.connections.continue_later(self.control),
             // Reading stopped at a full send buffer, which has space again. Poll again: no socket event would wake the task.
-            _ if stopped && self.calls.session().sender.has_capacity() => {
+            _ if was_send_buffer_full && self.calls.session().sender.has_capacity() => {
                 context.waker().wake_by_ref()
             }
             (Ok(false), Ok(false)) => {}
         }
         if self.is_shut_down() {
-            return Poll::Ready(End::Done);
+            return Poll::Ready(ConnectionEnd::Closed);
         }
-        self.calls.count_memory();
-        self.calls.wake_waiting();
-        if !self.parked.is_empty() && self.calls.has_capacity() {
+        self.calls.update_memory_charge();
+        self.calls.wake_blocked_streams();
+        // Requests still wait, and the connection has capacity for them. Poll again to start them.
+        if !self.waiting_requests.is_empty() && self.calls.has_capacity() {
             context.waker().wake_by_ref();
         }
         Poll::Pending
     }
 
     /// Adapts the connection's limits to memory pressure, and queues a due GOAWAY or keepalive PING. Runs first in each poll.
-    fn prepare(&mut self) {
-        // While the member sheds clients (sends them to other members), a connection that was welcomed before gets a GOAWAY.
+    fn apply_limits_and_controls(&mut self) {
+        // While the member sheds clients (sends them to other members), a connection from before that time gets a GOAWAY.
         // A new one gets no frame before its first request, so that a gRPC client uses its other endpoints meanwhile.
         let sheds = self.connections.is_shedding() && self.served.scope.has_grpc();
         if !sheds {
-            self.welcome = Welcome::Given;
+            self.greeting = Greeting::Normal;
         }
-        let is_draining = self.control.drain.get() || sheds && self.welcome == Welcome::Given;
-        let is_pinging = self.control.ping.take();
+        let is_draining =
+            self.control.must_drain.get() || sheds && self.greeting == Greeting::Normal;
+        let must_ping = self.control.must_ping.take();
         let mut session = self.calls.session();
-        let allowance = Allowance::at(self.connections.options().memory.level());
+        let allowance = Allowance::at_pressure(self.connections.options().memory.level());
         session.bounds.allowance = allowance;
-        session.sender.bytes_max = allowance.send_buffer;
-        session.guard.set_second(self.connections.second());
+        session.sender.bytes_max = allowance.send_buffer_bytes;
+        session.guard.set_second(self.connections.current_second());
         if is_draining {
             session.shut_down();
         }
-        if is_pinging {
-            session.send_ping();
+        if must_ping {
+            session.send_keepalive_ping();
         }
     }
 
+    /// Whether a graceful shutdown is complete: the server has sent its final GOAWAY or the client has sent one, all streams are
+    /// closed, and all frames are sent.
     fn is_shut_down(&self) -> bool {
         let session = self.calls.session();
-        (session.shutdown == Shutdown::Final || session.client_shuts_down)
-            && session.open.is_empty()
-            && session.sender.out.is_empty()
+        (session.shutdown == Shutdown::Final || session.has_client_sent_goaway)
+            && session.open_streams.is_empty()
+            && session.sender.buffer.is_empty()
     }
 
     /// Reads and handles frames from the socket. Returns true if it has stopped at the limit of bytes or requests per poll.
-    fn receive(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
+    fn receive(&mut self, context: &mut Context<'_>) -> Result<bool, ConnectionEnd> {
         let unread = std::mem::take(&mut self.unread);
-        self.take(&unread)?;
+        self.handle_frames(&unread)?;
+        // Stop reading while the send buffer is full: handling frames may add to it.
         while self.unread.is_empty() && self.calls.session().sender.has_capacity() {
-            let mut taken = Ok(());
-            match self.transport.poll_look(context, |bytes| taken = self.take(bytes)) {
-                Poll::Pending => return Ok(self.transport.needs_poll()),
-                Poll::Ready(Err(_) | Ok(0)) => return Err(End::Done),
-                Poll::Ready(Ok(_)) => taken?,
+            let mut handled = Ok(());
+            match self.transport.poll_receive(context, |bytes| handled = self.handle_frames(bytes))
+            {
+                Poll::Pending => return Ok(self.transport.must_wake_itself()),
+                Poll::Ready(Err(_) | Ok(0)) => return Err(ConnectionEnd::Closed),
+                Poll::Ready(Ok(_)) => handled?,
             }
         }
         Ok(!self.unread.is_empty())
     }
 
-    /// Handles the frames in `bytes`. After `POLL_REQUESTS` requests, keeps the rest for the next poll of the connection's task.
-    fn take(&mut self, mut bytes: &[u8]) -> Result<(), End> {
+    /// Handles the frames in `bytes`. After `REQUESTS_PER_POLL` requests, keeps the rest for the next poll of the connection's
+    /// task.
+    fn handle_frames(&mut self, mut bytes: &[u8]) -> Result<(), ConnectionEnd> {
         while !bytes.is_empty() {
-            if self.requests >= POLL_REQUESTS {
+            if self.requests_in_poll >= REQUESTS_PER_POLL {
                 self.unread.extend_from_slice(bytes);
                 return Ok(());
             }
-            let event = self.calls.session().receive(&mut bytes).map_err(End::Failed)?;
+            let event = self.calls.session().receive(&mut bytes).map_err(ConnectionEnd::Failed)?;
             if let Some(event) = event {
                 self.on_event(event);
             }
@@ -256,248 +265,258 @@ impl<S: Service> Connection<'_, S> {
         Ok(())
     }
 
+    /// Acts on the effect of a received frame on a request: starts, refuses or drops the request.
     fn on_event(&mut self, event: SessionEvent) {
         match event {
-            SessionEvent::Opened { key, timeout, whole } => self.open(key, timeout, whole),
-            SessionEvent::Whole(key) => self.whole(key),
-            SessionEvent::Refused(key, status) => self.refuse(key, &status),
-            SessionEvent::Reset(key) => {
-                // If the service has the call (`handed`), the slot stays taken until the service drops it.
-                let handed =
-                    (self.calls.session().streams.get(key)).is_none_or(|stream| stream.call.handed);
-                if !handed {
-                    self.parked.retain(|(parked, _)| *parked != key);
-                    self.calls.release(key);
+            SessionEvent::Opened { slot, timeout, is_complete } => {
+                self.on_request_head(slot, timeout, is_complete)
+            }
+            SessionEvent::RequestComplete(slot) => self.start_or_queue(slot),
+            SessionEvent::Refused(slot, status) => self.refuse_arriving_body(slot, &status),
+            SessionEvent::Reset(slot) => {
+                // If the service has the call, the slot stays taken until the service drops it.
+                let is_in_service = (self.calls.session().streams.get(slot))
+                    .is_none_or(|stream| stream.call.is_in_service);
+                if !is_in_service {
+                    self.waiting_requests.retain(|(waiting_slot, _)| *waiting_slot != slot);
+                    self.calls.release(slot);
                 }
             }
         }
     }
 
     /// Refuses a call at an address without gRPC.
-    fn refuse_grpc(&mut self, key: usize) {
+    fn refuse_grpc(&mut self, slot: usize) {
         let status = if self.served.scope == Scope::Apart {
             // `Apart`: the member is not ready. Close the connection gracefully: the client's next one may find it ready.
-            self.control.drain.set(true);
+            self.control.must_drain.set(true);
             Status::new(Code::Unavailable, APART)
         } else {
             let flag = self.served.scope.flag();
             let text = format!("no gRPC at an address of {flag}; use one of --listen-client-urls");
             Status::new(Code::Unimplemented, text)
         };
-        self.calls.refuse(key, StatusCode::OK, &status);
+        self.calls.refuse(slot, StatusCode::OK, &status);
     }
 
-    /// Handles the head of a new request. `whole`: it has no body.
-    fn open(&mut self, key: usize, timeout: Option<Duration>, whole: bool) {
+    /// Handles the head of a new request. `is_complete`: it has no body.
+    fn on_request_head(&mut self, slot: usize, timeout: Option<Duration>, is_complete: bool) {
         // A member that sends clients to other members sends no frame on a new connection, until a request forces it to.
-        if self.welcome == Welcome::Withheld {
-            self.welcome = Welcome::Forced;
+        if self.greeting == Greeting::Withheld {
+            self.greeting = Greeting::ForcedByRequest;
         }
         let has_grpc = self.served.scope.has_grpc();
-        let target = self.calls.session().take_early_target(key, has_grpc);
+        let target = self.calls.session().take_early_target(slot, has_grpc);
         match target {
-            None => self.await_body(key, timeout, whole),
+            // The request is an ordinary one, which starts when its whole body has arrived.
+            None => self.await_body(slot, timeout, is_complete),
             Some(RequestTarget::Call(..) | RequestTarget::Refused(..)) if !has_grpc => {
-                self.refuse_grpc(key)
+                self.refuse_grpc(slot)
             }
-            Some(RequestTarget::Refused(http, status)) => self.calls.refuse(key, http, &status),
+            Some(RequestTarget::Refused(http_status, status)) => {
+                self.calls.refuse(slot, http_status, &status)
+            }
             Some(RequestTarget::Unsupported) => {
                 let text = "this path takes content-type application/grpc\n";
                 let response = plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, text);
-                self.calls.respond_http(key, response);
+                self.calls.respond_http(slot, response);
             }
             // A call with a request stream goes to the service at once, before its messages arrive.
             Some(RequestTarget::Call(method, metadata)) => {
                 if let Some(timeout) = timeout {
-                    self.set_timeout(key, timeout);
+                    self.set_timeout(slot, timeout);
                 }
-                self.requests += 1;
-                self.start_call(key, method, metadata, Bytes::new());
+                self.requests_in_poll += 1;
+                self.start_call(slot, method, metadata, Bytes::new());
             }
             // A request stream goes to the JSON gateway at once, before its body arrives.
             Some(RequestTarget::Http(parts)) => {
-                let Some(id) = self.calls.stream_id(key) else { return };
-                self.requests += 1;
-                let body = IncomingPieces { calls: Rc::clone(self.calls), key, id };
-                self.start_http(key, *parts, Body::Pieces(Box::new(body)));
+                let Some(id) = self.calls.stream_id(slot) else { return };
+                self.requests_in_poll += 1;
+                let body = IncomingPieces { calls: Rc::clone(self.calls), slot, id };
+                self.start_http(slot, *parts, Body::Pieces(Box::new(body)));
             }
         }
     }
 
     /// Sets the deadline that the client has asked for with `grpc-timeout`.
-    fn set_timeout(&mut self, key: usize, timeout: Duration) {
+    fn set_timeout(&mut self, slot: usize, timeout: Duration) {
         let now = self.now();
-        self.calls.set_deadline(key, Some(now + timeout), false);
+        self.calls.set_deadline(slot, Some(now + timeout), false);
     }
 
-    /// Limits the time of a request that the service gets only with its whole body. Without a `timeout` of the client, it is
-    /// listed in `opened`, to get the server's timeout for bodies. `whole`: it has no body.
-    fn await_body(&mut self, key: usize, timeout: Option<Duration>, whole: bool) {
+    /// Sets the deadline of a request that the service gets only with its whole body. Without a `timeout` of the client, it gets
+    /// the server's body timeout later in this poll, if it is still incomplete then. `is_complete`: it has no body.
+    fn await_body(&mut self, slot: usize, timeout: Option<Duration>, is_complete: bool) {
         match timeout {
-            Some(Duration::ZERO) => return self.calls.expire(key),
-            Some(timeout) => self.set_timeout(key, timeout),
-            None if !whole => self.opened.push(key),
+            Some(Duration::ZERO) => return self.calls.expire(slot),
+            Some(timeout) => self.set_timeout(slot, timeout),
+            None if !is_complete => self.slots_awaiting_body.push(slot),
             None => {}
         }
-        if whole {
-            self.whole(key);
+        if is_complete {
+            self.start_or_queue(slot);
         }
     }
 
     fn now(&mut self) -> Instant {
-        *self.now.get_or_insert_with(Instant::now)
+        *self.cached_now.get_or_insert_with(Instant::now)
     }
 
-    /// Passes a complete request to the service. Queues it in `parked` if the connection is at its limits, or earlier ones wait.
-    fn whole(&mut self, key: usize) {
-        if self.parked.is_empty() && self.calls.has_capacity() {
-            self.start(key);
+    /// Passes a complete request to the service. Queues it if the connection is at its limits, or earlier ones wait.
+    fn start_or_queue(&mut self, slot: usize) {
+        if self.waiting_requests.is_empty() && self.calls.has_capacity() {
+            self.start_request(slot);
         } else {
-            let id = self.calls.stream_id(key);
-            self.parked.extend(id.map(|id| (key, id)));
-            self.calls.parked.set(true);
+            // Keep the stream id, too: another stream may reuse the slot while the request waits.
+            let id = self.calls.stream_id(slot);
+            self.waiting_requests.extend(id.map(|id| (slot, id)));
+            self.calls.has_waiting_requests.set(true);
         }
     }
 
     /// Passes waiting requests to the service, as far as the connection's limits allow.
-    fn unpark(&mut self) {
-        while self.requests < POLL_REQUESTS && self.calls.has_capacity() {
-            let Some((key, stream)) = self.parked.pop_front() else { break };
+    fn start_waiting_requests(&mut self) {
+        while self.requests_in_poll < REQUESTS_PER_POLL && self.calls.has_capacity() {
+            let Some((slot, stream_id)) = self.waiting_requests.pop_front() else { break };
             // Skip a call that has ended, for example at its deadline, while the connection's limits held it back.
-            if self.calls.awaits_response(key, stream) {
-                self.start(key);
+            if self.calls.awaits_response(slot, stream_id) {
+                self.start_request(slot);
             }
         }
-        self.calls.parked.set(!self.parked.is_empty());
+        // While this flag is set, a call that ends wakes the connection's task.
+        self.calls.has_waiting_requests.set(!self.waiting_requests.is_empty());
     }
 
     /// Passes a complete request to the service.
-    fn start(&mut self, key: usize) {
-        self.requests += 1;
-        let Some((target, body, deadline_is_ours)) = self.calls.session().take_request(key) else {
+    fn start_request(&mut self, slot: usize) {
+        self.requests_in_poll += 1;
+        let Some((target, body, is_body_timeout)) = self.calls.session().take_request(slot) else {
             return;
         };
         // The body has arrived, so the server's timeout for it ends. A client's own deadline stays.
-        if deadline_is_ours {
-            self.calls.set_deadline(key, None, false);
+        if is_body_timeout {
+            self.calls.set_deadline(slot, None, false);
         }
         // A large request counts as several against the per-poll limit. Use its decompressed size: on the wire it may be tiny.
-        self.requests += body.as_ref().map_or(0, Bytes::len) / POLL_REQUEST_BYTES;
+        self.requests_in_poll += body.as_ref().map_or(0, Bytes::len) / BYTES_PER_EXTRA_REQUEST;
         let allowance = self.calls.session().bounds.allowance;
         match (target, body) {
             (RequestTarget::Call(..), Ok(message)) if allowance.refuses_body(message.len()) => {
                 self.connections.options().memory.count_refused();
-                self.calls.refuse(key, StatusCode::OK, &Unavailable::TooManyRequests.into());
+                self.calls.refuse(slot, StatusCode::OK, &Unavailable::TooManyRequests.into());
             }
             (RequestTarget::Call(method, metadata), Ok(message)) => {
-                self.start_call(key, method, metadata, message);
+                self.start_call(slot, method, metadata, message);
             }
             (RequestTarget::Http(parts), Ok(body)) => {
-                self.start_http(key, *parts, Body::Whole(body))
+                self.start_http(slot, *parts, Body::Whole(body))
             }
-            (target, Err(status)) => self.refuse_as(key, &target, &status),
-            // `open` has already answered these requests.
+            (target, Err(status)) => self.refuse_body(slot, &target, &status),
+            // `on_request_head` has already answered these requests.
             (RequestTarget::Refused(..) | RequestTarget::Unsupported, Ok(_)) => {}
         }
     }
 
-    fn start_call(&self, key: usize, method: Method, metadata: Metadata, message: Bytes) {
-        let call = self.calls.start(key, method, metadata, message);
+    fn start_call(&self, slot: usize, method: Method, metadata: Metadata, message: Bytes) {
+        let call = self.calls.start(slot, method, metadata, message);
         self.served.service.call(call);
     }
 
     /// Spawns a task for an HTTP request that is not gRPC. The task ends if the client resets the stream.
-    fn start_http(&self, key: usize, parts: Parts, body: Body) {
-        let bytes = if let Body::Whole(bytes) = &body { bytes.len() } else { 0 };
-        self.calls.hand_over(key, bytes);
-        if let Some(refused) = self.served.refuse_host(&parts.uri, &parts.headers) {
-            return self.calls.respond_http(key, refused);
+    fn start_http(&self, slot: usize, parts: Parts, body: Body) {
+        let body_bytes = if let Body::Whole(bytes) = &body { bytes.len() } else { 0 };
+        self.calls.mark_in_service(slot, body_bytes);
+        if let Some(refused) = self.served.host_refusal(&parts.uri, &parts.headers) {
+            return self.calls.respond_http(slot, refused);
         }
         let calls = Rc::clone(self.calls);
         let is_head = parts.method == HttpMethod::HEAD;
         let request = Request::from_parts(parts, body);
         let served = Rc::clone(self.served);
         runtime::spawn_local(async move {
+            // Race the response with a reset of the stream, which yields `None`. `calls` is the request's `Backlog`.
             let response =
                 async { Some(served.respond(request, Rc::<Calls>::clone(&calls)).await) };
             let cancelled =
-                after(poll_fn(|context| calls.session().poll_cancelled(key, context)), None);
+                after(poll_fn(|context| calls.session().poll_cancelled(slot, context)), None);
             let Some(response) = or(response, cancelled).await else {
-                calls.release(key);
+                calls.release(slot);
                 return;
             };
             let (parts, body) = response.into_parts();
             match body {
-                _ if is_head => calls.respond_http(key, Response::from_parts(parts, Bytes::new())),
-                Body::Whole(bytes) => calls.respond_http(key, Response::from_parts(parts, bytes)),
-                Body::Pieces(pieces) => calls.respond_in_pieces(key, &parts, pieces).await,
+                _ if is_head => calls.respond_http(slot, Response::from_parts(parts, Bytes::new())),
+                Body::Whole(bytes) => calls.respond_http(slot, Response::from_parts(parts, bytes)),
+                Body::Pieces(pieces) => calls.respond_in_pieces(slot, &parts, pieces).await,
             }
         })
         .detach();
     }
 
-    /// Refuses the request in slot `key` while its body arrives. Under memory pressure, this counts in the budget's refusals.
-    fn refuse(&self, key: usize, status: &Status) {
+    /// Refuses the request in `slot` while its body arrives. Under memory pressure, this counts in the budget's refusals.
+    fn refuse_arriving_body(&self, slot: usize, status: &Status) {
         if self.calls.session().bounds.allowance.is_reduced {
             self.connections.options().memory.count_refused();
         }
-        let target = (self.calls.session().streams.get_mut(key))
+        let target = (self.calls.session().streams.get_mut(slot))
             .and_then(|stream| stream.request.target.take());
         if let Some(target) = target {
-            self.refuse_as(key, &target, status);
+            self.refuse_body(slot, &target, status);
         }
     }
 
     /// Refuses a request whose body is invalid or too large: with a gRPC status or an HTTP error, depending on `target`.
-    fn refuse_as(&self, key: usize, target: &RequestTarget, status: &Status) {
+    fn refuse_body(&self, slot: usize, target: &RequestTarget, status: &Status) {
         if matches!(target, RequestTarget::Http(_))
             && *status == Unavailable::TooManyRequests.into()
         {
-            self.calls.respond_http(key, too_many_requests());
+            self.calls.respond_http(slot, too_many_requests());
         } else if matches!(target, RequestTarget::Http(_)) {
             let text = "the request body is too large\n";
-            self.calls.respond_http(key, plain(StatusCode::PAYLOAD_TOO_LARGE, text));
+            self.calls.respond_http(slot, plain(StatusCode::PAYLOAD_TOO_LARGE, text));
         } else {
-            self.calls.refuse(key, StatusCode::OK, status);
+            self.calls.refuse(slot, StatusCode::OK, status);
         }
     }
 
     /// Sets a deadline for the body of each newly opened request that is still incomplete, unless the client has set one.
-    fn limit_body_times(&mut self) {
-        for key in std::mem::take(&mut self.opened) {
-            let waits = (self.calls.session().streams.get(key)).is_some_and(|stream| {
-                !stream.request.ended && !stream.is_answered() && stream.call.deadline.is_none()
-            });
-            if waits {
-                let at = self.now() + self.connections.options().body_timeout;
-                self.calls.set_deadline(key, Some(at), true);
+    fn set_body_timeouts(&mut self) {
+        for slot in std::mem::take(&mut self.slots_awaiting_body) {
+            let needs_body_timeout =
+                (self.calls.session().streams.get(slot)).is_some_and(|stream| {
+                    !stream.request.ended && !stream.is_answered() && stream.call.deadline.is_none()
+                });
+            if needs_body_timeout {
+                let deadline = self.now() + self.connections.options().body_timeout;
+                self.calls.set_deadline(slot, Some(deadline), true);
             }
         }
     }
 
     /// Sends the frames that flow control and the socket allow. Returns true if calling `send` again would send more.
-    fn send(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
+    fn send(&mut self, context: &mut Context<'_>) -> Result<bool, ConnectionEnd> {
         // While the member sends clients to other members, a new connection gets no frame before its first request.
-        if self.welcome == Welcome::Withheld {
+        if self.greeting == Greeting::Withheld {
             return Ok(false);
         }
         let mut session = self.calls.session();
-        session.pump();
+        session.write_waiting_streams();
         // Delay lone PING acknowledgements briefly if a response may follow: one send for both saves a system call.
-        let expects_responses = self.requests > 0 || self.control.acks.are_held();
-        if expects_responses && session.sender.has_only_acks() {
-            let now = *self.now.get_or_insert_with(Instant::now);
+        let expects_responses = self.requests_in_poll > 0 || self.control.acks.are_held();
+        if expects_responses && session.sender.has_only_ping_acks() {
+            let now = *self.cached_now.get_or_insert_with(Instant::now);
             if self.connections.held_acks().hold(self.control, now) {
                 return Ok(false);
             }
         }
         let sender = &mut session.sender;
-        match self.transport.poll_send_all(context, &mut sender.out, &mut sender.sent) {
+        match self.transport.poll_send_all(context, &mut sender.buffer, &mut sender.sent_bytes) {
             Poll::Pending => Ok(false),
-            Poll::Ready(Err(_)) => Err(End::Done),
+            Poll::Ready(Err(_)) => Err(ConnectionEnd::Closed),
             Poll::Ready(Ok(())) => {
-                self.control.acks.sent();
-                Ok(!session.ready.is_empty() && session.sender.is_open())
+                self.control.acks.record_sent();
+                Ok(!session.waiting_to_send.is_empty() && session.sender.can_write_data())
             }
         }
     }

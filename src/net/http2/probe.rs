@@ -51,14 +51,14 @@ pub fn unframe_stream<'a>(
     (messages, None)
 }
 
-/// The effect of received frames. Each `usize` is the stream's key in `Session::streams`.
+/// The effect of received frames. Each `usize` is the stream's slot in `Session::streams`.
 #[derive(Debug)]
 pub enum Effect {
-    /// A gRPC call's request has fully arrived: the stream's key, the method, and the request message.
+    /// A gRPC call's request has fully arrived: the stream's slot, the method, and the request message.
     Call(usize, Method, Bytes),
-    /// The client has opened a gRPC call with streamed requests: the stream's key, and the method.
+    /// The client has opened a gRPC call with streamed requests: the stream's slot, and the method.
     Stream(usize, Method),
-    /// A non-gRPC HTTP request has fully arrived on the stream with this key.
+    /// A non-gRPC HTTP request has fully arrived on the stream in this slot.
     Http(usize),
     /// A request was refused, or its deadline has passed.
     Refused(Code),
@@ -77,7 +77,7 @@ impl Probe {
     pub fn new(streams_max: u32, message_bytes_max: usize) -> Self {
         let guard = Guard::new(FloodLimits {
             idle_frames_per_second: IDLE_FRAMES_PER_SECOND,
-            resets_at_once: RESETS_PER_SECOND,
+            reset_burst_max: RESETS_PER_SECOND,
             resets_per_second: RESETS_PER_SECOND,
             ping_interval_min: Duration::ZERO,
         });
@@ -94,7 +94,7 @@ impl Probe {
                 Ok(Some(event)) => self.on_event(event, &mut effects),
                 Err(failure) => {
                     self.session.close();
-                    self.session.fail(failure);
+                    self.session.write_failure_goaway(failure);
                     return Err(match failure {
                         Http2Failure::Protocol(code, reason) => format!("{code:?}: {reason}"),
                         Http2Failure::Flood(flood) => flood.reason().to_owned(),
@@ -108,153 +108,162 @@ impl Probe {
     /// Handles an event of the session as a real connection does, and records its `effects` for the fuzzer.
     fn on_event(&mut self, event: SessionEvent, effects: &mut Vec<Effect>) {
         match event {
-            SessionEvent::Opened { key, timeout, whole } => self.open(key, timeout, whole, effects),
-            SessionEvent::Whole(key) => self.whole(key, effects),
-            SessionEvent::Refused(key, status) => {
-                let target = (self.session.streams.get_mut(key))
+            SessionEvent::Opened { slot, timeout, is_complete } => {
+                self.on_request_head(slot, timeout, is_complete, effects)
+            }
+            SessionEvent::RequestComplete(slot) => self.on_complete_request(slot, effects),
+            SessionEvent::Refused(slot, status) => {
+                let target = (self.session.streams.get_mut(slot))
                     .and_then(|stream| stream.request.target.take());
                 if let Some(target) = target {
-                    self.refuse(key, &target, &status, effects);
+                    self.refuse(slot, &target, &status, effects);
                 }
             }
-            SessionEvent::Reset(key) => {
-                let handed = self.session.streams.get(key).is_none_or(|stream| stream.call.handed);
-                if !handed {
-                    self.session.release(key);
+            SessionEvent::Reset(slot) => {
+                // If the fuzzer has the call, the slot stays taken until the fuzzer responds.
+                let is_in_service =
+                    self.session.streams.get(slot).is_none_or(|stream| stream.call.is_in_service);
+                if !is_in_service {
+                    self.session.release(slot);
                 }
                 effects.push(Effect::Reset);
             }
         }
     }
 
-    /// Handles the head of a new request as a real connection does. `whole`: it has no body. Error bodies have arbitrary sizes.
-    fn open(
+    /// Handles the head of a new request as a real connection does. `is_complete`: it has no body. The 20 bytes of an error body
+    /// are an arbitrary size.
+    fn on_request_head(
         &mut self,
-        key: usize,
+        slot: usize,
         timeout: Option<Duration>,
-        whole: bool,
+        is_complete: bool,
         effects: &mut Vec<Effect>,
     ) {
-        match self.session.take_early_target(key, true) {
-            Some(RequestTarget::Refused(http, status)) => {
-                self.session.respond_status(key, http, &status);
-                self.session.release(key);
+        match self.session.take_early_target(slot, true) {
+            Some(RequestTarget::Refused(http_status, status)) => {
+                self.session.respond_status(slot, http_status, &status);
+                self.session.release(slot);
                 effects.push(Effect::Refused(status.code));
             }
             Some(RequestTarget::Unsupported) => {
-                self.respond_http(key, 20);
+                self.respond_http(slot, 20);
                 effects.push(Effect::Refused(Code::Unimplemented));
             }
+            // A request whose body is a stream goes to the fuzzer at once. Others wait for their whole body (`None`).
             Some(RequestTarget::Call(method, _)) => {
-                self.hand_over(key);
-                effects.push(Effect::Stream(key, method));
+                self.mark_in_service(slot);
+                effects.push(Effect::Stream(slot, method));
             }
             Some(RequestTarget::Http(_)) => {
-                self.hand_over(key);
-                effects.push(Effect::Http(key));
+                self.mark_in_service(slot);
+                effects.push(Effect::Http(slot));
             }
             None if timeout == Some(Duration::ZERO) => {
-                self.expire(key);
+                self.expire(slot);
                 effects.push(Effect::Refused(Code::DeadlineExceeded));
             }
-            None if whole => self.whole(key, effects),
+            None if is_complete => self.on_complete_request(slot, effects),
             None => {}
         }
     }
 
     /// Reports a completely received request to the fuzzer, which acts as the service, or refuses its invalid body.
-    fn whole(&mut self, key: usize, effects: &mut Vec<Effect>) {
-        let Some((target, body, _)) = self.session.take_request(key) else { return };
+    fn on_complete_request(&mut self, slot: usize, effects: &mut Vec<Effect>) {
+        let Some((target, body, _)) = self.session.take_request(slot) else { return };
         match (target, body) {
             (RequestTarget::Call(method, _), Ok(message)) => {
-                self.hand_over(key);
-                effects.push(Effect::Call(key, method, message));
+                self.mark_in_service(slot);
+                effects.push(Effect::Call(slot, method, message));
             }
             (RequestTarget::Http(_), Ok(_)) => {
-                self.hand_over(key);
-                effects.push(Effect::Http(key));
+                self.mark_in_service(slot);
+                effects.push(Effect::Http(slot));
             }
-            (target, Err(status)) => self.refuse(key, &target, &status, effects),
+            (target, Err(status)) => self.refuse(slot, &target, &status, effects),
+            // `on_request_head` has already answered these requests.
             (RequestTarget::Refused(..) | RequestTarget::Unsupported, Ok(_)) => {}
         }
     }
 
-    fn hand_over(&mut self, key: usize) {
-        if let Some(stream) = self.session.streams.get_mut(key) {
-            stream.call.handed = true;
+    /// Records that the fuzzer, which acts as the service, has the request. Its slot stays taken until the fuzzer responds.
+    fn mark_in_service(&mut self, slot: usize) {
+        if let Some(stream) = self.session.streams.get_mut(slot) {
+            stream.call.is_in_service = true;
         }
     }
 
-    /// Refuses a request whose body is invalid or too large. For plain HTTP, 30 arbitrary bytes stand for the error text.
+    /// Refuses a request whose body is invalid or too large. For plain HTTP, 30 arbitrary bytes replace the error text.
     fn refuse(
         &mut self,
-        key: usize,
+        slot: usize,
         target: &RequestTarget,
         status: &Status,
         effects: &mut Vec<Effect>,
     ) {
         if matches!(target, RequestTarget::Http(_)) {
-            self.respond_http(key, 30);
+            self.respond_http(slot, 30);
         } else {
-            self.session.respond_status(key, StatusCode::OK, status);
-            self.session.release(key);
+            self.session.respond_status(slot, StatusCode::OK, status);
+            self.session.release(slot);
         }
         effects.push(Effect::Refused(status.code));
     }
 
     /// Responds to a call with a message of `bytes` bytes, and drops the call.
-    pub fn respond(&mut self, key: usize, bytes: usize) {
+    pub fn respond(&mut self, slot: usize, bytes: usize) {
         // Ignore an error: the client may have reset the stream.
-        self.session.respond_unary(key, encoded(bytes)).ok();
-        self.session.release(key);
+        self.session.respond_unary(slot, filler_message(bytes)).ok();
+        self.session.release(slot);
     }
 
     /// Responds to a call with an error, and drops the call.
-    pub fn fail(&mut self, key: usize, text: &str) {
+    pub fn fail(&mut self, slot: usize, text: &str) {
         let status = Status::new(Code::InvalidArgument, text.to_owned());
-        self.session.respond_status(key, StatusCode::OK, &status);
-        self.session.release(key);
+        self.session.respond_status(slot, StatusCode::OK, &status);
+        self.session.release(slot);
     }
 
     /// Responds to a non-gRPC request with a body of `bytes` bytes.
-    pub fn respond_http(&mut self, key: usize, bytes: usize) {
-        self.session.respond_http(key, Response::new(Bytes::from(vec![b'x'; bytes])));
-        self.session.release(key);
+    pub fn respond_http(&mut self, slot: usize, bytes: usize) {
+        self.session.respond_http(slot, Response::new(Bytes::from(vec![b'x'; bytes])));
+        self.session.release(slot);
     }
 
-    pub fn begin_stream(&mut self, key: usize) {
-        self.session.begin_stream(key);
+    pub fn begin_stream(&mut self, slot: usize) {
+        self.session.begin_stream(slot);
     }
 
-    /// Responds to each request of the stream with `bytes` bytes. Ends the stream and returns true if the client has ended
-    /// it, or after an invalid request.
-    pub fn continue_stream(&mut self, key: usize, bytes: usize) -> bool {
+    /// Responds to each request of the stream with `response_bytes` bytes. Ends the stream and returns true if the client has
+    /// ended it, or after an invalid request.
+    pub fn continue_stream(&mut self, slot: usize, response_bytes: usize) -> bool {
         let context = Context::from_waker(Waker::noop());
         loop {
-            let status = match self.session.poll_request(key, &context) {
+            let status = match self.session.poll_request(slot, &context) {
                 Poll::Pending => return false,
                 Poll::Ready(Some(Ok(_))) => {
-                    if self.session.poll_ready(key, &context).is_ready() {
-                        self.session.send(key, encoded(bytes));
+                    if self.session.poll_ready(slot, &context).is_ready() {
+                        self.session.send(slot, filler_message(response_bytes));
                     }
                     continue;
                 }
                 Poll::Ready(Some(Err(status))) => status,
                 Poll::Ready(None) => Status::OK,
             };
-            self.session.end(key, ResponseEnd::Status(status));
-            self.session.release(key);
+            self.session.end(slot, ResponseEnd::Status(status));
+            self.session.release(slot);
             return true;
         }
     }
 
     /// Ends a call as if its deadline had passed.
-    pub fn expire(&mut self, key: usize) {
-        let Some(stream) = self.session.streams.get(key) else { return };
-        let handed = stream.call.handed;
-        self.session.expire(key, &DEADLINE_EXCEEDED);
-        if !handed {
-            self.session.release(key);
+    pub fn expire(&mut self, slot: usize) {
+        let Some(stream) = self.session.streams.get(slot) else { return };
+        let is_in_service = stream.call.is_in_service;
+        self.session.expire(slot, &DEADLINE_EXCEEDED);
+        // If the fuzzer has the call, the slot stays taken until the fuzzer responds.
+        if !is_in_service {
+            self.session.release(slot);
         }
     }
 
@@ -264,10 +273,10 @@ impl Probe {
 
     /// Takes the encoded HTTP/2 frames that the server has written since this method was last called.
     pub fn sent(&mut self) -> Vec<u8> {
-        self.session.pump();
-        let out = std::mem::take(&mut self.session.sender.out);
-        self.session.sender.renew(Vec::new());
-        out
+        self.session.write_waiting_streams();
+        let frames = std::mem::take(&mut self.session.sender.buffer);
+        self.session.sender.replace_buffer(Vec::new());
+        frames
     }
 
     pub fn close(&mut self) {
@@ -277,17 +286,19 @@ impl Probe {
     /// Panics if the session's counters disagree with its streams, or if it has more streams than allowed.
     pub fn check(&self) {
         let session = &self.session;
-        let pending: usize = session.streams.iter().map(|(_, it)| it.pending_bytes()).sum();
-        assert_eq!(session.queued, pending, "bytes queued");
-        let held: usize = session.streams.iter().map(|(_, it)| it.request.held()).sum();
-        assert_eq!(session.bodies_bytes, held, "bytes of bodies");
-        for (id, key) in &session.open {
-            let stream = session.streams.get(*key).expect("an open stream has a slot");
+        let pending_bytes: usize = session.streams.iter().map(|(_, it)| it.pending_bytes()).sum();
+        assert_eq!(session.queued_bytes, pending_bytes, "bytes queued");
+        let buffered_bytes: usize =
+            session.streams.iter().map(|(_, it)| it.request.buffered_bytes()).sum();
+        assert_eq!(session.bodies_bytes, buffered_bytes, "bytes of bodies");
+        for (id, slot) in &session.open_streams {
+            let stream = session.streams.get(*slot).expect("an open stream has a slot");
             assert!(!stream.is_closed() && stream.id == *id, "stream {id} is open");
         }
-        let closed = session.streams.iter().filter(|(_, it)| it.is_closed()).count();
-        assert_eq!(session.open.len() + closed, session.streams.len(), "slots");
-        assert!(session.open.len() <= self.streams_max, "streams are bounded");
+        let closed_count = session.streams.iter().filter(|(_, it)| it.is_closed()).count();
+        assert_eq!(session.open_streams.len() + closed_count, session.streams.len(), "slots");
+        assert!(session.open_streams.len() <= self.streams_max, "streams are bounded");
+        // A closed stream keeps its slot until its call is dropped, so the session allows twice as many slots as streams.
         assert!(session.streams.len() <= 2 * self.streams_max, "slots are bounded");
     }
 
@@ -296,7 +307,8 @@ impl Probe {
     }
 }
 
-fn encoded(bytes: usize) -> Encoded {
+/// A response message of `bytes` arbitrary bytes.
+fn filler_message(bytes: usize) -> Encoded {
     let mut encoded = Encoded::with_capacity(bytes);
     encoded.buffer().extend(std::iter::repeat_n(7, bytes));
     encoded

@@ -1,7 +1,7 @@
 //! The half of a [`Session`] that writes responses.
 //!
 //! A response for a closed stream is dropped. Data that exceeds a flow-control window stays with its stream until
-//! [`Session::pump`] can write it. Streams with pending data take turns.
+//! [`Session::write_waiting_streams`] can write it. Streams with pending data take turns.
 //!
 //! A status never follows half a message, since clients would report a malformed response. The stream is reset instead.
 
@@ -22,216 +22,228 @@ use super::stream::{Http2Stream, ResponseEnd};
 use crate::grpc::Encoding;
 use crate::gzip;
 
-/// The stream in slot `key`, if its client still waits for a response.
-fn responding(streams: &mut Slab<Http2Stream>, key: usize) -> Option<&mut Http2Stream> {
-    streams.get_mut(key).filter(|stream| !stream.is_answered())
+/// The stream in `slot`, if its client still waits for a response.
+fn unanswered_stream(streams: &mut Slab<Http2Stream>, slot: usize) -> Option<&mut Http2Stream> {
+    streams.get_mut(slot).filter(|stream| !stream.is_answered())
 }
 
 impl Session {
     /// Responds to a unary call. Returns the message's size, or a gRPC error code if the message cannot be sent.
     pub(super) fn respond_unary(
         &mut self,
-        key: usize,
+        slot: usize,
         mut message: Encoded,
     ) -> Result<usize, Code> {
-        let bytes = message.payload_len();
-        let Some(stream) = responding(&mut self.streams, key) else { return Err(Code::Cancelled) };
+        let message_bytes = message.payload_len();
+        let Some(stream) = unanswered_stream(&mut self.streams, slot) else {
+            return Err(Code::Cancelled);
+        };
         if stream.response.encoding == Encoding::Gzip {
             message = gzip::compress(message);
         }
         let Some(frame) = message.frame() else {
-            let text =
-                format!("grpc: trying to send message larger than max ({bytes} vs. {})", u32::MAX);
+            let text = format!(
+                "grpc: trying to send message larger than max ({message_bytes} vs. {})",
+                u32::MAX
+            );
             let status = Status::new(Code::ResourceExhausted, text);
-            self.respond_status(key, StatusCode::OK, &status);
+            self.respond_status(slot, StatusCode::OK, &status);
             return Err(status.code);
         };
         stream.response.begun = true;
-        self.sender.grpc_head(stream.id, stream.response.encoding);
-        let written = self.sender.data(stream.id, &mut stream.response.window, frame);
+        self.sender.write_grpc_head(stream.id, stream.response.encoding);
+        let written = self.sender.write_data(stream.id, &mut stream.response.send_window, frame);
         if written < frame.len() {
-            self.queue(key, message.into_bytes().slice(written..));
+            self.queue_data(slot, message.into_bytes().slice(written..));
         }
-        self.end(key, ResponseEnd::Status(Status::OK));
-        Ok(bytes)
+        self.end(slot, ResponseEnd::Status(Status::OK));
+        Ok(message_bytes)
     }
 
-    /// Responds with a status and no message.
-    pub(super) fn respond_status(&mut self, key: usize, http: StatusCode, status: &Status) {
-        let Some(stream) = responding(&mut self.streams, key) else { return };
+    /// Responds to a gRPC call with a status and no message, in one header block ("Trailers-Only").
+    pub(super) fn respond_status(&mut self, slot: usize, http_status: StatusCode, status: &Status) {
+        let Some(stream) = unanswered_stream(&mut self.streams, slot) else { return };
         stream.response.ended = true;
-        self.sender.grpc_status_only(stream.id, http, status);
-        self.close_if_done(key);
+        self.sender.write_grpc_status_only(stream.id, http_status, status);
+        self.close_if_done(slot);
     }
 
-    pub(super) fn respond_http(&mut self, key: usize, response: Response<Bytes>) {
-        let Some(stream) = responding(&mut self.streams, key) else { return };
+    /// Writes the whole response to a non-gRPC request. Body bytes that flow control does not allow yet are queued.
+    pub(super) fn respond_http(&mut self, slot: usize, response: Response<Bytes>) {
+        let Some(stream) = unanswered_stream(&mut self.streams, slot) else { return };
         let (parts, body) = response.into_parts();
         stream.response.begun = true;
         stream.response.ended = body.is_empty();
-        self.sender.http_head(stream.id, parts.status, &parts.headers, body.is_empty());
+        self.sender.write_http_head(stream.id, parts.status, &parts.headers, body.is_empty());
         if body.is_empty() {
-            self.close_if_done(key);
+            self.close_if_done(slot);
         } else {
-            self.queue(key, body);
-            self.end(key, ResponseEnd::Plain);
+            self.queue_data(slot, body);
+            self.end(slot, ResponseEnd::Plain);
         }
     }
 
     /// Begins the response to a non-gRPC request. Its body follows in parts ([`Session::send_part`]).
-    pub(super) fn begin_http(&mut self, key: usize, head: &http::response::Parts) {
-        let Some(stream) = responding(&mut self.streams, key) else { return };
+    pub(super) fn begin_http(&mut self, slot: usize, head: &http::response::Parts) {
+        let Some(stream) = unanswered_stream(&mut self.streams, slot) else { return };
 
         stream.response.begun = true;
-        self.sender.http_head(stream.id, head.status, &head.headers, false);
+        self.sender.write_http_head(stream.id, head.status, &head.headers, false);
     }
 
     /// Writes the headers of a streamed gRPC response.
-    pub(super) fn begin_stream(&mut self, key: usize) {
-        let Some(stream) = responding(&mut self.streams, key) else { return };
+    pub(super) fn begin_stream(&mut self, slot: usize) {
+        let Some(stream) = unanswered_stream(&mut self.streams, slot) else { return };
         stream.response.begun = true;
-        self.sender.grpc_head(stream.id, stream.response.encoding);
+        self.sender.write_grpc_head(stream.id, stream.response.encoding);
     }
 
     /// Sends one message of a streamed response, and returns its size. `None` if the stream has ended or the message is too big.
-    pub(super) fn send(&mut self, key: usize, mut message: Encoded) -> Option<usize> {
-        let bytes = message.payload_len();
-        let stream = responding(&mut self.streams, key)?;
+    pub(super) fn send(&mut self, slot: usize, mut message: Encoded) -> Option<usize> {
+        let message_bytes = message.payload_len();
+        let stream = unanswered_stream(&mut self.streams, slot)?;
         if stream.response.encoding == Encoding::Gzip {
             message = gzip::compress(message);
         }
+        // `frame` writes the message's length into its gRPC frame head.
         if message.frame().is_none() {
             // The message is too large for a gRPC frame. To skip it would hide the loss, so the stream ends.
-            self.abort(key, ErrorCode::INTERNAL_ERROR);
+            self.abort(slot, ErrorCode::INTERNAL_ERROR);
             return None;
         }
-        self.queue(key, message.into_bytes());
-        Some(bytes)
+        self.queue_data(slot, message.into_bytes());
+        Some(message_bytes)
     }
 
     /// Whether the stream's messages are to be compressed.
-    pub(super) fn is_compressed(&self, key: usize) -> bool {
-        self.streams.get(key).is_some_and(|stream| stream.response.encoding == Encoding::Gzip)
+    pub(super) fn is_compressed(&self, slot: usize) -> bool {
+        self.streams.get(slot).is_some_and(|stream| stream.response.encoding == Encoding::Gzip)
     }
 
-    /// Begins a message of `bytes` bytes, which follows in parts.
-    pub(super) fn begin_message(&mut self, key: usize, bytes: u32) {
-        if let Some(stream) = responding(&mut self.streams, key) {
-            stream.response.missing = bytes as usize;
-            self.queue(key, Bytes::copy_from_slice(&Encoded::head(bytes)));
+    /// Begins a gRPC message of `bytes` bytes: queues its frame head. The message follows in parts ([`Session::send_part`]).
+    pub(super) fn begin_message(&mut self, slot: usize, bytes: u32) {
+        if let Some(stream) = unanswered_stream(&mut self.streams, slot) {
+            stream.response.missing_message_bytes = bytes as usize;
+            self.queue_data(slot, Bytes::copy_from_slice(&Encoded::head(bytes)));
         }
     }
 
     /// Sends the next part of a message or body.
-    pub(super) fn send_part(&mut self, key: usize, part: Bytes) {
-        if let Some(stream) = responding(&mut self.streams, key) {
-            stream.response.missing = stream.response.missing.saturating_sub(part.len());
-            self.queue(key, part);
+    pub(super) fn send_part(&mut self, slot: usize, part: Bytes) {
+        if let Some(stream) = unanswered_stream(&mut self.streams, slot) {
+            stream.response.missing_message_bytes =
+                stream.response.missing_message_bytes.saturating_sub(part.len());
+            self.queue_data(slot, part);
         }
     }
 
     /// Bytes that the stream can send now. `Pending` while that is 0; `Cancelled` if the client no longer waits.
     pub(super) fn poll_capacity(
         &mut self,
-        key: usize,
+        slot: usize,
         context: &Context<'_>,
     ) -> Poll<Result<usize, Cancelled>> {
-        let capacity = self.sender.capacity();
-        let Some(stream) = responding(&mut self.streams, key) else {
+        let connection_capacity = self.sender.capacity();
+        let Some(stream) = unanswered_stream(&mut self.streams, slot) else {
             return Poll::Ready(Err(Cancelled));
         };
-        let window = usize::try_from(stream.response.window).unwrap_or(0);
-        if stream.response.pending.is_empty() && capacity.min(window) > 0 {
-            return Poll::Ready(Ok(capacity.min(window)));
+        let stream_window = usize::try_from(stream.response.send_window).unwrap_or(0);
+        if stream.response.pending.is_empty() && connection_capacity.min(stream_window) > 0 {
+            return Poll::Ready(Ok(connection_capacity.min(stream_window)));
         }
-        stream.wait(context);
-        // Queue the stream for sending. If its flow-control window is used up, it waits for a WINDOW_UPDATE instead.
-        if window > 0 && !stream.response.listed {
-            stream.response.listed = true;
-            self.ready.push_back(key);
+        stream.register_waker(context);
+        // Queue the stream, so that it is woken when the connection can send again. If its own flow-control window is used up, a
+        // WINDOW_UPDATE wakes it instead.
+        if stream_window > 0 && !stream.response.is_waiting_to_send {
+            stream.response.is_waiting_to_send = true;
+            self.waiting_to_send.push_back(slot);
         }
         Poll::Pending
     }
 
     /// Ends a call whose deadline has passed. Pending data is dropped.
-    pub(super) fn expire(&mut self, key: usize, status: &Status) {
-        let Some(stream) = responding(&mut self.streams, key) else { return };
+    pub(super) fn expire(&mut self, slot: usize, status: &Status) {
+        let Some(stream) = unanswered_stream(&mut self.streams, slot) else { return };
         if !stream.response.begun {
-            return self.respond_status(key, StatusCode::OK, status);
+            return self.respond_status(slot, StatusCode::OK, status);
         }
-        // A status may only follow whole messages. `missing` counts the bytes that a begun message still lacks.
-        if stream.response.pending.is_empty() && stream.response.missing == 0 {
-            return self.end(key, ResponseEnd::Status(status.clone()));
+        // A status may only follow whole messages.
+        if stream.response.pending.is_empty() && stream.response.missing_message_bytes == 0 {
+            return self.end(slot, ResponseEnd::Status(status.clone()));
         }
         // Reset an expired call with CANCEL as grpc-go's server does, so that its client reports the deadline.
-        self.abort(key, ErrorCode::CANCEL);
+        self.abort(slot, ErrorCode::CANCEL);
     }
 
     /// Resets a stream whose response cannot be completed.
-    pub(super) fn abort(&mut self, key: usize, code: ErrorCode) {
-        if self.awaits_response(key) {
-            self.reset(key, code);
+    pub(super) fn abort(&mut self, slot: usize, code: ErrorCode) {
+        if self.awaits_response(slot) {
+            self.reset(slot, code);
         }
     }
 
     /// Records that the call's handler has dropped it. The stream's state is freed once the HTTP/2 stream is closed as well.
-    pub(super) fn release(&mut self, key: usize) {
-        let Some(stream) = self.streams.get_mut(key) else { return };
+    pub(super) fn release(&mut self, slot: usize) {
+        let Some(stream) = self.streams.get_mut(slot) else { return };
         stream.call.released = true;
         if stream.is_answered() {
             if stream.is_closed() {
-                self.streams.remove(key);
+                self.streams.remove(slot);
             }
             return;
         }
         // The handler has not finished its response, so the client gets the error `INTERNAL`.
         if stream.response.begun {
-            self.end(key, ResponseEnd::Status(DROPPED));
+            self.end(slot, ResponseEnd::Status(DROPPED));
         } else {
-            self.respond_status(key, StatusCode::OK, &DROPPED);
+            self.respond_status(slot, StatusCode::OK, &DROPPED);
         }
     }
 
     /// Whether the bytes of queued responses are within the connection's limit.
     pub(super) fn has_capacity(&self) -> bool {
-        self.queued <= self.bounds.allowance.queued
+        self.queued_bytes <= self.bounds.allowance.queued_bytes_max
     }
 
     /// Bytes of responses that the client has not taken.
     pub(super) fn unread_bytes(&self) -> usize {
-        self.queued + self.sender.out.len() - self.sender.sent
+        self.queued_bytes + self.sender.buffer.len() - self.sender.sent_bytes
     }
 
     /// Ready when the stream can take the next message.
     pub(super) fn poll_ready(
         &mut self,
-        key: usize,
+        slot: usize,
         context: &Context<'_>,
     ) -> Poll<Result<(), Cancelled>> {
         let has_capacity = self.has_capacity();
-        let Some(stream) = responding(&mut self.streams, key) else {
+        let Some(stream) = unanswered_stream(&mut self.streams, slot) else {
             return Poll::Ready(Err(Cancelled));
         };
         // One byte of flow-control window is enough to accept a message: the bytes that do not fit are queued.
-        if stream.response.pending.is_empty() && stream.response.window > 0 && has_capacity {
+        if stream.response.pending.is_empty() && stream.response.send_window > 0 && has_capacity {
             return Poll::Ready(Ok(()));
         }
-        stream.wait(context);
+        stream.register_waker(context);
         Poll::Pending
     }
 
     /// The next request of a call that streams its requests. `None` after the last one.
     pub(super) fn poll_request(
         &mut self,
-        key: usize,
+        slot: usize,
         context: &Context<'_>,
     ) -> Poll<Option<Result<Bytes, Status>>> {
-        let Some(stream) = responding(&mut self.streams, key) else { return Poll::Ready(None) };
-        let Some(messages) = &mut stream.request.messages else { return Poll::Ready(None) };
-        let before = messages.len();
-        let next = messages.next(self.bounds.message_bytes_max);
-        self.bodies_bytes -= before - messages.len();
-        match next {
+        let Some(stream) = unanswered_stream(&mut self.streams, slot) else {
+            return Poll::Ready(None);
+        };
+        let Some(streamed_body) = &mut stream.request.streamed_body else {
+            return Poll::Ready(None);
+        };
+        let buffered_before = streamed_body.len();
+        let next_message = streamed_body.next(self.bounds.message_bytes_max);
+        self.bodies_bytes -= buffered_before - streamed_body.len();
+        match next_message {
             Ok(Some(message)) => Poll::Ready(Some(Ok(message))),
             Err(status) => Poll::Ready(Some(Err(status))),
             Ok(None) if stream.request.ended => Poll::Ready(None),
@@ -242,50 +254,53 @@ impl Session {
         }
     }
 
-    /// Ready when the client no longer waits for a response on the stream in slot `key`.
-    pub(super) fn poll_cancelled(&mut self, key: usize, context: &Context<'_>) -> Poll<()> {
-        let Some(stream) = responding(&mut self.streams, key) else { return Poll::Ready(()) };
-        stream.wait(context);
+    /// Ready when the client no longer waits for a response on the stream in `slot`.
+    pub(super) fn poll_cancelled(&mut self, slot: usize, context: &Context<'_>) -> Poll<()> {
+        let Some(stream) = unanswered_stream(&mut self.streams, slot) else {
+            return Poll::Ready(());
+        };
+        stream.register_waker(context);
         Poll::Pending
     }
 
-    /// Whether the client still waits for a response on the stream in slot `key`.
-    pub(super) fn awaits_response(&mut self, key: usize) -> bool {
-        responding(&mut self.streams, key).is_some()
+    /// Whether the client still waits for a response on the stream in `slot`.
+    pub(super) fn awaits_response(&mut self, slot: usize) -> bool {
+        unanswered_stream(&mut self.streams, slot).is_some()
     }
 
     /// Queues `data` on the stream, and writes as much as the flow-control windows and the send buffer allow.
-    fn queue(&mut self, key: usize, data: Bytes) {
-        let Some(stream) = self.streams.get_mut(key) else { return };
-        self.queued += data.len();
+    fn queue_data(&mut self, slot: usize, data: Bytes) {
+        let Some(stream) = self.streams.get_mut(slot) else { return };
+        self.queued_bytes += data.len();
         stream.response.pending.push_back(data);
-        self.write_pending(key);
+        self.write_pending(slot);
     }
 
     /// Ends a response after its pending data. Does nothing if the client no longer waits for it.
-    pub(super) fn end(&mut self, key: usize, end: ResponseEnd) {
-        let Some(stream) = responding(&mut self.streams, key) else { return };
-        if stream.response.missing > 0 {
+    pub(super) fn end(&mut self, slot: usize, end: ResponseEnd) {
+        let Some(stream) = unanswered_stream(&mut self.streams, slot) else { return };
+        if stream.response.missing_message_bytes > 0 {
             // Trailers cannot follow half a message, so reset the stream. etcd's clients resume a watch after INTERNAL_ERROR.
-            return self.abort(key, ErrorCode::INTERNAL_ERROR);
+            return self.abort(slot, ErrorCode::INTERNAL_ERROR);
         }
         stream.response.end = Some(end);
-        self.write_pending(key);
+        self.write_pending(slot);
     }
 
-    /// Writes a stream's pending data and its end, as far as windows and buffer allow. [`Session::pump`] writes the rest.
-    pub(super) fn write_pending(&mut self, key: usize) {
-        let Some(stream) = self.streams.get_mut(key) else { return };
+    /// Writes a stream's pending data and its end, as far as the flow-control windows and the send buffer allow.
+    /// [`Session::write_waiting_streams`] writes the rest.
+    pub(super) fn write_pending(&mut self, slot: usize) {
+        let Some(stream) = self.streams.get_mut(slot) else { return };
         let response = &mut stream.response;
         while let Some(data) = response.pending.front_mut() {
-            let written = self.sender.data(stream.id, &mut response.window, data);
-            self.queued -= written;
+            let written = self.sender.write_data(stream.id, &mut response.send_window, data);
+            self.queued_bytes -= written;
             if written < data.len() {
                 *data = data.slice(written..);
                 // Queue the stream for its turn to send, unless its own window is empty and needs a WINDOW_UPDATE first.
-                if response.window > 0 && !response.listed {
-                    response.listed = true;
-                    self.ready.push_back(key);
+                if response.send_window > 0 && !response.is_waiting_to_send {
+                    response.is_waiting_to_send = true;
+                    self.waiting_to_send.push_back(slot);
                 }
                 return;
             }
@@ -294,21 +309,25 @@ impl Session {
         // Free the empty queue's allocation: streams such as watches are long-lived, and mostly idle.
         response.pending = VecDeque::new();
         match response.end.take() {
-            Some(ResponseEnd::Status(status)) => self.sender.grpc_trailers(stream.id, &status),
-            Some(ResponseEnd::Plain) => self.sender.end(stream.id),
+            Some(ResponseEnd::Status(status)) => {
+                self.sender.write_grpc_trailers(stream.id, &status)
+            }
+            Some(ResponseEnd::Plain) => self.sender.write_end_of_stream(stream.id),
+            // The response goes on. Wake its task, which may wait for the queue to empty.
             None => return stream.wake(),
         }
         response.ended = true;
-        self.close_if_done(key);
+        self.close_if_done(slot);
     }
 
-    /// Writes pending data of all streams, as far as windows and buffer allow.
-    pub(super) fn pump(&mut self) {
-        while self.sender.is_open() {
-            let Some(key) = self.ready.pop_front() else { return };
-            if let Some(stream) = self.streams.get_mut(key) {
-                stream.response.listed = false;
-                self.write_pending(key);
+    /// Writes the pending data of the streams that wait to send, in turn, as far as the flow-control windows and the send buffer
+    /// allow. A stream with data left joins the queue again, unless it needs a WINDOW_UPDATE.
+    pub(super) fn write_waiting_streams(&mut self) {
+        while self.sender.can_write_data() {
+            let Some(slot) = self.waiting_to_send.pop_front() else { return };
+            if let Some(stream) = self.streams.get_mut(slot) {
+                stream.response.is_waiting_to_send = false;
+                self.write_pending(slot);
             }
         }
     }
@@ -319,33 +338,33 @@ impl Session {
 
     /// Marks all streams as reset, because the connection has ended.
     pub(super) fn close(&mut self) {
-        let keys: Vec<usize> = self.open.values().copied().collect();
-        for key in keys {
-            self.give_up(key);
+        let slots: Vec<usize> = self.open_streams.values().copied().collect();
+        for slot in slots {
+            self.mark_reset(slot);
         }
     }
 
     /// Frees a stream's buffers if it is closed. Its entry in `streams` stays until the handler has dropped the call.
-    pub(super) fn close_if_done(&mut self, key: usize) {
-        let Some(stream) = self.streams.get_mut(key) else { return };
+    pub(super) fn close_if_done(&mut self, slot: usize) {
+        let Some(stream) = self.streams.get_mut(slot) else { return };
         if stream.response.ended && !stream.request.ended && !stream.reset {
             // The response came before the end of the request: the client need not send the rest (RFC 9113, section 8.1).
             stream.reset = true;
-            self.sender.reset(stream.id, ErrorCode::NO_ERROR);
+            self.sender.write_reset(stream.id, ErrorCode::NO_ERROR);
         }
         if !stream.is_closed() {
             return;
         }
-        self.queued -= stream.pending_bytes();
+        self.queued_bytes -= stream.pending_bytes();
         stream.response.pending.clear();
         stream.response.end = None;
-        self.bodies_bytes -= stream.request.held();
+        self.bodies_bytes -= stream.request.buffered_bytes();
         stream.request.body.clear();
-        stream.request.messages = None;
+        stream.request.streamed_body = None;
         stream.wake();
-        self.open.remove(&stream.id);
+        self.open_streams.remove(&stream.id);
         if stream.call.released {
-            self.streams.remove(key);
+            self.streams.remove(slot);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The send buffer of a connection: frames in the order in which they are sent.
 //!
 //! The connection's task sends the buffer once a poll. A small response is written as three frames at once. Data that
-//! exceeds a window or the buffer waits with its stream until [`Sender::is_open`].
+//! exceeds a window or the buffer waits with its stream until [`Sender::can_write_data`].
 //!
 //! The header blocks of gRPC responses are nearly always the same. Their fields enter the client's dynamic table when they
 //! are first sent, and take one or two bytes later. A client with a smaller table gets literals.
@@ -23,50 +23,50 @@ use crate::options::SEND_BUFFER_BYTES;
 const CONTENT_TYPE: &str = "content-type";
 /// The index of the name `content-type` in HPACK's static table.
 const CONTENT_TYPE_INDEX: usize = 31;
-const GRPC: &[u8] = b"application/grpc";
+const GRPC_CONTENT_TYPE: &[u8] = b"application/grpc";
 const GRPC_STATUS: &str = "grpc-status";
 /// The HPACK encoding of `:status: 200`, an entry of the static table.
-const STATUS_200: u8 = 0x88;
+const ENCODED_STATUS_200: u8 = 0x88;
 /// The index of the name `:status` in HPACK's static table, for literals.
 const STATUS_INDEX: usize = 8;
 /// Size of the entries `content-type: application/grpc` and `grpc-status: 0` in the client's dynamic table.
-const ENTRIES_BYTES: usize =
-    2 * ENTRY_OVERHEAD_BYTES + CONTENT_TYPE.len() + GRPC.len() + GRPC_STATUS.len() + 1;
+const GRPC_ENTRIES_BYTES: usize =
+    2 * ENTRY_OVERHEAD_BYTES + CONTENT_TYPE.len() + GRPC_CONTENT_TYPE.len() + GRPC_STATUS.len() + 1;
 /// HPACK's bit patterns and prefix lengths: literal with indexing, literal without indexing, indexed field, table size update.
-const ENTERING: (u8, u32) = (0x40, 6);
-const LITERAL: (u8, u32) = (0x00, 4);
+const WITH_INDEXING: (u8, u32) = (0x40, 6);
+const WITHOUT_INDEXING: (u8, u32) = (0x00, 4);
 const INDEXED: (u8, u32) = (0x80, 7);
-const RESIZE: (u8, u32) = (0x20, 5);
+const TABLE_SIZE_UPDATE: (u8, u32) = (0x20, 5);
 
 #[derive(Debug)]
 pub(super) struct Sender {
-    pub(super) out: Vec<u8>,
-    /// Bytes at the start of the send buffer `out` that the socket has taken.
-    pub(super) sent: usize,
+    pub(super) buffer: Vec<u8>,
+    /// Bytes at the start of the send buffer that the socket has taken.
+    pub(super) sent_bytes: usize,
     /// Unsent bytes at which the send buffer counts as full. Set before each poll of the connection.
     pub(super) bytes_max: usize,
     /// The connection's flow-control window.
-    window: i64,
-    table: Table,
+    connection_window: i64,
+    hpack_table: HpackTable,
     /// The DATA frame at the end of the send buffer, which further data of the same stream extends.
-    last_data: Option<LastData>,
+    last_data_frame: Option<LastDataFrame>,
     /// Whether HEADERS, DATA or WINDOW_UPDATE were written since the client's last ping, so its next may be a bandwidth probe.
-    measurable: bool,
+    expects_bandwidth_probe: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct LastData {
+struct LastDataFrame {
     stream: u32,
     /// The offset of the DATA frame in the send buffer.
-    at: usize,
+    frame_offset: usize,
 }
 
 /// The state of the client's HPACK dynamic table, as far as the server has filled it.
 #[derive(Debug, Default)]
-struct Table {
+struct HpackTable {
     bytes_max: usize,
     /// The next header block must begin with a dynamic table size update.
-    resized: bool,
+    needs_size_update: bool,
     has_content_type: bool,
     has_status: bool,
 }
@@ -74,214 +74,265 @@ struct Table {
 impl Sender {
     pub(super) fn new() -> Self {
         Self {
-            out: Vec::new(),
-            sent: 0,
+            buffer: Vec::new(),
+            sent_bytes: 0,
             bytes_max: SEND_BUFFER_BYTES,
-            window: WINDOW_DEFAULT,
-            table: Table { bytes_max: TABLE_BYTES_DEFAULT, ..Table::default() },
-            last_data: None,
-            measurable: false,
+            connection_window: WINDOW_DEFAULT,
+            hpack_table: HpackTable { bytes_max: TABLE_BYTES_DEFAULT, ..HpackTable::default() },
+            last_data_frame: None,
+            expects_bandwidth_probe: false,
         }
     }
 
     /// Whether HEADERS, DATA or WINDOW_UPDATE were written since the client's previous ping. If so, its new ping may be a gRPC
     /// bandwidth probe, not part of a ping flood. Resets the flag, so call it once per ping.
-    pub(super) fn take_measurable(&mut self) -> bool {
-        std::mem::take(&mut self.measurable)
+    pub(super) fn take_expects_bandwidth_probe(&mut self) -> bool {
+        std::mem::take(&mut self.expects_bandwidth_probe)
     }
 
     /// Whether the buffer has acknowledgements of pings, and nothing else.
-    pub(super) fn has_only_acks(&self) -> bool {
+    pub(super) fn has_only_ping_acks(&self) -> bool {
         // Bytes 3 and 4 of a frame are its type and flags. A ping's payload has 8 bytes.
         let is_ack = |frame: &[u8]| frame.get(3..5) == Some(&[kind::PING, flag::ACK]);
-        self.sent == 0 && !self.out.is_empty() && self.out.chunks(HEAD_BYTES + 8).all(is_ack)
+        self.sent_bytes == 0
+            && !self.buffer.is_empty()
+            && self.buffer.chunks(HEAD_BYTES + 8).all(is_ack)
     }
 
-    pub(super) fn renew(&mut self, out: Vec<u8>) {
-        self.out = out;
-        self.last_data = None;
+    pub(super) fn replace_buffer(&mut self, buffer: Vec<u8>) {
+        self.buffer = buffer;
+        self.last_data_frame = None;
     }
 
     /// Whether the send buffer has fewer unsent bytes than its limit.
     pub(super) fn has_capacity(&self) -> bool {
-        self.out.len() - self.sent < self.bytes_max
+        self.buffer.len() - self.sent_bytes < self.bytes_max
     }
 
     /// Whether the connection's flow-control window and the send buffer both allow more DATA.
-    pub(super) fn is_open(&self) -> bool {
-        self.window > 0 && self.has_capacity()
+    pub(super) fn can_write_data(&self) -> bool {
+        self.connection_window > 0 && self.has_capacity()
     }
 
     /// Bytes of data that all streams together can write now.
     pub(super) fn capacity(&self) -> usize {
-        let unsent = self.out.len() - self.sent;
-        let window = usize::try_from(self.window).unwrap_or(0);
-        self.bytes_max.saturating_sub(unsent).min(window)
+        let unsent_bytes = self.buffer.len() - self.sent_bytes;
+        let window = usize::try_from(self.connection_window).unwrap_or(0);
+        self.bytes_max.saturating_sub(unsent_bytes).min(window)
     }
 
     /// Adds `bytes` to the connection's flow-control window. Returns false if the window then exceeds HTTP/2's maximum.
-    pub(super) fn widen(&mut self, bytes: u32) -> bool {
-        self.window += i64::from(bytes);
-        self.window <= WINDOW_MAX
+    pub(super) fn widen_send_window(&mut self, bytes: u32) -> bool {
+        self.connection_window += i64::from(bytes);
+        self.connection_window <= WINDOW_MAX
     }
 
-    /// Sets the size that the client allows for its dynamic table.
+    /// Sets the size that the client allows for its HPACK dynamic table. After a change the table counts as empty, because the
+    /// next header block evicts all its entries.
     pub(super) fn set_table_bytes(&mut self, bytes: u32) {
         let bytes_max = usize::try_from(bytes).unwrap_or(usize::MAX).min(TABLE_BYTES_DEFAULT);
-        if bytes_max != self.table.bytes_max {
-            self.table = Table { bytes_max, resized: true, ..Table::default() };
+        if bytes_max != self.hpack_table.bytes_max {
+            self.hpack_table =
+                HpackTable { bytes_max, needs_size_update: true, ..HpackTable::default() };
         }
     }
 
-    /// Appends a frame to the send buffer. Records whether later data may extend it (`last_data`), and whether the client may
-    /// react with a ping that measures the bandwidth (`measurable`).
-    pub(super) fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-        let at = self.out.len();
-        let is_plain_data = kind == kind::DATA && flags == 0;
-        self.last_data = if is_plain_data { Some(LastData { stream, at }) } else { None };
-        self.measurable |= matches!(kind, kind::DATA | kind::HEADERS | kind::WINDOW_UPDATE);
-        FrameHeader { length: payload.len(), kind, flags, stream }.put(&mut self.out);
-        self.out.extend_from_slice(payload);
+    /// Appends a frame to the send buffer. Records whether later data may extend it, and whether the client may react with a ping
+    /// that measures the bandwidth, which does not count as a flood.
+    pub(super) fn write_frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+        let frame_offset = self.buffer.len();
+        let is_extendable = kind == kind::DATA && flags == 0;
+        self.last_data_frame =
+            if is_extendable { Some(LastDataFrame { stream, frame_offset }) } else { None };
+        self.expects_bandwidth_probe |=
+            matches!(kind, kind::DATA | kind::HEADERS | kind::WINDOW_UPDATE);
+        FrameHeader { length: payload.len(), kind, flags, stream }.put(&mut self.buffer);
+        self.buffer.extend_from_slice(payload);
     }
 
-    pub(super) fn reset(&mut self, stream: u32, code: ErrorCode) {
-        self.frame(kind::RST_STREAM, 0, stream, &code.0.to_be_bytes());
+    pub(super) fn write_reset(&mut self, stream: u32, code: ErrorCode) {
+        self.write_frame(kind::RST_STREAM, 0, stream, &code.0.to_be_bytes());
     }
 
-    pub(super) fn go_away(&mut self, stream_last: u32, code: ErrorCode, reason: &str) {
+    /// Writes a GOAWAY frame. The server handles no stream after `last_stream_id`. `reason` is the frame's debug data.
+    pub(super) fn write_goaway(&mut self, last_stream_id: u32, code: ErrorCode, reason: &str) {
         let payload =
-            [&stream_last.to_be_bytes()[..], &code.0.to_be_bytes()[..], reason.as_bytes()].concat();
-        self.frame(kind::GOAWAY, 0, 0, &payload);
+            [&last_stream_id.to_be_bytes()[..], &code.0.to_be_bytes()[..], reason.as_bytes()]
+                .concat();
+        self.write_frame(kind::GOAWAY, 0, 0, &payload);
     }
 
-    pub(super) fn window_update(&mut self, stream: u32, bytes: u32) {
-        self.frame(kind::WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
+    pub(super) fn write_window_update(&mut self, stream: u32, bytes: u32) {
+        self.write_frame(kind::WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
     }
 
     /// Writes as much of `data` as the send buffer and both flow-control windows allow. Returns the number of bytes written.
-    pub(super) fn data(&mut self, stream: u32, window: &mut i64, data: &[u8]) -> usize {
+    pub(super) fn write_data(
+        &mut self,
+        stream: u32,
+        stream_window: &mut i64,
+        data: &[u8],
+    ) -> usize {
         let mut written = 0;
-        while written < data.len() && self.is_open() && *window > 0 {
-            let open = usize::try_from(self.window.min(*window)).unwrap_or_default();
+        while written < data.len() && self.can_write_data() && *stream_window > 0 {
+            let window_bytes =
+                usize::try_from(self.connection_window.min(*stream_window)).unwrap_or_default();
             let rest = data.get(written..).unwrap_or_default();
-            let joined = self.join_last_data(stream, rest.get(..open).unwrap_or(rest));
-            let piece = if joined > 0 {
-                joined
+            let appended_bytes =
+                self.extend_last_data_frame(stream, rest.get(..window_bytes).unwrap_or(rest));
+            let piece_bytes = if appended_bytes > 0 {
+                appended_bytes
             } else {
-                let piece = rest.len().min(open).min(PAYLOAD_BYTES_MAX);
-                self.frame(kind::DATA, 0, stream, rest.get(..piece).unwrap_or_default());
-                piece
+                let piece_bytes = rest.len().min(window_bytes).min(PAYLOAD_BYTES_MAX);
+                self.write_frame(
+                    kind::DATA,
+                    0,
+                    stream,
+                    rest.get(..piece_bytes).unwrap_or_default(),
+                );
+                piece_bytes
             };
-            self.window -= piece as i64;
-            *window -= piece as i64;
-            written += piece;
+            self.connection_window -= piece_bytes as i64;
+            *stream_window -= piece_bytes as i64;
+            written += piece_bytes;
         }
         written
     }
 
     /// Appends data to the buffer's last frame, if that is an unsent DATA frame of `stream`. Returns the bytes appended. This
     /// avoids a frame for each small message, which some clients treat as a flood attack.
-    fn join_last_data(&mut self, stream: u32, data: &[u8]) -> usize {
-        let Some(LastData { stream: last, at }) = self.last_data else { return 0 };
-        if last != stream || at < self.sent {
+    fn extend_last_data_frame(&mut self, stream: u32, data: &[u8]) -> usize {
+        let Some(LastDataFrame { stream: last_stream, frame_offset }) = self.last_data_frame else {
+            return 0;
+        };
+        if last_stream != stream || frame_offset < self.sent_bytes {
             return 0;
         }
-        let Some(length) = self.out.len().checked_sub(at + HEAD_BYTES) else { return 0 };
-        let piece = data.len().min(PAYLOAD_BYTES_MAX.saturating_sub(length));
-        self.out.extend_from_slice(data.get(..piece).unwrap_or_default());
-        self.set_head(at, kind::DATA, 0, stream);
-        piece
+        let Some(payload_bytes) = self.buffer.len().checked_sub(frame_offset + HEAD_BYTES) else {
+            return 0;
+        };
+        let appended_bytes = data.len().min(PAYLOAD_BYTES_MAX.saturating_sub(payload_bytes));
+        self.buffer.extend_from_slice(data.get(..appended_bytes).unwrap_or_default());
+        // Rewrite the frame's head with its new length.
+        self.set_head(frame_offset, kind::DATA, 0, stream);
+        appended_bytes
     }
 
     /// Ends a stream without trailers.
-    pub(super) fn end(&mut self, stream: u32) {
-        self.frame(kind::DATA, flag::END_STREAM, stream, &[]);
+    pub(super) fn write_end_of_stream(&mut self, stream: u32) {
+        self.write_frame(kind::DATA, flag::END_STREAM, stream, &[]);
     }
 
     /// Writes the initial headers of a gRPC response. Its messages and trailers are written separately.
-    pub(super) fn grpc_head(&mut self, stream: u32, encoding: Encoding) {
-        let at = self.begin_block();
-        self.out.push(STATUS_200);
-        let table = &mut self.table;
+    pub(super) fn write_grpc_head(&mut self, stream: u32, encoding: Encoding) {
+        let frame_offset = self.begin_header_block();
+        self.buffer.push(ENCODED_STATUS_200);
+        let table = &mut self.hpack_table;
         // `content-type` enters the client's HPACK table once, if it fits. `grpc-status: 0` enters later, and shifts its index.
         if table.has_content_type {
             let index = STATIC_ENTRIES + 1 + usize::from(table.has_status);
-            put_integer(&mut self.out, INDEXED.0, INDEXED.1, index);
+            // `INDEXED` has HPACK's bit pattern and prefix length for a reference to a table entry.
+            put_integer(&mut self.buffer, INDEXED.0, INDEXED.1, index);
         } else {
-            table.has_content_type = table.bytes_max >= ENTRIES_BYTES;
-            let (bits, prefix) = if table.has_content_type { ENTERING } else { LITERAL };
-            put_literal(&mut self.out, bits, prefix, CONTENT_TYPE_INDEX, b"", GRPC);
+            table.has_content_type = table.bytes_max >= GRPC_ENTRIES_BYTES;
+            let (bit_pattern, prefix_bits) =
+                if table.has_content_type { WITH_INDEXING } else { WITHOUT_INDEXING };
+            put_literal(
+                &mut self.buffer,
+                bit_pattern,
+                prefix_bits,
+                CONTENT_TYPE_INDEX,
+                b"",
+                GRPC_CONTENT_TYPE,
+            );
         }
         if encoding == Encoding::Gzip {
             self.put_unindexed(0, b"grpc-encoding", b"gzip");
         }
-        self.end_block(at, stream, flag::END_HEADERS);
+        self.end_header_block(frame_offset, stream, flag::END_HEADERS);
     }
 
     /// Ends a gRPC response whose headers were already sent, by writing its trailers.
-    pub(super) fn grpc_trailers(&mut self, stream: u32, status: &Status) {
-        let at = self.begin_block();
-        self.put_status(status);
-        self.end_block(at, stream, flag::END_HEADERS | flag::END_STREAM);
+    pub(super) fn write_grpc_trailers(&mut self, stream: u32, status: &Status) {
+        let frame_offset = self.begin_header_block();
+        self.put_grpc_status(status);
+        self.end_header_block(frame_offset, stream, flag::END_HEADERS | flag::END_STREAM);
     }
 
     /// Writes a gRPC response that has only a status ("Trailers-Only").
-    pub(super) fn grpc_status_only(&mut self, stream: u32, http: StatusCode, status: &Status) {
-        let at = self.begin_block();
-        self.put_http_status(http);
-        self.put_unindexed(CONTENT_TYPE_INDEX, b"", GRPC);
-        self.put_status(status);
+    pub(super) fn write_grpc_status_only(
+        &mut self,
+        stream: u32,
+        http_status: StatusCode,
+        status: &Status,
+    ) {
+        let frame_offset = self.begin_header_block();
+        self.put_http_status(http_status);
+        // The first argument is the name's index in HPACK's static table, or 0 if the name follows.
+        self.put_unindexed(CONTENT_TYPE_INDEX, b"", GRPC_CONTENT_TYPE);
+        self.put_grpc_status(status);
         // gRPC requires `grpc-accept-encoding` if the request's encoding was refused.
         if status.code == Code::Unimplemented {
             self.put_unindexed(0, b"grpc-accept-encoding", grpc::ENCODINGS);
         }
-        self.end_block(at, stream, flag::END_HEADERS | flag::END_STREAM);
+        self.end_header_block(frame_offset, stream, flag::END_HEADERS | flag::END_STREAM);
     }
 
-    /// Writes the headers of a response that is not gRPC. `ends`: there is no body.
-    pub(super) fn http_head(
+    /// Writes the headers of a response that is not gRPC. `ends_stream`: there is no body.
+    pub(super) fn write_http_head(
         &mut self,
         stream: u32,
-        http: StatusCode,
+        http_status: StatusCode,
         headers: &HeaderMap,
-        ends: bool,
+        ends_stream: bool,
     ) {
-        let at = self.begin_block();
-        self.put_http_status(http);
+        let frame_offset = self.begin_header_block();
+        self.put_http_status(http_status);
         for (name, value) in headers {
+            // Index 0: the name is written out, not taken from HPACK's static table.
             self.put_unindexed(0, name.as_ref(), value.as_bytes());
         }
-        let ends = if ends { flag::END_STREAM } else { 0 };
-        self.end_block(at, stream, flag::END_HEADERS | ends);
+        let end_flag = if ends_stream { flag::END_STREAM } else { 0 };
+        self.end_header_block(frame_offset, stream, flag::END_HEADERS | end_flag);
     }
 
     /// Writes a field that does not enter the client's table. `name_index` is its name in HPACK's static table, or 0 for `name`.
     fn put_unindexed(&mut self, name_index: usize, name: &[u8], value: &[u8]) {
-        let (bits, prefix) = LITERAL;
-        put_literal(&mut self.out, bits, prefix, name_index, name, value);
+        let (bit_pattern, prefix_bits) = WITHOUT_INDEXING;
+        put_literal(&mut self.buffer, bit_pattern, prefix_bits, name_index, name, value);
     }
 
-    fn put_http_status(&mut self, http: StatusCode) {
-        if http == StatusCode::OK {
-            self.out.push(STATUS_200);
+    /// Writes the field `:status`. 200 is a whole entry of HPACK's static table; other codes take only the name from it.
+    fn put_http_status(&mut self, http_status: StatusCode) {
+        if http_status == StatusCode::OK {
+            self.buffer.push(ENCODED_STATUS_200);
         } else {
-            self.put_unindexed(STATUS_INDEX, b"", http.as_str().as_bytes());
+            self.put_unindexed(STATUS_INDEX, b"", http_status.as_str().as_bytes());
         }
     }
 
     /// Writes the fields `grpc-status` and `grpc-message`. The status OK enters the client's HPACK table, and then takes a byte.
-    fn put_status(&mut self, status: &Status) {
-        let table = &mut self.table;
+    fn put_grpc_status(&mut self, status: &Status) {
+        let table = &mut self.hpack_table;
         let is_ok = status.code == Code::Ok;
         if is_ok && table.has_status {
-            return put_integer(&mut self.out, INDEXED.0, INDEXED.1, STATIC_ENTRIES + 1);
+            // Refer to the newest entry of the dynamic table. `INDEXED` has HPACK's bit pattern and prefix length for that.
+            return put_integer(&mut self.buffer, INDEXED.0, INDEXED.1, STATIC_ENTRIES + 1);
         }
         // Add `grpc-status: 0` to the HPACK table only after `content-type`, so that the indexes of both are known.
-        let enters = is_ok && table.has_content_type;
-        table.has_status |= enters;
-        let (bits, prefix) = if enters { ENTERING } else { LITERAL };
+        let enters_table = is_ok && table.has_content_type;
+        table.has_status |= enters_table;
+        let (bit_pattern, prefix_bits) =
+            if enters_table { WITH_INDEXING } else { WITHOUT_INDEXING };
         let code = (status.code as u32).to_string();
-        put_literal(&mut self.out, bits, prefix, 0, GRPC_STATUS.as_bytes(), code.as_bytes());
+        put_literal(
+            &mut self.buffer,
+            bit_pattern,
+            prefix_bits,
+            0,
+            GRPC_STATUS.as_bytes(),
+            code.as_bytes(),
+        );
         if !status.message.is_empty() {
             let message = grpc::encode_message(&status.message);
             self.put_unindexed(0, b"grpc-message", &message);
@@ -289,51 +340,57 @@ impl Sender {
     }
 
     /// Reserves the head of a HEADERS frame, and returns the frame's offset in the send buffer.
-    fn begin_block(&mut self) -> usize {
-        self.last_data = None;
-        self.measurable = true;
-        let at = self.out.len();
-        self.out.extend_from_slice(&[0; HEAD_BYTES]);
-        if std::mem::take(&mut self.table.resized) {
-            // Resize the client's HPACK table to 0 first, which evicts all its entries.
-            put_integer(&mut self.out, RESIZE.0, RESIZE.1, 0);
-            if self.table.bytes_max > 0 {
-                put_integer(&mut self.out, RESIZE.0, RESIZE.1, self.table.bytes_max);
+    fn begin_header_block(&mut self) -> usize {
+        self.last_data_frame = None;
+        self.expects_bandwidth_probe = true;
+        let frame_offset = self.buffer.len();
+        self.buffer.extend_from_slice(&[0; HEAD_BYTES]);
+        if std::mem::take(&mut self.hpack_table.needs_size_update) {
+            // Resize the client's HPACK table to 0 first, which evicts all its entries. `TABLE_SIZE_UPDATE` has the instruction's
+            // bit pattern and prefix length.
+            put_integer(&mut self.buffer, TABLE_SIZE_UPDATE.0, TABLE_SIZE_UPDATE.1, 0);
+            if self.hpack_table.bytes_max > 0 {
+                put_integer(
+                    &mut self.buffer,
+                    TABLE_SIZE_UPDATE.0,
+                    TABLE_SIZE_UPDATE.1,
+                    self.hpack_table.bytes_max,
+                );
             }
         }
-        at
+        frame_offset
     }
 
-    /// Completes the HEADERS frame at offset `at`. A header block that is too long is split into CONTINUATION frames.
-    fn end_block(&mut self, at: usize, stream: u32, flags: u8) {
-        if self.out.len() - at - HEAD_BYTES > PAYLOAD_BYTES_MAX {
-            self.split_block(at, stream, flags);
+    /// Completes the HEADERS frame at `frame_offset`. A header block that is too long is split into CONTINUATION frames.
+    fn end_header_block(&mut self, frame_offset: usize, stream: u32, flags: u8) {
+        if self.buffer.len() - frame_offset - HEAD_BYTES > PAYLOAD_BYTES_MAX {
+            self.split_header_block(frame_offset, stream, flags);
         } else {
-            self.set_head(at, kind::HEADERS, flags, stream);
+            self.set_head(frame_offset, kind::HEADERS, flags, stream);
         }
     }
 
-    /// Writes the head of the buffer's last frame, which begins at offset `at`.
-    fn set_head(&mut self, at: usize, kind: u8, flags: u8, stream: u32) {
-        let frame = self.out.get_mut(at..).unwrap_or_default();
+    /// Writes the head of the buffer's last frame, which begins at `frame_offset`.
+    fn set_head(&mut self, frame_offset: usize, kind: u8, flags: u8, stream: u32) {
+        let frame = self.buffer.get_mut(frame_offset..).unwrap_or_default();
         if let Some((head, payload)) = frame.split_first_chunk_mut() {
             *head = FrameHeader { length: payload.len(), kind, flags, stream }.to_bytes();
         }
     }
 
-    /// Rewrites the oversized header block at offset `at` of the send buffer as a HEADERS frame and CONTINUATION frames.
+    /// Rewrites the oversized header block at `frame_offset` of the send buffer as a HEADERS frame and CONTINUATION frames.
     #[cold]
-    fn split_block(&mut self, at: usize, stream: u32, flags: u8) {
-        let block = self.out.split_off(at);
+    fn split_header_block(&mut self, frame_offset: usize, stream: u32, flags: u8) {
+        let block = self.buffer.split_off(frame_offset);
         let block = block.get(HEAD_BYTES..).unwrap_or_default();
-        let pieces = block.len().div_ceil(PAYLOAD_BYTES_MAX);
+        let frame_count = block.len().div_ceil(PAYLOAD_BYTES_MAX);
         for (nth, piece) in block.chunks(PAYLOAD_BYTES_MAX).enumerate() {
             let kind = if nth == 0 { kind::HEADERS } else { kind::CONTINUATION };
-            let mut own = if nth == 0 { flags & !flag::END_HEADERS } else { 0 };
-            if nth + 1 == pieces {
-                own |= flag::END_HEADERS;
+            let mut frame_flags = if nth == 0 { flags & !flag::END_HEADERS } else { 0 };
+            if nth + 1 == frame_count {
+                frame_flags |= flag::END_HEADERS;
             }
-            self.frame(kind, own, stream, piece);
+            self.write_frame(kind, frame_flags, stream, piece);
         }
     }
 }
@@ -346,7 +403,7 @@ mod tests {
 
     /// Decodes the header blocks in `sender`'s buffer.
     fn blocks(sender: &mut Sender, decoder: &mut HeaderDecoder) -> Vec<Vec<(String, String)>> {
-        let out = std::mem::take(&mut sender.out);
+        let out = std::mem::take(&mut sender.buffer);
         let mut rest = &out[..];
         let mut read = Vec::new();
         let mut block = Vec::new();
@@ -382,12 +439,12 @@ mod tests {
             let mut decoder = HeaderDecoder::new(table_bytes);
             sender.set_table_bytes(table_bytes as u32);
             for round in 0..3 {
-                sender.grpc_head(1, Encoding::Identity);
-                sender.grpc_head(3, Encoding::Identity);
-                sender.grpc_trailers(1, &Status::OK);
-                sender.grpc_trailers(3, &Status::new(Code::Unknown, "why\n"));
-                sender.grpc_head(5, Encoding::Identity);
-                let bytes = sender.out.len();
+                sender.write_grpc_head(1, Encoding::Identity);
+                sender.write_grpc_head(3, Encoding::Identity);
+                sender.write_grpc_trailers(1, &Status::OK);
+                sender.write_grpc_trailers(3, &Status::new(Code::Unknown, "why\n"));
+                sender.write_grpc_head(5, Encoding::Identity);
+                let bytes = sender.buffer.len();
                 let read = blocks(&mut sender, &mut decoder);
                 assert_eq!(read[..3], [head.clone(), head.clone(), trailers.clone()]);
                 assert_eq!(read[3], [pair("grpc-status", "2"), pair("grpc-message", "why%0A")]);
@@ -399,8 +456,8 @@ mod tests {
             // Smaller in the middle of the connection, and larger again.
             for table_bytes in [20, 4096] {
                 sender.set_table_bytes(table_bytes);
-                sender.grpc_head(7, Encoding::Identity);
-                sender.grpc_trailers(7, &Status::OK);
+                sender.write_grpc_head(7, Encoding::Identity);
+                sender.write_grpc_trailers(7, &Status::OK);
                 let mut decoder = HeaderDecoder::new(4096);
                 let read = blocks(&mut sender, &mut decoder);
                 assert_eq!(read, [head.clone(), trailers.clone()]);
@@ -412,9 +469,13 @@ mod tests {
     fn a_long_block_is_split_into_frames() {
         let mut sender = Sender::new();
         let text = "x".repeat(40_000);
-        sender.grpc_status_only(1, StatusCode::OK, &Status::new(Code::Internal, text.clone()));
-        assert_eq!(sender.out[3], kind::HEADERS);
-        assert_eq!(sender.out[4], flag::END_STREAM);
+        sender.write_grpc_status_only(
+            1,
+            StatusCode::OK,
+            &Status::new(Code::Internal, text.clone()),
+        );
+        assert_eq!(sender.buffer[3], kind::HEADERS);
+        assert_eq!(sender.buffer[4], flag::END_STREAM);
         let read = blocks(&mut sender, &mut HeaderDecoder::new(4096));
         assert_eq!(read[0].last().unwrap(), &pair("grpc-message", &text));
     }
@@ -424,7 +485,7 @@ mod tests {
         let mut sender = Sender::new();
         let mut window = 60_000;
         let lengths = |sender: &Sender| {
-            let mut rest = &sender.out[..];
+            let mut rest = &sender.buffer[..];
             let mut lengths = Vec::new();
             while let Some(head) = FrameHeader::parse(rest) {
                 lengths.push((head.stream, head.length));
@@ -434,20 +495,20 @@ mod tests {
             lengths
         };
         for _ in 0..3 {
-            assert_eq!(sender.data(1, &mut window, &[7; 6000]), 6000);
+            assert_eq!(sender.write_data(1, &mut window, &[7; 6000]), 6000);
         }
-        assert_eq!(sender.data(3, &mut window, &[8; 10]), 10);
-        assert_eq!(sender.data(1, &mut window, &[9; 10]), 10);
+        assert_eq!(sender.write_data(3, &mut window, &[8; 10]), 10);
+        assert_eq!(sender.write_data(1, &mut window, &[9; 10]), 10);
         assert_eq!(lengths(&sender), [(1, 16_384), (1, 1616), (3, 10), (1, 10)]);
         // Data is not added to a frame that is partly sent, nor to a frame of an old buffer.
-        sender.sent = sender.out.len() - 5;
-        assert_eq!(sender.data(1, &mut window, &[9; 10]), 10);
+        sender.sent_bytes = sender.buffer.len() - 5;
+        assert_eq!(sender.write_data(1, &mut window, &[9; 10]), 10);
         assert_eq!(lengths(&sender).len(), 5);
-        let bytes = sender.out.len();
-        sender.renew(vec![0; bytes]);
-        sender.sent = 0;
-        assert_eq!(sender.data(1, &mut window, &[9; 10]), 10);
-        assert_eq!(sender.out.len(), bytes + HEAD_BYTES + 10);
+        let bytes = sender.buffer.len();
+        sender.replace_buffer(vec![0; bytes]);
+        sender.sent_bytes = 0;
+        assert_eq!(sender.write_data(1, &mut window, &[9; 10]), 10);
+        assert_eq!(sender.buffer.len(), bytes + HEAD_BYTES + 10);
     }
 
     #[test]
@@ -455,13 +516,13 @@ mod tests {
         let mut sender = Sender::new();
         let data = vec![7; 100_000];
         let mut window = 20_000;
-        assert_eq!(sender.data(1, &mut window, &data), 20_000);
+        assert_eq!(sender.write_data(1, &mut window, &data), 20_000);
         assert_eq!(window, 0);
         window = 1_000_000;
-        assert_eq!(sender.data(1, &mut window, &data), 65_535 - 20_000);
-        assert!(!sender.is_open());
-        assert!(sender.widen(10));
-        assert_eq!(sender.data(1, &mut window, &data), 10);
-        assert!(!sender.widen(u32::MAX));
+        assert_eq!(sender.write_data(1, &mut window, &data), 65_535 - 20_000);
+        assert!(!sender.can_write_data());
+        assert!(sender.widen_send_window(10));
+        assert_eq!(sender.write_data(1, &mut window, &data), 10);
+        assert!(!sender.widen_send_window(u32::MAX));
     }
 }

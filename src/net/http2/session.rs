@@ -30,10 +30,10 @@ use urd_proto::http2::hpack::HeaderFields;
 use urd_rpc::fair::MemoryPressure;
 use urd_rpc::{Code, Status, gateway};
 
-use super::failure::{Http2Failure, frame_size, protocol};
+use super::failure::{Http2Failure, frame_size_error, protocol_error};
 use super::guard::Guard;
 use super::head::{self, Http2RequestHead, RequestTarget};
-use super::incoming::{Incoming, check_length, reuse_fields};
+use super::incoming::{Incoming, check_frame_length, reuse_fields};
 use super::sender::Sender;
 use super::stream::{CallState, Http2Stream, IncomingRequest, ReceiveWindow, ResponseState};
 use crate::grpc::{Assembler, Deframer};
@@ -42,13 +42,13 @@ use crate::options::{Allowance, CONNECTION_WINDOW_BYTES, HEADER_LIST_BYTES, STRE
 /// Payloads of the server's pings, by which it recognizes the acknowledgements.
 const PING_SHUTDOWN: [u8; 8] = *b"shutdown";
 const PING_KEEPALIVE: [u8; 8] = *b"urd live";
-/// The effect of a received frame on a request. Each `usize` is the stream's key in `Session::streams`.
+/// The effect of a received frame on a request. Each `usize` is the stream's slot in `Session::streams`.
 #[derive(Debug)]
 pub(super) enum SessionEvent {
-    /// A request has begun. `whole`: it has no body.
-    Opened { key: usize, timeout: Option<Duration>, whole: bool },
-    /// The request on the stream with this key has been received in full.
-    Whole(usize),
+    /// A request has begun. `is_complete`: it has no body.
+    Opened { slot: usize, timeout: Option<Duration>, is_complete: bool },
+    /// The request on the stream in this slot has been received in full.
+    RequestComplete(usize),
     /// A request's body is invalid or exceeds a limit, so the request must be refused with this status.
     Refused(usize, Status),
     /// The stream was reset, maybe after the service has got the request.
@@ -78,26 +78,26 @@ pub(super) struct Session {
     pub(super) bounds: SessionBounds,
     incoming: Incoming,
     /// The newest stream that the client has opened.
-    stream_last: u32,
-    window: ReceiveWindow,
+    last_stream_id: u32,
+    receive_window: ReceiveWindow,
     pub(super) guard: Guard,
     pub(super) shutdown: Shutdown,
     /// The client has sent GOAWAY.
-    pub(super) client_shuts_down: bool,
+    pub(super) has_client_sent_goaway: bool,
 
     pub(super) streams: Slab<Http2Stream>,
-    /// Maps the HTTP/2 id of each stream that is not closed to its key in `streams`.
-    pub(super) open: BTreeMap<u32, usize>,
+    /// Maps the HTTP/2 id of each stream that is not closed to its slot in `streams`.
+    pub(super) open_streams: BTreeMap<u32, usize>,
     /// Buffered bytes of the request bodies that the service has not taken yet.
     pub(super) bodies_bytes: usize,
 
     pub(super) sender: Sender,
     /// Slots of the streams that wait only for the connection's window or for space in the send buffer.
-    pub(super) ready: VecDeque<usize>,
+    pub(super) waiting_to_send: VecDeque<usize>,
     /// Response bytes of all streams that are not in the send buffer yet.
-    pub(super) queued: usize,
+    pub(super) queued_bytes: usize,
     /// The send window of a new stream: the client's SETTINGS_INITIAL_WINDOW_SIZE.
-    window_initial: i64,
+    initial_send_window: i64,
 }
 
 impl Session {
@@ -113,28 +113,29 @@ impl Session {
             settings.extend_from_slice(&name.to_be_bytes());
             settings.extend_from_slice(&value.to_be_bytes());
         }
-        sender.frame(kind::SETTINGS, 0, 0, &settings);
+        sender.write_frame(kind::SETTINGS, 0, 0, &settings);
+        // SETTINGS cannot change the connection's receive window, so raise it from HTTP/2's default with a WINDOW_UPDATE.
         let window_default = u32::try_from(WINDOW_DEFAULT).unwrap_or_default();
-        sender.window_update(0, CONNECTION_WINDOW_BYTES.saturating_sub(window_default));
+        sender.write_window_update(0, CONNECTION_WINDOW_BYTES.saturating_sub(window_default));
         Self {
             bounds: SessionBounds {
                 streams_max: usize::try_from(streams_max).unwrap_or(usize::MAX),
                 message_bytes_max,
-                allowance: Allowance::at(MemoryPressure::Plenty),
+                allowance: Allowance::at_pressure(MemoryPressure::Plenty),
             },
             incoming: Incoming::new(),
-            stream_last: 0,
-            window: ReceiveWindow::new(CONNECTION_WINDOW_BYTES),
+            last_stream_id: 0,
+            receive_window: ReceiveWindow::new(CONNECTION_WINDOW_BYTES),
             guard,
             shutdown: Shutdown::No,
-            client_shuts_down: false,
+            has_client_sent_goaway: false,
             streams: Slab::new(),
-            open: BTreeMap::new(),
+            open_streams: BTreeMap::new(),
             bodies_bytes: 0,
             sender,
-            ready: VecDeque::new(),
-            queued: 0,
-            window_initial: WINDOW_DEFAULT,
+            waiting_to_send: VecDeque::new(),
+            queued_bytes: 0,
+            initial_send_window: WINDOW_DEFAULT,
         }
     }
 
@@ -144,117 +145,121 @@ impl Session {
         input: &mut &[u8],
     ) -> Result<Option<SessionEvent>, Http2Failure> {
         loop {
-            let event = if self.incoming.has_frame() {
+            // A frame that has begun in earlier input is completed in a buffer. Other frames are handled in place.
+            let event = if self.incoming.has_partial_frame() {
                 let frame = self.incoming.complete_frame(input)?;
                 let Some((head, frame)) = frame else { return Ok(None) };
-                let event = self.frame(head, frame.get(HEAD_BYTES..).unwrap_or_default())?;
-                self.incoming.reuse(frame);
+                let event = self.handle_frame(head, frame.get(HEAD_BYTES..).unwrap_or_default())?;
+                self.incoming.reuse_frame_buffer(frame);
                 event
             } else {
                 let Some(head) = FrameHead::parse(input) else { break };
-                check_length(head)?;
+                check_frame_length(head)?;
                 let Some(frame) = input.split_off(..HEAD_BYTES + head.length) else { break };
-                self.frame(head, frame.get(HEAD_BYTES..).unwrap_or_default())?
+                self.handle_frame(head, frame.get(HEAD_BYTES..).unwrap_or_default())?
             };
             if event.is_some() {
                 return Ok(event);
             }
         }
-        self.incoming.begin_frame(input);
+        self.incoming.keep_partial_frame(input);
         *input = &[];
         Ok(None)
     }
 
-    fn frame(
+    /// Handles one complete frame of the client. Returns its effect on a request, if any. An error ends the connection.
+    fn handle_frame(
         &mut self,
         head: FrameHead,
         payload: &[u8],
     ) -> Result<Option<SessionEvent>, Http2Failure> {
-        if self.incoming.has_block() != (head.kind == kind::CONTINUATION) {
-            return Err(protocol("a frame inside a header block, or CONTINUATION without HEADERS"));
+        if self.incoming.has_partial_block() != (head.kind == kind::CONTINUATION) {
+            return Err(protocol_error(
+                "a frame inside a header block, or CONTINUATION without HEADERS",
+            ));
         }
         if !self.incoming.has_settings && head.kind != kind::SETTINGS {
-            return Err(protocol("the first frame must be settings"));
+            return Err(protocol_error("the first frame must be settings"));
         }
         match head.kind {
-            kind::DATA => self.data(head, payload),
-            kind::HEADERS => self.headers(head, payload),
-            kind::CONTINUATION => self.continuation(head, payload),
-            kind::RST_STREAM => self.reset_by_client(head, payload),
-            kind::SETTINGS => self.settings(head, payload).map(|()| None),
-            kind::PING => self.ping(head, payload).map(|()| None),
-            kind::WINDOW_UPDATE => self.window_update(head, payload),
+            kind::DATA => self.handle_data(head, payload),
+            kind::HEADERS => self.handle_headers(head, payload),
+            kind::CONTINUATION => self.handle_continuation(head, payload),
+            kind::RST_STREAM => self.handle_rst_stream(head, payload),
+            kind::SETTINGS => self.handle_settings(head, payload).map(|()| None),
+            kind::PING => self.handle_ping(head, payload).map(|()| None),
+            kind::WINDOW_UPDATE => self.handle_window_update(head, payload),
             kind::GOAWAY => {
-                self.client_shuts_down = true;
+                self.has_client_sent_goaway = true;
                 Ok(None)
             }
-            kind::PUSH_PROMISE => Err(protocol("a client cannot push")),
-            kind::PRIORITY if payload.len() != 5 => Err(frame_size()),
+            kind::PUSH_PROMISE => Err(protocol_error("a client cannot push")),
+            kind::PRIORITY if payload.len() != 5 => Err(frame_size_error()),
             // Ignore PRIORITY frames and unknown types, but count them against the flood limit.
-            _ => Ok(self.guard.idle_frame().map(|()| None)?),
+            _ => Ok(self.guard.count_idle_frame().map(|()| None)?),
         }
     }
 
     /// The slot of an open stream. `None` if it is closed. An error if it was never opened.
-    fn find(&self, stream: u32) -> Result<Option<usize>, Http2Failure> {
-        if stream == 0 || stream > self.stream_last {
-            return Err(protocol("a frame for a stream that was not opened"));
+    fn find_open_slot(&self, stream_id: u32) -> Result<Option<usize>, Http2Failure> {
+        if stream_id == 0 || stream_id > self.last_stream_id {
+            return Err(protocol_error("a frame for a stream that was not opened"));
         }
-        Ok(self.open.get(&stream).copied())
+        Ok(self.open_streams.get(&stream_id).copied())
     }
 
-    /// Handles a DATA frame: checks the flow-control windows and the `announced` content length, and buffers the bytes. They go
-    /// to `messages` if the call streams its requests, else to `body`. A frame for a closed stream is skipped.
-    fn data(
+    /// Handles a DATA frame: checks the flow-control windows and the declared `content-length`, and buffers the bytes. They go
+    /// to `streamed_body` if the call streams its requests, else to `body`. A frame for a closed stream is skipped.
+    fn handle_data(
         &mut self,
         head: FrameHead,
         payload: &[u8],
     ) -> Result<Option<SessionEvent>, Http2Failure> {
-        let found = self.find(head.stream)?;
-        let length = u32::try_from(head.length).unwrap_or(u32::MAX);
-        if !self.window.take(length) {
+        let open_slot = self.find_open_slot(head.stream)?;
+        let frame_bytes = u32::try_from(head.length).unwrap_or(u32::MAX);
+        if !self.receive_window.consume(frame_bytes) {
             return Err(Http2Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window exceeded"));
         }
-        if let Some(bytes) = self.window.refill() {
-            self.sender.window_update(0, bytes);
+        if let Some(increment) = self.receive_window.refill() {
+            self.sender.write_window_update(0, increment);
         }
-        let body = unpad(head, payload)?;
-        let ends = head.has(flag::END_STREAM);
-        if body.is_empty() && !ends {
-            self.guard.idle_frame()?;
+        let chunk = strip_padding(head, payload)?;
+        let ends_stream = head.has(flag::END_STREAM);
+        if chunk.is_empty() && !ends_stream {
+            self.guard.count_idle_frame()?;
         }
-        let Some(key) = found else { return Ok(None) };
-        let Some(stream) = self.streams.get_mut(key) else { return Ok(None) };
+        let Some(slot) = open_slot else { return Ok(None) };
+        let Some(stream) = self.streams.get_mut(slot) else { return Ok(None) };
         let request = &mut stream.request;
         if request.ended {
-            return Ok(self.reset(key, ErrorCode::STREAM_CLOSED));
+            return Ok(self.reset(slot, ErrorCode::STREAM_CLOSED));
         }
-        if !request.window.take(length) {
-            return Ok(self.reset(key, ErrorCode::FLOW_CONTROL_ERROR));
+        if !request.receive_window.consume(frame_bytes) {
+            return Ok(self.reset(slot, ErrorCode::FLOW_CONTROL_ERROR));
         }
-        if let Some(announced) = &mut request.announced {
-            match announced.checked_sub(body.len() as u64) {
-                Some(rest) => *announced = rest,
-                None => return Ok(self.reset(key, ErrorCode::PROTOCOL_ERROR)),
+        if let Some(missing_bytes) = &mut request.missing_content_bytes {
+            match missing_bytes.checked_sub(chunk.len() as u64) {
+                Some(rest) => *missing_bytes = rest,
+                None => return Ok(self.reset(slot, ErrorCode::PROTOCOL_ERROR)),
             }
         }
-        let before = request.held();
-        let pushed = if let Some(messages) = &mut request.messages {
-            messages.push(body);
+        let buffered_before = request.buffered_bytes();
+        let pushed = if let Some(streamed_body) = &mut request.streamed_body {
+            streamed_body.push(chunk);
             Ok(())
         } else {
-            request.body.push(body)
+            request.body.push(chunk)
         };
         // The connection's count of buffered body bytes may also shrink here, because a refused request drops its body.
-        self.bodies_bytes = self.bodies_bytes + request.held() - before;
+        self.bodies_bytes = self.bodies_bytes + request.buffered_bytes() - buffered_before;
         if let Err(status) = pushed {
-            return Ok(Some(SessionEvent::Refused(key, status)));
+            return Ok(Some(SessionEvent::Refused(slot, status)));
         }
         // `is_reduced`: the limit is lower than usual because of memory pressure.
-        let Allowance { bodies: bytes_max, is_reduced, .. } = self.bounds.allowance;
-        if self.bodies_bytes > bytes_max && request.messages.is_some() {
+        let Allowance { bodies_bytes_max: bytes_max, is_reduced, .. } = self.bounds.allowance;
+        if self.bodies_bytes > bytes_max && request.streamed_body.is_some() {
             // Too many request bytes are buffered. A streaming call has already begun and cannot be refused, so reset its stream.
-            return Ok(self.reset(key, ErrorCode::ENHANCE_YOUR_CALM));
+            return Ok(self.reset(slot, ErrorCode::ENHANCE_YOUR_CALM));
         }
         if self.bodies_bytes > bytes_max {
             let text = "too many incomplete requests on one connection";
@@ -262,85 +267,89 @@ impl Session {
                 true => Unavailable::TooManyRequests.into(),
                 false => Status::new(Code::ResourceExhausted, text),
             };
-            return Ok(Some(SessionEvent::Refused(key, status)));
+            return Ok(Some(SessionEvent::Refused(slot, status)));
         }
-        if request.messages.is_some() {
+        if request.streamed_body.is_some() {
             stream.wake();
         }
-        if ends {
-            return Ok(self.end_request(key));
+        if ends_stream {
+            return Ok(self.end_request(slot));
         }
-        if let Some(bytes) = stream.request.window.refill() {
-            self.sender.window_update(head.stream, bytes);
+        if let Some(increment) = stream.request.receive_window.refill() {
+            self.sender.write_window_update(head.stream, increment);
         }
         Ok(None)
     }
 
     /// Handles the end of a request. Resets the stream if the body is shorter than `content-length` has announced. There is no
-    /// event for streamed requests (`messages`): the service already has the call, and is only woken.
-    fn end_request(&mut self, key: usize) -> Option<SessionEvent> {
-        let request = &mut self.streams.get_mut(key)?.request;
+    /// event for a streamed body: the service already has the call, and is only woken.
+    fn end_request(&mut self, slot: usize) -> Option<SessionEvent> {
+        let request = &mut self.streams.get_mut(slot)?.request;
         request.ended = true;
-        if request.announced.is_some_and(|missing| missing > 0) {
-            return self.reset(key, ErrorCode::PROTOCOL_ERROR);
+        if request.missing_content_bytes.is_some_and(|missing| missing > 0) {
+            return self.reset(slot, ErrorCode::PROTOCOL_ERROR);
         }
-        if request.messages.is_some() {
-            self.streams.get_mut(key)?.wake();
+        if request.streamed_body.is_some() {
+            self.streams.get_mut(slot)?.wake();
             return None;
         }
-        Some(SessionEvent::Whole(key))
+        Some(SessionEvent::RequestComplete(slot))
     }
 
-    fn headers(
+    /// Handles a HEADERS frame. Without END_HEADERS, its header block is kept until CONTINUATION frames complete it.
+    fn handle_headers(
         &mut self,
         head: FrameHead,
         payload: &[u8],
     ) -> Result<Option<SessionEvent>, Http2Failure> {
         if head.stream.is_multiple_of(2) {
-            return Err(protocol("a client's stream ids must be odd"));
+            return Err(protocol_error("a client's stream ids must be odd"));
         }
-        let mut block = unpad(head, payload)?;
+        let mut block = strip_padding(head, payload)?;
         if head.has(flag::PRIORITY) {
             // Skip the five bytes of the stream's priority, which this server ignores.
-            block = block.get(5..).ok_or_else(frame_size)?;
+            block = block.get(5..).ok_or_else(frame_size_error)?;
         }
         let ends_stream = head.has(flag::END_STREAM);
         if head.has(flag::END_HEADERS) {
-            return self.header_block(head.stream, ends_stream, block);
+            return self.handle_header_block(head.stream, ends_stream, block);
         }
         self.incoming.begin_block(head.stream, ends_stream, block);
         Ok(None)
     }
 
-    fn continuation(
+    /// Adds a CONTINUATION frame to the incomplete header block, and handles the block once it is complete.
+    fn handle_continuation(
         &mut self,
         head: FrameHead,
         payload: &[u8],
     ) -> Result<Option<SessionEvent>, Http2Failure> {
         match self.incoming.continue_block(head, payload)? {
-            Some(block) => self.header_block(block.stream, block.ends_stream, &block.bytes),
+            Some(block) => self.handle_header_block(block.stream, block.ends_stream, &block.bytes),
             None => Ok(None),
         }
     }
 
     /// Handles a complete header block: the head of a request, or its trailers.
-    fn header_block(
+    fn handle_header_block(
         &mut self,
-        stream: u32,
-        ends: bool,
+        stream_id: u32,
+        ends_stream: bool,
         block: &[u8],
     ) -> Result<Option<SessionEvent>, Http2Failure> {
         // Decode the block even if its stream is closed, because it may change the HPACK table.
         let fields = self.incoming.decode(block)?;
-        let event = if stream > self.stream_last {
-            self.stream_last = stream;
-            self.open(stream, ends, &fields)
-        } else if let Some(&key) = self.open.get(&stream) {
-            let ended = self.streams.get(key).is_some_and(|stream| stream.request.ended);
-            if ended || !ends || head::check_trailers(&fields).is_err() {
-                self.reset(key, ErrorCode::PROTOCOL_ERROR)
+        let event = if stream_id > self.last_stream_id {
+            self.last_stream_id = stream_id;
+            self.open_stream(stream_id, ends_stream, &fields)
+        } else if let Some(&slot) = self.open_streams.get(&stream_id) {
+            // A second header block on an open stream must be trailers, which end the request.
+            let has_request_ended =
+                self.streams.get(slot).is_some_and(|stream| stream.request.ended);
+            if has_request_ended || !ends_stream || head::check_trailers(&fields).is_err() {
+                self.reset(slot, ErrorCode::PROTOCOL_ERROR)
             } else {
-                self.end_request(key)
+                self.end_request(slot)
             }
         } else {
             None
@@ -349,42 +358,56 @@ impl Session {
         Ok(event)
     }
 
-    /// Opens stream `id` for a new request. `ends`: it has no body. `None` if the request is refused here, or ignored after the
-    /// final GOAWAY.
-    fn open(&mut self, id: u32, ends: bool, fields: &HeaderFields) -> Option<SessionEvent> {
+    /// Opens stream `id` for a new request. `ends_stream`: it has no body. `None` if the request is refused here, or ignored
+    /// after the final GOAWAY.
+    fn open_stream(
+        &mut self,
+        id: u32,
+        ends_stream: bool,
+        fields: &HeaderFields,
+    ) -> Option<SessionEvent> {
         if self.shutdown == Shutdown::Final {
             return None;
         }
         let SessionBounds { streams_max, message_bytes_max, .. } = self.bounds;
         // `streams` also has reset streams whose calls the service still works on. So resets cannot evade the limit.
-        if self.open.len() >= streams_max || self.streams.len() >= streams_max.saturating_mul(2) {
-            self.sender.reset(id, ErrorCode::REFUSED_STREAM);
+        if self.open_streams.len() >= streams_max
+            || self.streams.len() >= streams_max.saturating_mul(2)
+        {
+            self.sender.write_reset(id, ErrorCode::REFUSED_STREAM);
             return None;
         }
         if fields.overflowed() {
-            let http = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-            self.sender.http_head(id, http, &HeaderMap::new(), true);
-            if !ends {
-                self.sender.reset(id, ErrorCode::NO_ERROR);
+            let http_status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+            self.sender.write_http_head(id, http_status, &HeaderMap::new(), true);
+            // The response is complete, so ask the client not to send the body.
+            if !ends_stream {
+                self.sender.write_reset(id, ErrorCode::NO_ERROR);
             }
             return None;
         }
+        // A request without a body must not declare a `content-length` above 0.
         let head = match head::read(fields) {
-            Ok(head) if !(ends && head.content_length.is_some_and(|length| length > 0)) => head,
+            Ok(head) if !(ends_stream && head.content_length.is_some_and(|length| length > 0)) => {
+                head
+            }
             _ => {
-                self.sender.reset(id, ErrorCode::PROTOCOL_ERROR);
+                self.sender.write_reset(id, ErrorCode::PROTOCOL_ERROR);
                 return None;
             }
         };
         let Http2RequestHead { target, timeout, content_length, encoding } = head;
+        // A body is collected whole in `body`, unless the method streams its requests: then it goes to `streamed_body`.
         let body = match target {
-            RequestTarget::Http(ref parts) if gateway::is_ours(&parts.method, parts.uri.path()) => {
+            RequestTarget::Http(ref parts)
+                if gateway::is_gateway_request(&parts.method, parts.uri.path()) =>
+            {
                 Assembler::plain(gateway::body_bytes_max(message_bytes_max))
             }
             RequestTarget::Http(_) => Assembler::plain(message_bytes_max),
             _ => Assembler::framed(message_bytes_max, encoding),
         };
-        let messages = match &target {
+        let streamed_body = match &target {
             RequestTarget::Call(method, _) if method.streams_requests() => {
                 Some(Deframer::new(encoding))
             }
@@ -393,174 +416,187 @@ impl Session {
             }
             _ => None,
         };
-        let window = ReceiveWindow::new(STREAM_WINDOW_BYTES);
-        let key = self.streams.insert(Http2Stream {
+        let receive_window = ReceiveWindow::new(STREAM_WINDOW_BYTES);
+        let slot = self.streams.insert(Http2Stream {
             id,
             request: IncomingRequest {
                 target: Some(target),
                 body,
-                window,
-                announced: content_length,
-                messages,
-                ended: ends,
+                receive_window,
+                missing_content_bytes: content_length,
+                streamed_body,
+                ended: ends_stream,
             },
             response: ResponseState {
-                window: self.window_initial,
+                send_window: self.initial_send_window,
                 encoding,
                 ..ResponseState::default()
             },
             call: CallState::default(),
             reset: false,
         });
-        self.open.insert(id, key);
-        Some(SessionEvent::Opened { key, timeout, whole: ends })
+        self.open_streams.insert(id, slot);
+        Some(SessionEvent::Opened { slot, timeout, is_complete: ends_stream })
     }
 
     /// Handles an RST_STREAM frame, whose error code is ignored. It counts against the flood limit even for a closed stream.
-    fn reset_by_client(
+    fn handle_rst_stream(
         &mut self,
         head: FrameHead,
         payload: &[u8],
     ) -> Result<Option<SessionEvent>, Http2Failure> {
         if payload.len() != 4 {
-            return Err(frame_size());
+            return Err(frame_size_error());
         }
-        let found = self.find(head.stream)?;
-        self.guard.reset()?;
-        Ok(found.and_then(|key| self.give_up(key)))
+        let open_slot = self.find_open_slot(head.stream)?;
+        self.guard.count_reset()?;
+        Ok(open_slot.and_then(|slot| self.mark_reset(slot)))
     }
 
-    /// Sends RST_STREAM, and closes the stream. Returns `SessionEvent::Reset`, or `None` if slot `key` is empty.
-    pub(super) fn reset(&mut self, key: usize, code: ErrorCode) -> Option<SessionEvent> {
-        let id = self.streams.get(key)?.id;
-        self.sender.reset(id, code);
-        self.give_up(key)
+    /// Sends RST_STREAM, and closes the stream. Returns `SessionEvent::Reset`, or `None` if `slot` is empty.
+    pub(super) fn reset(&mut self, slot: usize, code: ErrorCode) -> Option<SessionEvent> {
+        let id = self.streams.get(slot)?.id;
+        self.sender.write_reset(id, code);
+        self.mark_reset(slot)
     }
 
-    /// Closes the stream in slot `key` as reset, without sending a frame.
-    pub(super) fn give_up(&mut self, key: usize) -> Option<SessionEvent> {
-        self.streams.get_mut(key)?.reset = true;
-        self.close_if_done(key);
-        Some(SessionEvent::Reset(key))
+    /// Closes the stream in `slot` as reset, without sending a frame.
+    pub(super) fn mark_reset(&mut self, slot: usize) -> Option<SessionEvent> {
+        self.streams.get_mut(slot)?.reset = true;
+        self.close_if_done(slot);
+        Some(SessionEvent::Reset(slot))
     }
 
-    fn settings(&mut self, head: FrameHead, payload: &[u8]) -> Result<(), Http2Failure> {
+    /// Handles a SETTINGS frame: validates and applies the client's settings, and acknowledges them.
+    fn handle_settings(&mut self, head: FrameHead, payload: &[u8]) -> Result<(), Http2Failure> {
         if head.stream != 0 {
-            return Err(protocol("settings of a stream"));
+            return Err(protocol_error("settings of a stream"));
         }
-        self.guard.idle_frame()?;
+        self.guard.count_idle_frame()?;
         if head.has(flag::ACK) {
-            return if payload.is_empty() { Ok(()) } else { Err(frame_size()) };
+            return if payload.is_empty() { Ok(()) } else { Err(frame_size_error()) };
         }
+        // Each setting has an id of two bytes and a value of four.
         let (settings, rest) = payload.as_chunks::<6>();
         if !rest.is_empty() {
-            return Err(frame_size());
+            return Err(frame_size_error());
         }
-        let mut window_initial = None;
-        for &[n0, n1, v0, v1, v2, v3] in settings {
+        let mut initial_send_window = None;
+        for &[id0, id1, v0, v1, v2, v3] in settings {
             let value = u32::from_be_bytes([v0, v1, v2, v3]);
-            match u16::from_be_bytes([n0, n1]) {
+            match u16::from_be_bytes([id0, id1]) {
                 setting::HEADER_TABLE_SIZE => self.sender.set_table_bytes(value),
-                setting::INITIAL_WINDOW_SIZE => window_initial = Some(value),
+                setting::INITIAL_WINDOW_SIZE => initial_send_window = Some(value),
                 setting::ENABLE_PUSH if value > 1 => {
-                    return Err(protocol("ENABLE_PUSH is 0 or 1"));
+                    return Err(protocol_error("ENABLE_PUSH is 0 or 1"));
                 }
                 setting::MAX_FRAME_SIZE if !(1 << 14..1 << 24).contains(&value) => {
-                    return Err(protocol("MAX_FRAME_SIZE is 2^14 to 2^24-1"));
+                    return Err(protocol_error("MAX_FRAME_SIZE is 2^14 to 2^24-1"));
                 }
                 _ => {}
             }
         }
         // Apply only the last INITIAL_WINDOW_SIZE of a SETTINGS frame, because each change updates all streams.
-        if let Some(value) = window_initial {
-            self.set_window_initial(value)?;
+        if let Some(value) = initial_send_window {
+            self.set_initial_send_window(value)?;
         }
         self.incoming.has_settings = true;
-        self.sender.frame(kind::SETTINGS, flag::ACK, 0, &[]);
+        self.sender.write_frame(kind::SETTINGS, flag::ACK, 0, &[]);
         Ok(())
     }
 
     /// Sets the initial send window, and shifts the windows of all streams by the change (RFC 9113, section 6.9.2).
-    fn set_window_initial(&mut self, value: u32) -> Result<(), Http2Failure> {
+    fn set_initial_send_window(&mut self, value: u32) -> Result<(), Http2Failure> {
         let overflow = Http2Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window too large");
         let value = i64::from(value);
         if value > WINDOW_MAX {
             return Err(overflow);
         }
-        let change = value - std::mem::replace(&mut self.window_initial, value);
-        let keys: Vec<usize> = self.open.values().copied().collect();
-        for key in keys {
-            if !self.streams.get_mut(key).is_some_and(|stream| stream.widen(change)) {
+        let change = value - std::mem::replace(&mut self.initial_send_window, value);
+        let slots: Vec<usize> = self.open_streams.values().copied().collect();
+        for slot in slots {
+            if !self.streams.get_mut(slot).is_some_and(|stream| stream.widen_send_window(change)) {
                 return Err(overflow);
             }
-            self.write_pending(key);
+            self.write_pending(slot);
         }
         Ok(())
     }
 
     /// Acknowledges a client's ping, unless it sends too many. The acknowledgement of the server's shutdown ping proves that the
     /// client has received the first GOAWAY, so the final one follows.
-    fn ping(&mut self, head: FrameHead, payload: &[u8]) -> Result<(), Http2Failure> {
+    fn handle_ping(&mut self, head: FrameHead, payload: &[u8]) -> Result<(), Http2Failure> {
         if head.stream != 0 {
-            return Err(protocol("a ping on a stream"));
+            return Err(protocol_error("a ping on a stream"));
         }
         if payload.len() != 8 {
-            return Err(frame_size());
+            return Err(frame_size_error());
         }
         if !head.has(flag::ACK) {
-            let measures = self.sender.take_measurable();
-            self.guard.ping(Instant::now(), !self.streams.is_empty(), measures)?;
-            self.sender.frame(kind::PING, flag::ACK, 0, payload);
+            let may_be_bandwidth_probe = self.sender.take_expects_bandwidth_probe();
+            self.guard.check_ping(
+                Instant::now(),
+                !self.streams.is_empty(),
+                may_be_bandwidth_probe,
+            )?;
+            self.sender.write_frame(kind::PING, flag::ACK, 0, payload);
         } else if payload == PING_SHUTDOWN && self.shutdown == Shutdown::Announced {
             self.shutdown = Shutdown::Final;
-            self.sender.go_away(self.stream_last, ErrorCode::NO_ERROR, "");
+            self.sender.write_goaway(self.last_stream_id, ErrorCode::NO_ERROR, "");
         } else {
-            self.guard.idle_frame()?;
+            self.guard.count_idle_frame()?;
         }
         Ok(())
     }
 
-    fn window_update(
+    /// Handles a WINDOW_UPDATE frame: widens the send window of the connection (stream 0), or that of one stream, whose pending
+    /// data is then written. An increment of 0 and an overflow of the window are errors.
+    fn handle_window_update(
         &mut self,
         head: FrameHead,
         payload: &[u8],
     ) -> Result<Option<SessionEvent>, Http2Failure> {
-        let Ok(bytes) = payload.try_into().map(u32::from_be_bytes) else {
-            return Err(frame_size());
+        let Ok(increment) = payload.try_into().map(u32::from_be_bytes) else {
+            return Err(frame_size_error());
         };
         // Clear the reserved highest bit: an increment has 31 bits, as a stream id has.
-        let bytes = bytes & STREAM_ID_MAX;
+        let increment = increment & STREAM_ID_MAX;
         if head.stream == 0 {
-            return match (bytes, self.sender.widen(bytes)) {
-                (0, _) => Err(protocol("a window update of 0")),
+            return match (increment, self.sender.widen_send_window(increment)) {
+                (0, _) => Err(protocol_error("a window update of 0")),
                 (_, false) => {
                     Err(Http2Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, "window too large"))
                 }
                 (_, true) => Ok(None),
             };
         }
-        let Some(key) = self.find(head.stream)? else { return Ok(None) };
-        if bytes == 0 {
-            return Ok(self.reset(key, ErrorCode::PROTOCOL_ERROR));
+        let Some(slot) = self.find_open_slot(head.stream)? else { return Ok(None) };
+        if increment == 0 {
+            return Ok(self.reset(slot, ErrorCode::PROTOCOL_ERROR));
         }
-        if !self.streams.get_mut(key).is_some_and(|stream| stream.widen(i64::from(bytes))) {
-            return Ok(self.reset(key, ErrorCode::FLOW_CONTROL_ERROR));
+        if !self
+            .streams
+            .get_mut(slot)
+            .is_some_and(|stream| stream.widen_send_window(i64::from(increment)))
+        {
+            return Ok(self.reset(slot, ErrorCode::FLOW_CONTROL_ERROR));
         }
-        self.write_pending(key);
+        self.write_pending(slot);
         Ok(None)
     }
 
-    /// Takes the target of a new request if it need not wait for the body: the request is refused, or its body is a stream.
-    /// Without `has_grpc` every gRPC call is refused.
+    /// Takes the target (gRPC method or HTTP head) of a new request if it need not wait for the body: the request is refused, or
+    /// its body is a stream. Without `has_grpc` every gRPC call is refused.
     pub(super) fn take_early_target(
         &mut self,
-        key: usize,
+        slot: usize,
         has_grpc: bool,
     ) -> Option<RequestTarget> {
-        let IncomingRequest { target, messages, .. } = &mut self.streams.get_mut(key)?.request;
+        let IncomingRequest { target, streamed_body, .. } =
+            &mut self.streams.get_mut(slot)?.request;
         target.take_if(|target| match target {
-            RequestTarget::Call(..) => messages.is_some() || !has_grpc,
-            RequestTarget::Http(_) => messages.is_some(),
+            RequestTarget::Call(..) => streamed_body.is_some() || !has_grpc,
+            RequestTarget::Http(_) => streamed_body.is_some(),
             RequestTarget::Refused(..) | RequestTarget::Unsupported => true,
         })
     }
@@ -569,46 +605,50 @@ impl Session {
     /// timeout for receiving the body.
     pub(super) fn take_request(
         &mut self,
-        key: usize,
+        slot: usize,
     ) -> Option<(RequestTarget, Result<Bytes, Status>, bool)> {
-        let Http2Stream { request, call, .. } = self.streams.get_mut(key)?;
+        let Http2Stream { request, call, .. } = self.streams.get_mut(slot)?;
         let target = request.target.take()?;
         let body = std::mem::replace(&mut request.body, Assembler::plain(0));
         self.bodies_bytes -= body.len();
-        Some((target, body.finish(), call.deadline_is_ours))
+        Some((target, body.finish(), call.is_body_timeout))
     }
 
     /// Sends a keepalive ping.
-    pub(super) fn send_ping(&mut self) {
-        self.sender.frame(kind::PING, 0, 0, &PING_KEEPALIVE);
+    pub(super) fn send_keepalive_ping(&mut self) {
+        self.sender.write_frame(kind::PING, 0, 0, &PING_KEEPALIVE);
     }
 
     /// Begins a graceful shutdown: open streams are served, and new ones until the client has received the GOAWAY.
     pub(super) fn shut_down(&mut self) {
         if self.shutdown == Shutdown::No {
             self.shutdown = Shutdown::Announced;
-            self.sender.go_away(STREAM_ID_MAX, ErrorCode::NO_ERROR, "");
-            self.sender.frame(kind::PING, 0, 0, &PING_SHUTDOWN);
+            self.sender.write_goaway(STREAM_ID_MAX, ErrorCode::NO_ERROR, "");
+            // The acknowledgement of this ping proves that the client has received the GOAWAY. The final GOAWAY then follows.
+            self.sender.write_frame(kind::PING, 0, 0, &PING_SHUTDOWN);
         }
     }
 
     /// Sends a GOAWAY frame with the reason why the connection ends.
-    pub(super) fn fail(&mut self, failure: Http2Failure) {
+    pub(super) fn write_failure_goaway(&mut self, failure: Http2Failure) {
         let (code, reason) = match failure {
             Http2Failure::Protocol(code, reason) => (code, reason),
             Http2Failure::Flood(flood) => (ErrorCode::ENHANCE_YOUR_CALM, flood.reason()),
         };
-        self.sender.go_away(self.stream_last, code, reason);
+        self.sender.write_goaway(self.last_stream_id, code, reason);
     }
 }
 
-fn unpad(head: FrameHead, payload: &[u8]) -> Result<&[u8], Http2Failure> {
+/// The payload of a DATA or HEADERS frame without its padding, whose length is in the first byte of a PADDED frame.
+fn strip_padding(head: FrameHead, payload: &[u8]) -> Result<&[u8], Http2Failure> {
     if !head.has(flag::PADDED) {
         return Ok(payload);
     }
-    let (&padding, rest) = payload.split_first().ok_or_else(frame_size)?;
+    let (&padding, rest) = payload.split_first().ok_or_else(frame_size_error)?;
     let length = rest.len().checked_sub(usize::from(padding));
-    length.and_then(|length| rest.get(..length)).ok_or_else(|| protocol("more padding than frame"))
+    length
+        .and_then(|length| rest.get(..length))
+        .ok_or_else(|| protocol_error("more padding than frame"))
 }
 
 #[cfg(test)]

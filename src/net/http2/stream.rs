@@ -15,30 +15,30 @@ use crate::grpc::{Assembler, Deframer, Encoding};
 /// A receive window (RFC 9113, section 5.2): the bytes that the client may send before the next window update.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReceiveWindow {
-    size: u32,
-    left: u32,
+    size_bytes: u32,
+    bytes_left: u32,
 }
 
 impl ReceiveWindow {
-    pub(super) fn new(size: u32) -> Self {
-        Self { size, left: size }
+    pub(super) fn new(size_bytes: u32) -> Self {
+        Self { size_bytes, bytes_left: size_bytes }
     }
 
     /// Subtracts received bytes from the flow-control window. Returns false if they exceed it.
-    pub(super) fn take(&mut self, bytes: u32) -> bool {
-        let Some(left) = self.left.checked_sub(bytes) else { return false };
-        self.left = left;
+    pub(super) fn consume(&mut self, bytes: u32) -> bool {
+        let Some(bytes_left) = self.bytes_left.checked_sub(bytes) else { return false };
+        self.bytes_left = bytes_left;
         true
     }
 
     /// Restores the receive window to its full size. Returns the increment for `WINDOW_UPDATE`, `None` if less than half is used.
     pub(super) fn refill(&mut self) -> Option<u32> {
-        if self.left > self.size / 2 {
+        if self.bytes_left > self.size_bytes / 2 {
             return None;
         }
-        let bytes = self.size - self.left;
-        self.left = self.size;
-        Some(bytes)
+        let increment = self.size_bytes - self.bytes_left;
+        self.bytes_left = self.size_bytes;
+        Some(increment)
     }
 }
 
@@ -58,36 +58,36 @@ pub(super) struct IncomingRequest {
     /// The request's gRPC method or HTTP head. `None` once the request was passed to the service.
     pub(super) target: Option<RequestTarget>,
     pub(super) body: Assembler,
-    pub(super) window: ReceiveWindow,
+    pub(super) receive_window: ReceiveWindow,
     /// Bytes of the body that `content-length` has announced and that have not arrived. `None` without that header.
-    pub(super) announced: Option<u64>,
+    pub(super) missing_content_bytes: Option<u64>,
     /// For a streaming request: the received messages that the service has not read yet.
-    pub(super) messages: Option<Deframer>,
+    pub(super) streamed_body: Option<Deframer>,
     /// The client has sent the whole request.
     pub(super) ended: bool,
 }
 
 impl IncomingRequest {
-    pub(super) fn held(&self) -> usize {
-        self.body.len() + self.messages.as_ref().map_or(0, Deframer::len)
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.body.len() + self.streamed_body.as_ref().map_or(0, Deframer::len)
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct ResponseState {
     /// The stream's send window: the response bytes that the client's flow control still allows.
-    pub(super) window: i64,
+    pub(super) send_window: i64,
     pub(super) begun: bool,
     /// The compression of response messages, which is the same as the request's.
     pub(super) encoding: Encoding,
     /// Data that waits for a window or for space in the send buffer.
     pub(super) pending: VecDeque<Bytes>,
     /// Bytes that the service still has to supply of a message that it sends in parts.
-    pub(super) missing: usize,
+    pub(super) missing_message_bytes: usize,
     /// The end of the response, which is written after the pending data. `None` if no end waits to be written.
     pub(super) end: Option<ResponseEnd>,
-    /// The stream is queued for its turn to send, in [`Session::ready`](super::session::Session::ready).
-    pub(super) listed: bool,
+    /// The stream is queued in [`Session::waiting_to_send`](super::session::Session::waiting_to_send).
+    pub(super) is_waiting_to_send: bool,
     /// The whole response is written to the send buffer.
     pub(super) ended: bool,
 }
@@ -105,11 +105,11 @@ pub(super) enum ResponseEnd {
 pub(super) struct CallState {
     pub(super) deadline: Option<deadline::DeadlineKey>,
     /// The deadline is the server's timeout for receiving the body, and is removed when the body is complete.
-    pub(super) deadline_is_ours: bool,
+    pub(super) is_body_timeout: bool,
     /// Size of the request in bytes. Until the call ends, it counts against the connection's memory limit for running calls.
-    pub(super) held: usize,
+    pub(super) request_bytes: usize,
     /// Whether the stream's request was passed to the service that handles it.
-    pub(super) handed: bool,
+    pub(super) is_in_service: bool,
     /// Whether the deadline of the stream's call has passed.
     pub(super) expired: bool,
     /// The service has dropped the call.
@@ -117,7 +117,7 @@ pub(super) struct CallState {
     /// Wakes the task that serves the stream's call when the stream's state changes.
     pub(super) waker: WakerSlot,
     /// The task that reads the body of a non-gRPC request. Another task sends the response.
-    pub(super) reader: WakerSlot,
+    pub(super) body_reader_waker: WakerSlot,
 }
 
 impl Http2Stream {
@@ -136,26 +136,26 @@ impl Http2Stream {
     }
 
     /// Adds `bytes` to the stream's send window. Returns false if the window then exceeds HTTP/2's maximum.
-    pub(super) fn widen(&mut self, bytes: i64) -> bool {
-        self.response.window += bytes;
-        self.response.window <= WINDOW_MAX
+    pub(super) fn widen_send_window(&mut self, bytes: i64) -> bool {
+        self.response.send_window += bytes;
+        self.response.send_window <= WINDOW_MAX
     }
 
     /// Registers the task that serves the stream's call, to be woken when the stream's state changes.
-    pub(super) fn wait(&mut self, context: &Context<'_>) {
+    pub(super) fn register_waker(&mut self, context: &Context<'_>) {
         self.call.waker.register(context.waker());
     }
 
     /// Registers the task to be woken when more of the request arrives.
     pub(super) fn wait_for_request(&mut self, context: &Context<'_>) {
         // The body of a non-gRPC request is read by another task than the one that sends the response.
-        let is_plain = self.request.messages.as_ref().is_some_and(Deframer::is_plain);
-        let waker = if is_plain { &mut self.call.reader } else { &mut self.call.waker };
+        let is_plain = self.request.streamed_body.as_ref().is_some_and(Deframer::is_plain);
+        let waker = if is_plain { &mut self.call.body_reader_waker } else { &mut self.call.waker };
         waker.register(context.waker());
     }
 
     pub(super) fn wake(&mut self) {
         self.call.waker.wake();
-        self.call.reader.wake();
+        self.call.body_reader_waker.wake();
     }
 }

@@ -15,15 +15,15 @@ const CHANGE_BYTES_MIN: usize = 8 * 1024;
 #[derive(Debug)]
 pub struct MemoryBudget {
     /// The memory limit of the whole process, in bytes.
-    limit: AtomicU64,
-    used: AtomicUsize,
+    process_limit_bytes: AtomicU64,
+    used_bytes: AtomicUsize,
     /// Bytes reserved for the decoded form of requests: the sum of all [`Decoded`] reservations.
-    decoded: AtomicUsize,
-    /// The bytes in `used` that gRPC calls hold until they end, such as the keys of a sorted range.
-    in_calls: AtomicUsize,
+    decoded_bytes: AtomicUsize,
+    /// The bytes in `used_bytes` that gRPC calls hold until they end, such as the keys of a sorted range.
+    until_call_end_bytes: AtomicUsize,
     /// Number of large reads that are queued for CPU time, or for memory.
-    waiting: AtomicUsize,
-    refused: AtomicU64,
+    waiting_reads: AtomicUsize,
+    refused_requests: AtomicU64,
 }
 
 /// Memory pressure: how much of the memory budget for requests and responses is used.
@@ -50,21 +50,21 @@ impl MemoryBudget {
     /// The budget of a process that may use `limit` bytes in all.
     pub fn new(limit: u64) -> Self {
         Self {
-            limit: AtomicU64::new(limit),
-            used: AtomicUsize::new(0),
-            decoded: AtomicUsize::new(0),
-            in_calls: AtomicUsize::new(0),
-            waiting: AtomicUsize::new(0),
-            refused: AtomicU64::new(0),
+            process_limit_bytes: AtomicU64::new(limit),
+            used_bytes: AtomicUsize::new(0),
+            decoded_bytes: AtomicUsize::new(0),
+            until_call_end_bytes: AtomicUsize::new(0),
+            waiting_reads: AtomicUsize::new(0),
+            refused_requests: AtomicU64::new(0),
         }
     }
 
     pub fn set_limit(&self, limit: u64) {
-        self.limit.store(limit, Relaxed);
+        self.process_limit_bytes.store(limit, Relaxed);
     }
 
     pub fn limit(&self) -> u64 {
-        self.limit.load(Relaxed)
+        self.process_limit_bytes.load(Relaxed)
     }
 
     pub fn budget(&self) -> usize {
@@ -72,7 +72,7 @@ impl MemoryBudget {
     }
 
     pub fn used(&self) -> usize {
-        self.used.load(Relaxed)
+        self.used_bytes.load(Relaxed)
     }
 
     /// The memory pressure: `Short` from half of the budget on, `Scarce` from three quarters on. Connections then lower their
@@ -91,36 +91,40 @@ impl MemoryBudget {
     pub fn is_exhausted(&self) -> bool {
         let used = self.used();
         let budget = self.budget();
-        used >= budget && used.saturating_sub(self.in_calls.load(Relaxed)) >= budget / 4
+        used >= budget && used.saturating_sub(self.until_call_end_bytes.load(Relaxed)) >= budget / 4
     }
 
     /// Number of large reads that are queued for CPU time, or for memory.
     pub fn waiting(&self) -> usize {
-        self.waiting.load(Relaxed)
+        self.waiting_reads.load(Relaxed)
     }
 
     pub(super) fn add_waiting(&self) {
-        self.waiting.fetch_add(1, Relaxed);
+        self.waiting_reads.fetch_add(1, Relaxed);
     }
 
     pub(super) fn remove_waiting(&self) {
-        self.waiting.fetch_sub(1, Relaxed);
+        self.waiting_reads.fetch_sub(1, Relaxed);
     }
 
     /// Requests that were refused because of this budget, or because their client has too many large reads.
     pub fn refused(&self) -> u64 {
-        self.refused.load(Relaxed)
+        self.refused_requests.load(Relaxed)
     }
 
     pub fn count_refused(&self) {
-        self.refused.fetch_add(1, Relaxed);
+        self.refused_requests.fetch_add(1, Relaxed);
     }
 }
 
 /// Each [`HeldMemory`] and [`Decoded`] keeps the budget alive, so all of them were dropped before.
 impl Drop for MemoryBudget {
     fn drop(&mut self) {
-        let counts = [self.used(), self.decoded.load(Relaxed), self.in_calls.load(Relaxed)];
+        let counts = [
+            self.used(),
+            self.decoded_bytes.load(Relaxed),
+            self.until_call_end_bytes.load(Relaxed),
+        ];
         debug_assert_eq!(counts, [0; 3], "invariant: the counts of memory return to zero");
     }
 }
@@ -129,34 +133,35 @@ impl Drop for MemoryBudget {
 #[derive(Debug)]
 pub struct HeldMemory {
     memory: Arc<MemoryBudget>,
-    counted: usize,
-    is_in_call: bool,
+    charged_bytes: usize,
+    lasts_until_call_end: bool,
 }
 
 impl HeldMemory {
     pub fn new(memory: Arc<MemoryBudget>) -> Self {
-        Self { memory, counted: 0, is_in_call: false }
+        Self { memory, charged_bytes: 0, lasts_until_call_end: false }
     }
 
     /// Tracks memory that a call frees only when it ends, such as the keys of a sorted range. Sending responses frees none of it.
     pub fn until_the_end(memory: Arc<MemoryBudget>) -> Self {
-        Self { memory, counted: 0, is_in_call: true }
+        Self { memory, charged_bytes: 0, lasts_until_call_end: true }
     }
 
-    /// Sets the total that this connection or read charges to the memory budget. Small differences are ignored.
+    /// Sets the total that this connection or read charges to the memory budget. Small differences are ignored, so that small
+    /// requests do not update the counters that all shards share.
     pub fn set(&mut self, bytes: usize) {
-        if bytes.abs_diff(self.counted) >= CHANGE_BYTES_MIN {
-            self.count(bytes);
+        if bytes.abs_diff(self.charged_bytes) >= CHANGE_BYTES_MIN {
+            self.set_exactly(bytes);
         }
     }
 
-    /// Sets this holder's charge to the budget to exactly `bytes`. `in_calls` sums the memory that only a call's end frees.
-    fn count(&mut self, bytes: usize) {
+    /// Sets this holder's charge to the budget to exactly `bytes`.
+    fn set_exactly(&mut self, bytes: usize) {
         // A decrease wraps around, so that adding `change` to the counters subtracts from them.
-        let change = bytes.wrapping_sub(std::mem::replace(&mut self.counted, bytes));
-        self.memory.used.fetch_add(change, Relaxed);
-        if self.is_in_call {
-            self.memory.in_calls.fetch_add(change, Relaxed);
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.charged_bytes, bytes));
+        self.memory.used_bytes.fetch_add(change, Relaxed);
+        if self.lasts_until_call_end {
+            self.memory.until_call_end_bytes.fetch_add(change, Relaxed);
         }
     }
 
@@ -164,9 +169,10 @@ impl HeldMemory {
     /// increase and three quarters of the memory budget are used.
     #[must_use]
     pub fn try_set(&mut self, bytes: usize) -> bool {
-        let before = self.counted;
+        let charged_before = self.charged_bytes;
         self.set(bytes);
-        let is_refused = self.counted > before && self.memory.level() == MemoryPressure::Scarce;
+        let is_refused =
+            self.charged_bytes > charged_before && self.memory.level() == MemoryPressure::Scarce;
         if is_refused {
             self.memory.count_refused();
         }
@@ -176,7 +182,7 @@ impl HeldMemory {
 
 impl Drop for HeldMemory {
     fn drop(&mut self) {
-        self.count(0);
+        self.set_exactly(0);
     }
 }
 
@@ -189,22 +195,27 @@ pub struct Decoded {
 }
 
 impl Decoded {
-    /// Reserves `bytes`. Returns `None`, and counts a refusal, if all decoded requests would then exceed `sum_max` bytes.
-    pub fn reserve(memory: &Arc<MemoryBudget>, bytes: usize, sum_max: usize) -> Option<Self> {
-        let sum = memory.decoded.fetch_add(bytes, Relaxed) + bytes;
-        let decoded = Self { memory: Arc::clone(memory), bytes };
-        if sum > sum_max {
+    /// Reserves `bytes` for the decoded form of a request. Returns `None`, and counts a refusal, if all decoded requests would
+    /// then exceed `reserved_bytes_max`.
+    pub fn reserve(
+        memory: &Arc<MemoryBudget>,
+        bytes: usize,
+        reserved_bytes_max: usize,
+    ) -> Option<Self> {
+        let reserved_bytes = memory.decoded_bytes.fetch_add(bytes, Relaxed) + bytes;
+        let reservation = Self { memory: Arc::clone(memory), bytes };
+        if reserved_bytes > reserved_bytes_max {
             memory.count_refused();
-            // Dropping `decoded` gives the bytes back.
+            // Dropping `reservation` gives the bytes back.
             return None;
         }
-        Some(decoded)
+        Some(reservation)
     }
 }
 
 impl Drop for Decoded {
     fn drop(&mut self) {
-        self.memory.decoded.fetch_sub(self.bytes, Relaxed);
+        self.memory.decoded_bytes.fetch_sub(self.bytes, Relaxed);
     }
 }
 
@@ -216,14 +227,14 @@ pub fn counted(memory: &Arc<MemoryBudget>, bytes: Bytes) -> Bytes {
     if bytes.len() < COUNTED_BYTES_MIN {
         return bytes;
     }
-    let mut held = HeldMemory::new(Arc::clone(memory));
-    held.set(bytes.len());
-    Bytes::from_owner(HeldBytes { bytes, _held: held })
+    let mut memory_charge = HeldMemory::new(Arc::clone(memory));
+    memory_charge.set(bytes.len());
+    Bytes::from_owner(HeldBytes { bytes, _memory_charge: memory_charge })
 }
 
 struct HeldBytes {
     bytes: Bytes,
-    _held: HeldMemory,
+    _memory_charge: HeldMemory,
 }
 
 impl AsRef<[u8]> for HeldBytes {
@@ -250,7 +261,7 @@ mod tests {
         responses.set(MIB);
         assert!(memory.is_exhausted() && call.try_set(4 * MIB));
         drop((call, responses));
-        assert_eq!((memory.used(), memory.in_calls.load(Relaxed)), (0, 0));
+        assert_eq!((memory.used(), memory.until_call_end_bytes.load(Relaxed)), (0, 0));
     }
 
     #[test]

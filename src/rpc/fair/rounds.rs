@@ -31,7 +31,7 @@ pub struct QueuedCounts {
 struct Ring<K, Q> {
     /// Each queue, with the number of its items.
     queues: HashMap<K, (Q, usize)>,
-    order: VecDeque<K>,
+    turn_order: VecDeque<K>,
 }
 
 impl<T> Default for Rounds<T> {
@@ -42,7 +42,7 @@ impl<T> Default for Rounds<T> {
 
 impl<T> Rounds<T> {
     pub fn push(&mut self, share: &Share, item: T) {
-        self.users.queue(&share.user).queue(&share.connection).push_back(item);
+        self.users.queue_for_push(&share.user).queue_for_push(&share.connection).push_back(item);
     }
 
     /// Dequeues the next item in round-robin order: the oldest item of the next user's next connection.
@@ -55,46 +55,47 @@ impl<T> Rounds<T> {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.users.order.is_empty()
+        self.users.turn_order.is_empty()
     }
 
     /// Counts the queued items of the user and of the connection that `share` names.
-    pub fn of(&self, share: &Share) -> QueuedCounts {
-        let Some((connections, user)) = self.users.queues.get(&share.user) else {
+    pub fn count_queued(&self, share: &Share) -> QueuedCounts {
+        let Some((connections, user_items)) = self.users.queues.get(&share.user) else {
             return QueuedCounts::default();
         };
-        let connection = connections.queues.get(&share.connection).map_or(0, |(_, len)| *len);
-        QueuedCounts { user: *user, connection }
+        let connection_items = connections.queues.get(&share.connection).map_or(0, |(_, len)| *len);
+        QueuedCounts { user: *user_items, connection: connection_items }
     }
 }
 
 impl<K, Q> Default for Ring<K, Q> {
     fn default() -> Self {
-        Self { queues: HashMap::new(), order: VecDeque::new() }
+        Self { queues: HashMap::new(), turn_order: VecDeque::new() }
     }
 }
 
 impl<K: Clone + Eq + Hash, Q: Default> Ring<K, Q> {
     /// The queue of the user or connection `key`, created if missing. Counts an item, so the caller must push exactly one.
-    fn queue(&mut self, key: &K) -> &mut Q {
+    fn queue_for_push(&mut self, key: &K) -> &mut Q {
         let (queue, len) = self.queues.entry(key.clone()).or_default();
         if *len == 0 {
-            self.order.push_back(key.clone());
+            self.turn_order.push_back(key.clone());
         }
         *len += 1;
         queue
     }
 
-    /// Takes an item with `pop` from the queue whose turn it is.
-    fn pop<T>(&mut self, pop: impl FnOnce(&mut Q) -> Option<T>) -> Option<T> {
-        let key = self.order.pop_front()?;
+    /// Takes an item with `pop_item` from the queue whose turn it is. That queue moves to the end of the order, or is removed if
+    /// it is now empty.
+    fn pop<T>(&mut self, pop_item: impl FnOnce(&mut Q) -> Option<T>) -> Option<T> {
+        let key = self.turn_order.pop_front()?;
         let (queue, len) = self.queues.get_mut(&key)?;
-        let item = pop(queue);
+        let item = pop_item(queue);
         *len -= 1;
         if *len == 0 {
             self.queues.remove(&key);
         } else {
-            self.order.push_back(key);
+            self.turn_order.push_back(key);
         }
         item
     }
@@ -125,8 +126,8 @@ mod tests {
             rounds.push(&share("", connection), item);
         }
         assert_eq!(rounds.len(), 6);
-        assert_eq!(rounds.of(&share("", 3)), QueuedCounts { user: 6, connection: 2 });
-        assert_eq!(rounds.of(&share("other", 3)), QueuedCounts::default());
+        assert_eq!(rounds.count_queued(&share("", 3)), QueuedCounts { user: 6, connection: 2 });
+        assert_eq!(rounds.count_queued(&share("other", 3)), QueuedCounts::default());
         assert_eq!(drained(&mut rounds), ["1a", "2a", "3a", "1b", "3b", "1c"]);
         assert!(rounds.is_empty());
     }

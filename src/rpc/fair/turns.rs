@@ -17,35 +17,37 @@ const WAITING_PER_USER_MAX: usize = 50_000;
 /// Bytes that a task may encode in one turn, if no other task waits for one.
 const TURN_BYTES: usize = 1 << 20;
 /// Bytes that a task may encode in one turn while other tasks wait.
-const SHARED_TURN_BYTES: usize = 128 * 1024;
+const CONTENDED_TURN_BYTES: usize = 128 * 1024;
 
 /// Bytes that a task may still send in its turn.
 #[derive(Debug, Default)]
-pub struct Credit(usize);
+pub struct Credit {
+    bytes_left: usize,
+}
 
 /// A shard's fair scheduler for large reads: each waits for a turn, in which it does one bounded step of its work.
 #[derive(Default)]
 pub struct Turns {
     memory: Arc<MemoryBudget>,
-    waiting: RefCell<Rounds<Waiting>>,
+    waiting_reads: RefCell<Rounds<WaitingRead>>,
     /// Wakes the task that grants turns to large reads. It sleeps while none is queued.
-    queued: Signal,
+    read_queued: Signal,
 }
 
-struct Waiting {
+struct WaitingRead {
     /// Wakes the waiting task. `None` once its turn is granted.
     grant: Option<oneshot::Sender<()>>,
     memory: Arc<MemoryBudget>,
 }
 
-impl Waiting {
+impl WaitingRead {
     /// Gives the waiting task its turn. False if the task has ended.
     fn grant(mut self) -> bool {
         self.grant.take().is_some_and(|grant| grant.send(()).is_ok())
     }
 }
 
-impl Drop for Waiting {
+impl Drop for WaitingRead {
     fn drop(&mut self) {
         self.memory.remove_waiting();
     }
@@ -53,7 +55,7 @@ impl Drop for Waiting {
 
 impl Turns {
     pub fn new(memory: Arc<MemoryBudget>) -> Self {
-        Self { memory, waiting: RefCell::default(), queued: Signal::default() }
+        Self { memory, waiting_reads: RefCell::default(), read_queued: Signal::default() }
     }
 
     /// The memory budget. No large read gets a turn while the budget is exhausted.
@@ -63,9 +65,9 @@ impl Turns {
 
     /// Whether the connection or the user has so many large reads that another one must be refused. Counts the refusal.
     pub fn refuses(&self, share: &Share) -> bool {
-        let waiting = self.waiting.borrow().of(share);
-        let refuses = waiting.user >= WAITING_PER_USER_MAX
-            || waiting.connection >= WAITING_PER_CONNECTION_MAX;
+        let queued_reads = self.waiting_reads.borrow().count_queued(share);
+        let refuses = queued_reads.user >= WAITING_PER_USER_MAX
+            || queued_reads.connection >= WAITING_PER_CONNECTION_MAX;
         if refuses {
             self.memory.count_refused();
         }
@@ -75,10 +77,12 @@ impl Turns {
     /// Waits until the scheduler lets this task do the next step of its large read.
     pub async fn next(&self, share: &Share) {
         let (grant, granted) = oneshot::channel();
+        // Count the read as waiting, until its `WaitingRead` is dropped.
         self.memory.add_waiting();
-        let waiting = Waiting { grant: Some(grant), memory: Arc::clone(&self.memory) };
-        self.waiting.borrow_mut().push(share, waiting);
-        self.queued.set();
+        let waiting = WaitingRead { grant: Some(grant), memory: Arc::clone(&self.memory) };
+        self.waiting_reads.borrow_mut().push(share, waiting);
+        // Wake the task that grants the turns.
+        self.read_queued.set();
         // Waiting for a turn fails only when the shard ends, so the error is ignored.
         granted.await.ok();
     }
@@ -87,24 +91,25 @@ impl Turns {
     /// wait. If none waits, one turn covers several parts, since queuing for a turn costs as much as encoding 100 KB. `credit`
     /// has the bytes that are left of the task's turn.
     pub async fn next_part(&self, share: &Share, credit: &mut Credit, bytes: usize) -> usize {
-        let is_shared = || !self.waiting.borrow().is_empty() || self.memory.is_exhausted();
-        if credit.0 < bytes || is_shared() {
+        let is_contended = || !self.waiting_reads.borrow().is_empty() || self.memory.is_exhausted();
+        if credit.bytes_left < bytes || is_contended() {
             self.next(share).await;
-            credit.0 = TURN_BYTES;
+            credit.bytes_left = TURN_BYTES;
         }
-        if is_shared() {
-            credit.0 = 0;
-            return bytes.min(SHARED_TURN_BYTES);
+        if is_contended() {
+            credit.bytes_left = 0;
+            return bytes.min(CONTENDED_TURN_BYTES);
         }
-        credit.0 = credit.0.saturating_sub(bytes);
+        credit.bytes_left = credit.bytes_left.saturating_sub(bytes);
         bytes
     }
 
     /// Gives a turn to the next waiting large read. False if none waits, or if the memory budget is exhausted.
     pub fn grant(&self) -> bool {
         while !self.memory.is_exhausted() {
-            let next = self.waiting.borrow_mut().pop();
+            let next = self.waiting_reads.borrow_mut().pop();
             let Some(waiting) = next else { return false };
+            // A read whose task has ended does not use up the turn.
             if waiting.grant() {
                 return true;
             }
@@ -114,8 +119,8 @@ impl Turns {
 
     /// Waits until a large read is queued for a turn. Only one task may call this, since only one waker is stored.
     pub async fn wanted(&self) {
-        while self.waiting.borrow().is_empty() {
-            self.queued.wait().await;
+        while self.waiting_reads.borrow().is_empty() {
+            self.read_queued.wait().await;
         }
     }
 }
@@ -179,7 +184,7 @@ mod tests {
         assert_eq!([part(TURN_BYTES / 2), part(TURN_BYTES / 2), part(1)], [true, false, true]);
         let mut waits = Box::pin(turns.next(&other));
         assert!(waits.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-        assert!(turns.waiting.borrow().len() == 1);
+        assert!(turns.waiting_reads.borrow().len() == 1);
         // The other task has its turn first.
         let mut waits_too = pin!(turns.next_part(&own, &mut credit, TURN_BYTES));
         let context = &mut Context::from_waker(Waker::noop());
@@ -189,7 +194,7 @@ mod tests {
         let mut waits = Box::pin(turns.next(&other));
         assert!(waits.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         assert!(
-            turns.grant() && waits_too.as_mut().poll(context) == Poll::Ready(SHARED_TURN_BYTES)
+            turns.grant() && waits_too.as_mut().poll(context) == Poll::Ready(CONTENDED_TURN_BYTES)
         );
     }
 

@@ -19,7 +19,7 @@ pub(super) fn check(message: &MessageDescriptor, json: &[u8], error: Error) -> R
             return Err(error);
         }
     }
-    match serde_json::Deserializer::from_slice(json).deserialize_map(Duplicate(message)) {
+    match serde_json::Deserializer::from_slice(json).deserialize_map(DuplicateFinder { message }) {
         Ok(Some(name)) => Err(Error::custom(format!("duplicate field `{name}`"))),
         // The next parser reports invalid JSON.
         Ok(None) | Err(_) => Ok(()),
@@ -27,22 +27,28 @@ pub(super) fn check(message: &MessageDescriptor, json: &[u8], error: Error) -> R
 }
 
 /// Finds the name of a field of the message that an object has twice.
-struct Duplicate<'a>(&'a MessageDescriptor);
+struct DuplicateFinder<'a> {
+    message: &'a MessageDescriptor,
+}
 
-impl<'de> Visitor<'de> for Duplicate<'_> {
+impl<'de> Visitor<'de> for DuplicateFinder<'_> {
     type Value = Option<String>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
     }
 
+    /// The name of a protobuf field that the JSON object has twice, under its protobuf name or its JSON name. `None` if there is
+    /// no such field.
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self::Value, A::Error> {
-        let mut seen = BTreeSet::new();
+        let mut seen_numbers = BTreeSet::new();
         let mut duplicate = None;
         while let Some((name, IgnoredAny)) = fields.next_entry::<String, _>()? {
-            let field =
-                self.0.get_field_by_name(&name).or_else(|| self.0.get_field_by_json_name(&name));
-            if field.is_some_and(|field| !seen.insert(field.number())) {
+            let field = self
+                .message
+                .get_field_by_name(&name)
+                .or_else(|| self.message.get_field_by_json_name(&name));
+            if field.is_some_and(|field| !seen_numbers.insert(field.number())) {
                 duplicate = Some(name);
             }
         }

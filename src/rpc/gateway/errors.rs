@@ -44,20 +44,22 @@ pub fn refuse(status: &Status) -> Response<Body> {
 /// The HTTP response for a failed unary gRPC call, with `status` as its JSON body.
 #[must_use]
 pub fn refusal(status: &Status) -> Response<Bytes> {
+    // Versions of etcd before 3.6 repeat the message as `error`. The body has both, for clients of any version.
     let error =
         Refusal { error: &status.message, message: &status.message, code: status.code as u32 };
-    with_challenge(status, write(&error))
+    error_response(status, to_json(&error))
 }
 
 /// The response of a stream that failed before its first message.
 pub(super) fn refuse_stream(status: &Status) -> Response<Body> {
-    with_challenge(status, error_line(status)).map(Body::Whole)
+    error_response(status, error_line(status)).map(Body::Whole)
 }
 
 /// Encodes an error `status` as the last JSON line of a streaming response.
 #[must_use]
 pub fn error_line(status: &Status) -> Bytes {
     let http = http_status(status.code);
+    // The line has the fields of all versions of etcd: `code` from 3.6 on, and `grpc_code` and the HTTP status before.
     let error = StreamError {
         grpc_code: status.code as u32,
         http_code: http.as_u16(),
@@ -65,17 +67,17 @@ pub fn error_line(status: &Status) -> Bytes {
         http_status: http.canonical_reason().unwrap_or_default(),
         code: status.code as u32,
     };
-    let mut line = Vec::from(write(&LastLine { error }));
+    let mut line = Vec::from(to_json(&LastLine { error }));
     line.push(b'\n');
     line.into()
 }
 
-fn write(error: &impl Serialize) -> Bytes {
+fn to_json(error: &impl Serialize) -> Bytes {
     serde_json::to_vec(error).expect("invariant: numbers and texts can be written").into()
 }
 
 /// The HTTP response for an error `status`. A 401 has the error's text in `WWW-Authenticate`, a header that HTTP requires.
-fn with_challenge(status: &Status, body: Bytes) -> Response<Bytes> {
+fn error_response(status: &Status, body: Bytes) -> Response<Bytes> {
     let mut response = with_type(http_status(status.code), JSON, body);
     if status.code == Code::Unauthenticated
         && let Ok(challenge) = HeaderValue::from_str(&status.message)
@@ -85,6 +87,7 @@ fn with_challenge(status: &Status, body: Bytes) -> Response<Bytes> {
     response
 }
 
+/// The HTTP status with which the JSON gateway reports a gRPC code, as in etcd 3.7.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,

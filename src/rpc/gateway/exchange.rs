@@ -1,6 +1,6 @@
 //! One call of the gateway: the service writes its response at one end, and the HTTP response is read from the other.
 //!
-//! A service waits for a slow client: [`ReplyStream::poll_ready`] is not ready while [`WAITING_BYTES_MAX`] bytes are
+//! A service waits for a slow client: [`ReplyStream::poll_ready`] is not ready while [`QUEUED_BYTES_MAX`] bytes are
 //! queued. When the client goes, [`ClientEnd`] is dropped, which cancels the call.
 //!
 //! A small message is converted at once, and is one piece of the response. A large one stays protobuf in the queue, and is
@@ -20,7 +20,7 @@ use urd_base::waker::WakerSlot;
 use super::connection::{Backlog, GatewayConnection};
 use super::errors;
 use super::large::JsonWriter;
-use super::messages::describe;
+use super::messages::method_descriptor;
 use super::requests::JsonRequests;
 use super::routes::Route;
 use crate::body::{Body, Pieces};
@@ -32,14 +32,14 @@ use crate::responses::{JSON, with_type};
 use crate::status::{Code, DROPPED, Status};
 
 /// Bytes that may be queued for a client before the service has to wait. Also the most protobuf bytes in one converted part.
-const WAITING_BYTES_MAX: usize = 64 * 1024;
+const QUEUED_BYTES_MAX: usize = 64 * 1024;
 /// The largest unary response that is converted to JSON in one step; less under memory pressure. Larger ones are converted in
 /// parts, and their fields may then be in another order than etcd's.
 const WHOLE_BYTES_MAX: usize = 1 << 20;
 /// The largest stream message that is sent as one HTTP chunk. The limit is high: some clients need whole JSON in each chunk.
 const WHOLE_LINE_BYTES_MAX: usize = 16 << 20;
 /// A large response is converted to JSON in parts, not in one step, if it exceeds the memory budget divided by this number.
-const WHOLE_PART_OF_BUDGET: usize = 32;
+const WHOLE_BUDGET_DIVISOR: usize = 32;
 
 /// The state of one call of the gateway, shared by the service's reply and the HTTP response.
 pub(super) struct Exchange {
@@ -49,27 +49,27 @@ pub(super) struct Exchange {
 }
 
 /// A part of the response that the client has not read.
-enum Waiting {
+enum QueuedItem {
     /// A whole message, already converted to JSON.
     Json(Bytes),
     /// Marks the start of a large response message with this many protobuf bytes, which follow in parts.
-    Begin(usize),
+    BeginLargeMessage(usize),
     /// The next protobuf bytes of a large response message. They are converted to JSON when the client reads them.
     Part(Bytes),
 }
 
 #[derive(Default)]
 struct State {
-    waiting: VecDeque<Waiting>,
-    waiting_bytes: usize,
+    queue: VecDeque<QueuedItem>,
+    queued_bytes: usize,
     /// Converts the large message that the client is reading to JSON, part by part.
-    writer: Option<JsonWriter>,
-    end: Option<Status>,
-    has_left: bool,
+    large_message_writer: Option<JsonWriter>,
+    end_status: Option<Status>,
+    has_client_left: bool,
     /// Wakes the task of the HTTP response.
-    client: WakerSlot,
+    client_waker: WakerSlot,
     /// Wakes the service when the client has read enough for more messages, or has gone.
-    service: WakerSlot,
+    service_waker: WakerSlot,
 }
 
 impl Exchange {
@@ -86,7 +86,7 @@ impl Exchange {
             requests,
             connection: connection.client.connection,
             backlog: Rc::clone(&connection.backlog),
-            collected: None,
+            small_message: None,
         };
         (reply, ClientEnd { exchange })
     }
@@ -95,8 +95,8 @@ impl Exchange {
     /// limit qualifies only without memory pressure, and if it takes a small share of the memory budget.
     fn is_small(&self, bytes: usize) -> bool {
         let bytes_max = if self.is_stream() { WHOLE_LINE_BYTES_MAX } else { WHOLE_BYTES_MAX };
-        let bytes_max = bytes_max.min(self.memory.budget() / WHOLE_PART_OF_BUDGET);
-        bytes <= WAITING_BYTES_MAX
+        let bytes_max = bytes_max.min(self.memory.budget() / WHOLE_BUDGET_DIVISOR);
+        bytes <= QUEUED_BYTES_MAX
             || (bytes <= bytes_max && self.memory.level() == MemoryPressure::Plenty)
     }
 
@@ -105,37 +105,39 @@ impl Exchange {
         if self.is_stream() { (b"{\"result\":", b"}\n") } else { (b"", b"") }
     }
 
-    /// Converts a whole response message from protobuf to JSON.
+    /// Converts a whole response message from protobuf to JSON. The result is charged to the memory budget if it is large.
     fn convert(&self, message: Bytes) -> Result<Bytes, Status> {
-        let (before, after) = self.envelope();
+        let (json_prefix, json_suffix) = self.envelope();
         // Reserve space for base64, which encodes three bytes as four.
         let mut json = Vec::with_capacity(256 + message.len() / 3 * 4);
-        json.extend_from_slice(before);
+        json.extend_from_slice(json_prefix);
         if (self.route.codec.write)(message.clone(), &mut json).is_err() {
             // Start over with the incremental converter: prost cannot decode the response to a deeply nested transaction.
-            json.truncate(before.len());
-            self.writer(message.len()).write(&message, &mut json)?;
+            json.truncate(json_prefix.len());
+            self.new_json_writer(message.len()).write(&message, &mut json)?;
         }
-        json.extend_from_slice(after);
+        json.extend_from_slice(json_suffix);
         Ok(counted(&self.memory, json.into()))
     }
 
-    fn writer(&self, message_bytes: usize) -> JsonWriter {
-        JsonWriter::new(describe(self.route.method).output(), message_bytes)
+    fn new_json_writer(&self, message_bytes: usize) -> JsonWriter {
+        JsonWriter::new(method_descriptor(self.route.method).output(), message_bytes)
     }
 
-    /// Converts the next part of a large response message from protobuf to JSON.
+    /// Converts the next part of a large response message from protobuf to JSON. The result is charged to the memory budget if it
+    /// is large.
     fn convert_part(&self, state: &mut State, part: &[u8]) -> Result<Bytes, Status> {
-        let Some(writer) = &mut state.writer else { return Ok(Bytes::new()) };
-        let (before, after) = self.envelope();
+        let Some(writer) = &mut state.large_message_writer else { return Ok(Bytes::new()) };
+        let (json_prefix, json_suffix) = self.envelope();
+        // Reserve space for base64, which encodes three bytes as four.
         let mut json = Vec::with_capacity(256 + part.len() / 3 * 4);
         if !writer.has_begun() {
-            json.extend_from_slice(before);
+            json.extend_from_slice(json_prefix);
         }
         writer.write(part, &mut json)?;
         if writer.has_ended() {
-            json.extend_from_slice(after);
-            state.writer = None;
+            json.extend_from_slice(json_suffix);
+            state.large_message_writer = None;
         }
         Ok(counted(&self.memory, json.into()))
     }
@@ -152,50 +154,53 @@ pub(super) struct GatewayReply {
     connection: u64,
     backlog: Rc<dyn Backlog>,
     /// The parts so far of a response message that is small enough to be converted to JSON at once.
-    collected: Option<Collected>,
+    small_message: Option<SmallMessage>,
 }
 
-struct Collected {
+struct SmallMessage {
     bytes: BytesMut,
     /// Size of the whole message.
-    total: usize,
-    _held: HeldMemory,
+    message_bytes: usize,
+    _memory_charge: HeldMemory,
 }
 
 impl GatewayReply {
     /// Queues a response message: a small one as JSON, a large one as protobuf, which is converted as the client reads.
     fn send_message(&self, message: Bytes) {
         if self.exchange.is_small(message.len()) {
-            return self.send_whole(message);
+            return self.send_as_json(message);
         }
-        self.queue(Waiting::Begin(message.len()));
-        self.queue(Waiting::Part(counted(&self.exchange.memory, message)));
+        self.queue(QueuedItem::BeginLargeMessage(message.len()));
+        // `counted` charges the message to the memory budget until its bytes are dropped.
+        self.queue(QueuedItem::Part(counted(&self.exchange.memory, message)));
     }
 
-    fn send_whole(&self, message: Bytes) {
+    /// Converts a whole response message to JSON, and queues it for the HTTP client. A failed conversion ends the call.
+    fn send_as_json(&self, message: Bytes) {
         match self.exchange.convert(message) {
-            Ok(json) => self.queue(Waiting::Json(json)),
+            Ok(json) => self.queue(QueuedItem::Json(json)),
             Err(status) => self.end(status),
         }
     }
 
     /// Queues a part of the response for the HTTP client. Drops it if the response has ended, or the client has gone.
-    fn queue(&self, waiting: Waiting) {
+    fn queue(&self, item: QueuedItem) {
         let mut state = self.exchange.state.borrow_mut();
-        if state.end.is_none() && !state.has_left {
-            if let Waiting::Json(bytes) | Waiting::Part(bytes) = &waiting {
-                state.waiting_bytes += bytes.len();
+        if state.end_status.is_none() && !state.has_client_left {
+            if let QueuedItem::Json(bytes) | QueuedItem::Part(bytes) = &item {
+                state.queued_bytes += bytes.len();
             }
-            state.waiting.push_back(waiting);
-            state.client.wake();
+            state.queue.push_back(item);
+            state.client_waker.wake();
         }
     }
 
+    /// Ends the response with `status` after the queued messages, unless it has ended already.
     fn end(&self, status: Status) {
         let mut state = self.exchange.state.borrow_mut();
-        if state.end.is_none() {
-            state.end = Some(status);
-            state.client.wake();
+        if state.end_status.is_none() {
+            state.end_status = Some(status);
+            state.client_waker.wake();
         }
     }
 }
@@ -233,15 +238,15 @@ impl Reply for GatewayReply {
     }
 
     fn cancelled(&self) -> bool {
-        self.exchange.state.borrow().has_left
+        self.exchange.state.borrow().has_client_left
     }
 
     fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut state = self.exchange.state.borrow_mut();
-        if state.has_left {
+        if state.has_client_left {
             return Poll::Ready(());
         }
-        state.service.register(context.waker());
+        state.service_waker.register(context.waker());
         Poll::Pending
     }
 
@@ -255,15 +260,17 @@ impl Reply for GatewayReply {
 }
 
 impl ReplyStream for GatewayReply {
+    /// Ready while the HTTP client's queue has space for another message. `Cancelled` if the client has gone or the call has
+    /// ended.
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>> {
         let mut state = self.exchange.state.borrow_mut();
-        if state.has_left || state.end.is_some() {
+        if state.has_client_left || state.end_status.is_some() {
             return Poll::Ready(Err(Cancelled));
         }
-        if state.waiting_bytes < WAITING_BYTES_MAX {
+        if state.queued_bytes < QUEUED_BYTES_MAX {
             return Poll::Ready(Ok(()));
         }
-        state.service.register(context.waker());
+        state.service_waker.register(context.waker());
         Poll::Pending
     }
 
@@ -287,29 +294,34 @@ impl ReplyStream for GatewayReply {
     }
 
     fn begin_message(&mut self, bytes: u32) {
-        let total = bytes as usize;
-        if !self.exchange.is_small(total) {
-            return self.queue(Waiting::Begin(total));
+        let message_bytes = bytes as usize;
+        if !self.exchange.is_small(message_bytes) {
+            return self.queue(QueuedItem::BeginLargeMessage(message_bytes));
         }
         // Collect the parts of a small message, to convert it to JSON at once. A large one is converted part by part.
-        let mut held = HeldMemory::until_the_end(Arc::clone(&self.exchange.memory));
-        held.set(total);
-        self.collected =
-            Some(Collected { bytes: BytesMut::with_capacity(total), total, _held: held });
+        let mut memory_charge = HeldMemory::until_the_end(Arc::clone(&self.exchange.memory));
+        memory_charge.set(message_bytes);
+        self.small_message = Some(SmallMessage {
+            bytes: BytesMut::with_capacity(message_bytes),
+            message_bytes,
+            _memory_charge: memory_charge,
+        });
     }
 
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
-        self.poll_ready(context).map_ok(|()| WAITING_BYTES_MAX)
+        self.poll_ready(context).map_ok(|()| QUEUED_BYTES_MAX)
     }
 
     fn send_part(&mut self, part: Bytes) {
         // Only the parts of a small message are collected. Those of a large one are converted to JSON as the client reads.
-        let Some(collected) = &mut self.collected else {
-            return self.queue(Waiting::Part(part));
+        let Some(small_message) = &mut self.small_message else {
+            return self.queue(QueuedItem::Part(part));
         };
-        collected.bytes.extend_from_slice(&part);
-        if let Some(collected) = self.collected.take_if(|it| it.bytes.len() >= it.total) {
-            self.send_whole(collected.bytes.freeze());
+        small_message.bytes.extend_from_slice(&part);
+        if let Some(small_message) =
+            self.small_message.take_if(|it| it.bytes.len() >= it.message_bytes)
+        {
+            self.send_as_json(small_message.bytes.freeze());
         }
     }
 
@@ -327,55 +339,65 @@ impl ClientEnd {
     /// The next piece of the response's JSON. `Err` has the gRPC status with which the response ends.
     fn poll_next(&self, context: &Context<'_>) -> Poll<Result<Bytes, Status>> {
         let mut state = self.exchange.state.borrow_mut();
-        while let Some(waiting) = state.waiting.pop_front() {
-            let (bytes, piece) = match waiting {
-                Waiting::Json(json) => (json.len(), json),
-                Waiting::Begin(bytes) => {
-                    state.writer = Some(self.exchange.writer(bytes));
+        while let Some(item) = state.queue.pop_front() {
+            let (dequeued_bytes, piece) = match item {
+                QueuedItem::Json(json) => (json.len(), json),
+                QueuedItem::BeginLargeMessage(message_bytes) => {
+                    state.large_message_writer = Some(self.exchange.new_json_writer(message_bytes));
                     continue;
                 }
-                Waiting::Part(mut rest) => {
-                    let part = rest.split_to(rest.len().min(WAITING_BYTES_MAX));
+                QueuedItem::Part(mut rest) => {
+                    // Convert only a bounded part at a time, so that a large message is never in memory as JSON.
+                    let part = rest.split_to(rest.len().min(QUEUED_BYTES_MAX));
                     if !rest.is_empty() {
-                        state.waiting.push_front(Waiting::Part(rest));
+                        state.queue.push_front(QueuedItem::Part(rest));
                     }
                     (part.len(), self.exchange.convert_part(&mut state, &part)?)
                 }
             };
-            state.waiting_bytes -= bytes;
-            if state.waiting_bytes < WAITING_BYTES_MAX {
-                state.service.wake();
+            state.queued_bytes -= dequeued_bytes;
+            if state.queued_bytes < QUEUED_BYTES_MAX {
+                state.service_waker.wake();
             }
             if !piece.is_empty() {
                 return Poll::Ready(Ok(piece));
             }
         }
-        if let Some(end) = &state.end {
+        if let Some(end) = &state.end_status {
             return Poll::Ready(Err(end.clone()));
         }
-        state.client.register(context.waker());
+        state.client_waker.register(context.waker());
         Poll::Pending
     }
 
     /// Whether the client has read the beginning of a message, but not its end.
     fn is_in_message(&self) -> bool {
-        self.exchange.state.borrow().writer.as_ref().is_some_and(JsonWriter::has_begun)
+        self.exchange
+            .state
+            .borrow()
+            .large_message_writer
+            .as_ref()
+            .is_some_and(JsonWriter::has_begun)
     }
 
-    /// Waits for the first message, which decides the HTTP status.
+    /// Waits for the first message or the call's end, which decides the HTTP status. The body of a stream, or of a large message,
+    /// follows in pieces.
     pub(super) async fn into_response(self) -> Response<Body> {
-        let first = poll_fn(|context| self.poll_next(context)).await;
+        let first_piece = poll_fn(|context| self.poll_next(context)).await;
         let is_stream = self.exchange.is_stream();
-        let is_in_parts = self.is_in_message();
-        let ok = |json| with_type(StatusCode::OK, JSON, json);
-        match first {
-            Ok(first) if is_stream || is_in_parts => {
-                let rest =
-                    ResponsePieces { first: Some(first), client: Some(self), is_cut_off: false };
-                ok(Bytes::new()).map(|_| Body::Pieces(Box::new(rest)))
+        let is_large_message = self.is_in_message();
+        let ok_response = |json| with_type(StatusCode::OK, JSON, json);
+        match first_piece {
+            Ok(first_piece) if is_stream || is_large_message => {
+                let pieces = ResponsePieces {
+                    first_piece: Some(first_piece),
+                    client_end: Some(self),
+                    is_cut_off: false,
+                };
+                ok_response(Bytes::new()).map(|_| Body::Pieces(Box::new(pieces)))
             }
-            Ok(json) => ok(json).map(Body::Whole),
-            Err(status) if status.code == Code::Ok => ok(Bytes::new()).map(Body::Whole),
+            Ok(json) => ok_response(json).map(Body::Whole),
+            Err(status) if status.code == Code::Ok => ok_response(Bytes::new()).map(Body::Whole),
             Err(status) if is_stream => errors::refuse_stream(&status),
             Err(status) => errors::refuse(&status),
         }
@@ -383,44 +405,45 @@ impl ClientEnd {
 }
 
 impl Drop for ClientEnd {
+    /// Cancels the call, because the HTTP client has gone or has the whole response.
     fn drop(&mut self) {
         let mut state = self.exchange.state.borrow_mut();
-        state.has_left = true;
-        let mut service = std::mem::take(&mut state.service);
+        state.has_client_left = true;
+        let mut service_waker = std::mem::take(&mut state.service_waker);
         // Release the borrow before waking the service, which may use the call's state at once.
         drop(state);
-        service.wake();
+        service_waker.wake();
     }
 }
 
 /// The HTTP body of a response that is sent in pieces: a stream of messages, or one large message.
 struct ResponsePieces {
-    first: Option<Bytes>,
+    first_piece: Option<Bytes>,
     /// The source of the response's remaining pieces. `None` once the response has ended.
-    client: Option<ClientEnd>,
+    client_end: Option<ClientEnd>,
     is_cut_off: bool,
 }
 
 impl Pieces for ResponsePieces {
-    /// The next chunk of the HTTP body. `client` is the client's end of the call, at which the service's response arrives.
+    /// The next chunk of the HTTP body. `client_end` is the end of the call at which the service's response arrives.
     /// A stream that fails ends with a line of JSON that has the error. A unary call has pieces only for one large message: an
     /// error before that message was sent as the HTTP status, and one within it aborts the response.
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         // The first piece was read earlier, to choose the HTTP status.
-        if let Some(first) = self.first.take() {
-            return Poll::Ready(Some(first));
+        if let Some(first_piece) = self.first_piece.take() {
+            return Poll::Ready(Some(first_piece));
         }
-        let Some(client) = &self.client else { return Poll::Ready(None) };
-        match std::task::ready!(client.poll_next(context)) {
+        let Some(client_end) = &self.client_end else { return Poll::Ready(None) };
+        match std::task::ready!(client_end.poll_next(context)) {
             Ok(piece) => Poll::Ready(Some(piece)),
             // The call has ended, with `Code::Ok` if it has succeeded.
             Err(status) => {
                 // An error cannot be sent inside a JSON text. So the connection, which reads this flag at the body's end, aborts
                 // a response that ends within a message.
-                self.is_cut_off = client.is_in_message();
+                self.is_cut_off = client_end.is_in_message();
                 let ends_with_error =
-                    status.code != Code::Ok && client.exchange.is_stream() && !self.is_cut_off;
-                self.client = None;
+                    status.code != Code::Ok && client_end.exchange.is_stream() && !self.is_cut_off;
+                self.client_end = None;
                 if !ends_with_error {
                     return Poll::Ready(None);
                 }

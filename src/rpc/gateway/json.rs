@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use urd_proto::etcdserverpb::StatusResponse;
 
-use super::messages::{describe, read, read_again};
+use super::messages::{method_descriptor, read_leniently, read_strictly};
 use crate::Method;
 use crate::body::check_json_values;
 use crate::status::{Code, Status, too_large};
@@ -29,12 +29,13 @@ pub(super) struct Codec {
     pub(super) write: fn(Bytes, &mut Vec<u8>) -> Result<(), Status>,
 }
 
+/// The conversions of one gRPC method for the JSON gateway: its request from JSON, and its response to JSON.
 pub(super) const fn codec<Request, Response>() -> Codec
 where
     Request: Message + Default + DeserializeOwned,
     Response: Message + Default + Serialize + Any,
 {
-    Codec { read: read::<Request>, write: write::<Response> }
+    Codec { read: read_strictly::<Request>, write: write_json::<Response> }
 }
 
 impl Codec {
@@ -55,8 +56,9 @@ impl Codec {
         }
         let message = match method {
             Method::Txn => super::txn::read(json),
+            // Try the fast generated parser first. It rejects some forms that etcd accepts.
             _ => (self.read)(json)
-                .or_else(|error| read_again(describe(method).input(), json, error))
+                .or_else(|error| read_leniently(method_descriptor(method).input(), json, error))
                 .map_err(|error| error.to_string()),
         };
         let message = message.map_err(|error| {
@@ -72,7 +74,7 @@ impl Codec {
 }
 
 /// Converts a response of type `M` from protobuf to JSON, and appends it to `json`.
-fn write<M: Message + Default + Serialize + Any>(
+fn write_json<M: Message + Default + Serialize + Any>(
     message: Bytes,
     json: &mut Vec<u8>,
 ) -> Result<(), Status> {

@@ -12,18 +12,18 @@ use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use crate::status::{Code, Status};
 
 /// Most bytes of a protobuf field's key and length: two varints.
-const HEAD_BYTES_MAX: usize = 20;
+const FIELD_HEAD_BYTES_MAX: usize = 20;
 
 /// Converts one encoded response to JSON, part by part.
 pub(super) struct JsonWriter {
     /// The stack of nested protobuf messages whose JSON objects are still open, the outermost first.
-    open: Vec<Object>,
+    open_objects: Vec<Object>,
     /// Bytes of the protobuf message that have been converted to JSON so far.
-    at: usize,
+    converted_bytes: usize,
     /// Received bytes that are not converted yet: an incomplete field, or fewer than base64 encodes at once.
-    rest: Vec<u8>,
+    unconverted: Vec<u8>,
     /// While a `bytes` field is being converted: the offset of its end in the protobuf message.
-    bytes_end: Option<usize>,
+    bytes_field_end: Option<usize>,
     has_begun: bool,
 }
 
@@ -32,7 +32,7 @@ struct Object {
     /// The offset in the encoded response at which the protobuf message of this JSON object ends.
     end: usize,
     /// The protobuf number of the field last written to this JSON object, and whether it is a repeated field.
-    last: Option<(u32, bool)>,
+    last_field: Option<(u32, bool)>,
 }
 
 struct Malformed;
@@ -40,8 +40,14 @@ struct Malformed;
 impl JsonWriter {
     /// Creates a converter to JSON for a protobuf message of type `message` that is `bytes` bytes long.
     pub(super) fn new(message: MessageDescriptor, bytes: usize) -> Self {
-        let open = vec![Object { message, end: bytes, last: None }];
-        Self { open, at: 0, rest: Vec::new(), bytes_end: None, has_begun: false }
+        let open_objects = vec![Object { message, end: bytes, last_field: None }];
+        Self {
+            open_objects,
+            converted_bytes: 0,
+            unconverted: Vec::new(),
+            bytes_field_end: None,
+            has_begun: false,
+        }
     }
 
     pub(super) fn has_begun(&self) -> bool {
@@ -49,7 +55,7 @@ impl JsonWriter {
     }
 
     pub(super) fn has_ended(&self) -> bool {
-        self.open.is_empty()
+        self.open_objects.is_empty()
     }
 
     /// Converts `part`, the next bytes of the protobuf response, and appends the result to `json`.
@@ -57,45 +63,53 @@ impl JsonWriter {
         if !std::mem::replace(&mut self.has_begun, true) {
             json.push(b'{');
         }
-        let joined = [&self.rest[..], part].concat();
+        let joined = [&self.unconverted[..], part].concat();
         let mut input = &joined[..];
         let malformed = |Malformed| Status::new(Code::Internal, "the response is malformed");
-        while let Some(taken) = self.step(input, json).map_err(malformed)? {
-            self.at += taken;
-            input = &input[taken..];
+        while let Some(used_bytes) = self.convert_next(input, json).map_err(malformed)? {
+            self.converted_bytes += used_bytes;
+            input = &input[used_bytes..];
         }
-        self.rest = input.to_vec();
+        self.unconverted = input.to_vec();
         Ok(())
     }
 
     /// Converts the next protobuf field, or a part of it, to JSON, or closes an object. Returns the bytes used of `input`; `None`
     /// if more input is needed or the response has ended.
-    fn step(&mut self, input: &[u8], json: &mut Vec<u8>) -> Result<Option<usize>, Malformed> {
-        if let Some(end) = self.bytes_end {
-            return Ok(self.write_bytes(input, end - self.at, json));
+    fn convert_next(
+        &mut self,
+        input: &[u8],
+        json: &mut Vec<u8>,
+    ) -> Result<Option<usize>, Malformed> {
+        if let Some(end) = self.bytes_field_end {
+            return Ok(self.write_base64(input, end - self.converted_bytes, json));
         }
-        let Some(object) = self.open.last_mut() else { return Ok(None) };
-        if self.at == object.end {
+        let Some(object) = self.open_objects.last_mut() else { return Ok(None) };
+        if self.converted_bytes == object.end {
             object.end_list(json);
             json.push(b'}');
-            self.open.pop();
+            self.open_objects.pop();
             return Ok(Some(0));
         }
         let mut content = input;
+        // A field begins with its key and a varint: the value of a number, or else the length of the content.
         let head = decode_key(&mut content).and_then(|key| Ok((key, decode_varint(&mut content)?)));
-        let Ok(((number, wire_type), value)) = head else {
-            return if input.len() < HEAD_BYTES_MAX { Ok(None) } else { Err(Malformed) };
+        let Ok(((field_number, wire_type), varint)) = head else {
+            // Short input may only be incomplete.
+            return if input.len() < FIELD_HEAD_BYTES_MAX { Ok(None) } else { Err(Malformed) };
         };
         let head_bytes = input.len() - content.len();
         let length = match wire_type {
             WireType::Varint => 0,
-            WireType::LengthDelimited => usize::try_from(value).map_err(|_| Malformed)?,
+            WireType::LengthDelimited => usize::try_from(varint).map_err(|_| Malformed)?,
             _ => return Err(Malformed),
         };
-        let end = (self.at + head_bytes).checked_add(length).filter(|end| *end <= object.end);
+        let end = (self.converted_bytes + head_bytes)
+            .checked_add(length)
+            .filter(|end| *end <= object.end);
         let end = end.ok_or(Malformed)?;
         // Skip unknown fields, which a newer etcd behind the proxy may send.
-        let Some(field) = object.message.get_field(number) else {
+        let Some(field) = object.message.get_field(field_number) else {
             if content.len() < length {
                 return Ok(None);
             }
@@ -105,14 +119,14 @@ impl JsonWriter {
             Kind::Message(message) => {
                 object.begin_value(&field, json);
                 json.push(b'{');
-                self.open.push(Object { message, end, last: None });
+                self.open_objects.push(Object { message, end, last_field: None });
             }
             // Omit from the JSON a non-repeated field with protobuf's default value: zero or empty.
-            _ if value == 0 && !field.is_list() => {}
+            _ if varint == 0 && !field.is_list() => {}
             Kind::Bytes => {
                 object.begin_value(&field, json);
                 json.push(b'"');
-                self.bytes_end = Some(end);
+                self.bytes_field_end = Some(end);
             }
             Kind::String => {
                 let Some(text) = content.get(..length) else { return Ok(None) };
@@ -123,34 +137,40 @@ impl JsonWriter {
             }
             kind => {
                 object.begin_value(&field, json);
-                write_number(&kind, value, json).map_err(|_| Malformed)?;
+                write_number(&kind, varint, json).map_err(|_| Malformed)?;
             }
         }
         Ok(Some(head_bytes))
     }
 
-    /// Writes base64 for a `bytes` field with `missing` bytes left. Returns the bytes used of `input`; `None` if it needs more.
-    fn write_bytes(&mut self, input: &[u8], missing: usize, json: &mut Vec<u8>) -> Option<usize> {
-        let is_last = input.len() >= missing;
-        let taken = if is_last { missing } else { input.len() / 3 * 3 };
-        json.extend_from_slice(STANDARD.encode(&input[..taken]).as_bytes());
-        if is_last {
+    /// Writes base64 for a `bytes` field with `missing_bytes` left. Returns the bytes used of `input`; `None` if it needs more.
+    fn write_base64(
+        &mut self,
+        input: &[u8],
+        missing_bytes: usize,
+        json: &mut Vec<u8>,
+    ) -> Option<usize> {
+        let ends_field = input.len() >= missing_bytes;
+        // Before the field's end, encode only whole groups of three bytes: base64 would pad the rest.
+        let used_bytes = if ends_field { missing_bytes } else { input.len() / 3 * 3 };
+        json.extend_from_slice(STANDARD.encode(&input[..used_bytes]).as_bytes());
+        if ends_field {
             json.push(b'"');
-            self.bytes_end = None;
+            self.bytes_field_end = None;
         }
-        if is_last || taken > 0 { Some(taken) } else { None }
+        if ends_field || used_bytes > 0 { Some(used_bytes) } else { None }
     }
 }
 
 impl Object {
     /// Writes the JSON before a value: a comma, and the field's name unless the value continues a list.
     fn begin_value(&mut self, field: &FieldDescriptor, json: &mut Vec<u8>) {
-        let now = (field.number(), field.is_list());
-        if field.is_list() && self.last == Some(now) {
+        let this_field = (field.number(), field.is_list());
+        if field.is_list() && self.last_field == Some(this_field) {
             return json.push(b',');
         }
         self.end_list(json);
-        if self.last.replace(now).is_some() {
+        if self.last_field.replace(this_field).is_some() {
             json.push(b',');
         }
         json.push(b'"');
@@ -158,8 +178,9 @@ impl Object {
         json.extend_from_slice(if field.is_list() { b"\":[" } else { b"\":" });
     }
 
+    /// Closes the JSON array of the object's last field, if that is a repeated field. `last_field` has its number and that flag.
     fn end_list(&self, json: &mut Vec<u8>) {
-        if let Some((_, true)) = self.last {
+        if let Some((_, true)) = self.last_field {
             json.push(b']');
         }
     }
@@ -191,15 +212,15 @@ mod tests {
 
     use super::*;
     use crate::Method;
-    use crate::gateway::messages::describe;
+    use crate::gateway::messages::method_descriptor;
 
     fn assert_same_json(method: Method, response: &(impl Message + Serialize)) {
         let message = response.encode_to_vec();
         for size in [1, 2, 3, 7, 100, message.len()] {
-            let mut writer = JsonWriter::new(describe(method).output(), message.len());
+            let mut writer = JsonWriter::new(method_descriptor(method).output(), message.len());
             let mut json = Vec::new();
             for part in message.chunks(size) {
-                assert!(!writer.has_ended() && writer.rest.len() < HEAD_BYTES_MAX);
+                assert!(!writer.has_ended() && writer.unconverted.len() < FIELD_HEAD_BYTES_MAX);
                 writer.write(part, &mut json).unwrap();
             }
             assert!(writer.has_ended());
@@ -240,7 +261,8 @@ mod tests {
     #[test]
     fn a_malformed_message_is_an_error() {
         for message in [&[0xff; 30][..], b"\x12\x05\x0a\x09key"] {
-            let mut writer = JsonWriter::new(describe(Method::Range).output(), message.len());
+            let mut writer =
+                JsonWriter::new(method_descriptor(Method::Range).output(), message.len());
             assert!(writer.write(message, &mut Vec::new()).is_err());
         }
     }

@@ -9,7 +9,7 @@ use prost_reflect::{Kind, MessageDescriptor};
 use serde_json::Value;
 
 /// Integers below this are exact as floating-point numbers.
-const EXACT_MAX: f64 = (1_u64 << 53) as f64;
+const EXACT_INTEGER_MAX: f64 = (1_u64 << 53) as f64;
 
 /// Rewrites the lenient JSON forms that etcd accepts in `value`, of type `message`, to strict ones. Invalid values stay.
 pub(super) fn normalize(message: &MessageDescriptor, value: &mut Value) {
@@ -50,7 +50,8 @@ fn normalize_one(kind: &Kind, value: &mut Value) -> bool {
         }
         _ => None,
     };
-    if let Some(number) = number.filter(|it| it.fract() == 0.0 && it.abs() < EXACT_MAX) {
+    // Write a number such as `"1e3"` or `2.0` as an integer, if an `f64` holds it exactly.
+    if let Some(number) = number.filter(|it| it.fract() == 0.0 && it.abs() < EXACT_INTEGER_MAX) {
         *value = Value::from(number as i64);
     }
     true

@@ -21,19 +21,19 @@ pub(super) static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
 });
 
 /// Converts a message that is nested in a request from JSON to protobuf. `name` is the full protobuf name of `M`.
-pub(super) fn read_inner<M: Message + DeserializeOwned>(
+pub(super) fn read_nested<M: Message + DeserializeOwned>(
     name: &str,
     json: &[u8],
 ) -> Result<Vec<u8>, serde_json::Error> {
-    read::<M>(json).or_else(|error| {
+    read_strictly::<M>(json).or_else(|error| {
         let message = DESCRIPTORS.get_message_by_name(name);
-        read_again(message.expect("invariant: all messages are described"), json, error)
+        read_leniently(message.expect("invariant: all messages are described"), json, error)
     })
 }
 
 /// Converts JSON to protobuf with the lenient `prost-reflect`, after the stricter `pbjson` has rejected it with `error`.
 #[cold]
-pub(super) fn read_again(
+pub(super) fn read_leniently(
     message: MessageDescriptor,
     json: &[u8],
     error: serde_json::Error,
@@ -45,7 +45,8 @@ pub(super) fn read_again(
         let mut parser = serde_json::Deserializer::from_slice(json);
         DynamicMessage::deserialize_with_options(message.clone(), &mut parser, &options)
     };
-    let read = parse(json).or_else(|error| {
+    // If `prost-reflect` fails too, rewrite the remaining forms that etcd accepts, unless the JSON has too many values.
+    let parsed = parse(json).or_else(|error| {
         let mut parser = serde_json::Deserializer::from_slice(json);
         let value = check_json_values(json).ok().map(|()| Value::deserialize(&mut parser));
         let Some(Ok(mut value)) = value else { return Err(error) };
@@ -53,17 +54,19 @@ pub(super) fn read_again(
         // If the normalized JSON is rejected too, report the error for the client's own text, which has a line and a column.
         parse(value.to_string().as_bytes()).map_err(|_| error)
     });
-    Ok(read?.encode_to_vec())
+    Ok(parsed?.encode_to_vec())
 }
 
-pub(super) fn read<M: Message + DeserializeOwned>(
+/// Converts JSON to the protobuf encoding of `M` with the fast parser of `pbjson`, which rejects some forms that etcd accepts.
+pub(super) fn read_strictly<M: Message + DeserializeOwned>(
     json: &[u8],
 ) -> Result<Vec<u8>, serde_json::Error> {
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     Ok(M::deserialize(&mut deserializer)?.encode_to_vec())
 }
 
-pub(super) fn describe(method: Method) -> MethodDescriptor {
+/// The protobuf descriptor of a gRPC method, which has the types of its request and its response.
+pub(super) fn method_descriptor(method: Method) -> MethodDescriptor {
     let (service, name) = method.names();
     let service = DESCRIPTORS.get_service_by_name(service);
     service

@@ -55,58 +55,58 @@ pub struct GatewaySettings<'a> {
 
 /// Whether a request is for the JSON gateway. `OPTIONS` requests are not: the handler of plain HTTP answers them.
 #[must_use]
-pub fn is_ours(method: &HttpMethod, path: &str) -> bool {
-    relative(path).is_some() && method != HttpMethod::OPTIONS
+pub fn is_gateway_request(method: &HttpMethod, path: &str) -> bool {
+    strip_version_prefix(path).is_some() && method != HttpMethod::OPTIONS
 }
 
 /// Whether the body at `path` is a stream of requests, which may go on while the gateway answers.
 #[must_use]
 pub fn streams_requests(path: &str) -> bool {
-    find(path).is_some_and(|route| route.method.streams_requests())
+    find_route(path).is_some_and(|route| route.method.streams_requests())
 }
 
 /// The path after `/v3/` or an older prefix. `None` without one, or if `path` has `//` or `/.`: unclean paths are redirected.
-fn relative(path: &str) -> Option<&str> {
+fn strip_version_prefix(path: &str) -> Option<&str> {
     let relative = PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))?;
     let is_clean = !path.contains("//") && !path.contains("/.");
     if is_clean { Some(relative) } else { None }
 }
 
-fn find(path: &str) -> Option<&'static Route> {
-    routes::find(relative(path)?)
+fn find_route(path: &str) -> Option<&'static Route> {
+    routes::find(strip_version_prefix(path)?)
 }
 
-/// Answers a request to the JSON gateway. `call` passes the resulting gRPC call to the service. The caller adds the CORS headers.
-/// Dropping the future, or the body that it returns, cancels the call.
+/// Answers a request to the JSON gateway. `start_call` passes the resulting gRPC call to the service. The caller adds the CORS
+/// headers. Dropping the future, or the body that it returns, cancels the call.
 pub async fn serve(
     settings: &GatewaySettings<'_>,
     connection: &GatewayConnection,
     request: Request<Body>,
-    call: impl FnOnce(Call),
+    start_call: impl FnOnce(Call),
 ) -> Response<Body> {
     let (parts, body) = request.into_parts();
     // The gateway authenticates no user by certificate, so it refuses a client whose certificate names one.
     if settings.is_auth_enabled && connection.client.common_name.is_some() {
-        return names_are_ignored();
+        return refuse_common_name();
     }
-    match begin(&parts, body, connection) {
-        Ok((made, response)) => {
-            call(made);
-            response.into_response().await
+    match begin_call(&parts, body, connection) {
+        Ok((call, client_end)) => {
+            start_call(call);
+            client_end.into_response().await
         }
         Err(status) => refuse(&status),
     }
 }
 
 /// Turns an HTTP request with JSON into a gRPC call, and a handle from which its response is read.
-fn begin(
+fn begin_call(
     parts: &http::request::Parts,
     body: Body,
     connection: &GatewayConnection,
 ) -> Result<(Call, ClientEnd), Status> {
     let client = &connection.client;
     let message_bytes_max = connection.message_bytes_max;
-    let route = find(parts.uri.path()).ok_or(Status::new(Code::NotFound, "Not Found"))?;
+    let route = find_route(parts.uri.path()).ok_or(Status::new(Code::NotFound, "Not Found"))?;
     if parts.method != HttpMethod::POST {
         return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));
     }
@@ -121,39 +121,39 @@ fn begin(
             return Err(Status::new(Code::Internal, "the request body has not been read"));
         }
     };
-    let (reply, response) = Exchange::begin(route, requests, connection);
+    let (reply, client_end) = Exchange::begin(route, requests, connection);
     let call = Call {
         method: route.method,
-        needs_leader: metadata(&parts.headers, "hasleader")
+        needs_leader: grpc_metadata(&parts.headers, "hasleader")
             .is_some_and(|value| value.as_bytes() == b"true"),
         credentials: credentials(&parts.headers, client),
-        parent: metadata(&parts.headers, "traceparent")
+        parent: grpc_metadata(&parts.headers, "traceparent")
             .and_then(|value| TraceParent::parse(value.as_bytes())),
         message,
         reply: Box::new(reply),
     };
-    Ok((call, response))
+    Ok((call, client_end))
 }
 
 /// The value of the gRPC metadata `name`, which HTTP clients send as the header `grpc-metadata-NAME`.
-fn metadata<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
-    let is_it = |field: &str| field.strip_prefix("grpc-metadata-") == Some(name);
-    let (_, value) = headers.iter().find(|(field, _)| is_it(field.as_str()))?;
+fn grpc_metadata<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
+    let has_name = |field: &str| field.strip_prefix("grpc-metadata-") == Some(name);
+    let (_, value) = headers.iter().find(|(field, _)| has_name(field.as_str()))?;
     Some(value)
 }
 
 /// The credentials of a gateway request: only the auth token in its headers. The client's certificate authenticates no user, as
 /// in etcd, whose gateway forwards requests over a separate gRPC connection.
 fn credentials(headers: &HeaderMap, client: &Rc<ClientInfo>) -> Credentials {
-    let token = metadata(headers, "token")
+    let token = grpc_metadata(headers, "token")
         .or_else(|| headers.get(header::AUTHORIZATION))
-        .or_else(|| metadata(headers, "authorization"));
+        .or_else(|| grpc_metadata(headers, "authorization"));
     let token = token.map(|token| Secret(Bytes::copy_from_slice(token.as_bytes())));
     Credentials { token, client: client.without_common_name() }
 }
 
 /// The response 400 for a client whose certificate has a common name: the gateway would not authenticate it as that user.
-fn names_are_ignored() -> Response<Body> {
+fn refuse_common_name() -> Response<Body> {
     let text = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
     plain(StatusCode::BAD_REQUEST, text).map(Body::Whole)
 }

@@ -15,7 +15,7 @@ use crate::fair::{HeldMemory, MemoryBudget, MemoryPressure};
 use crate::status::{Status, too_large};
 
 /// Most bytes of an incomplete JSON request that a stream may buffer under severe memory pressure (`MemoryPressure::Scarce`).
-const SCARCE_BYTES_MAX: usize = 256 * 1024;
+const UNREAD_BYTES_MAX_UNDER_PRESSURE: usize = 256 * 1024;
 
 /// Splits an HTTP body into the JSON objects of a request stream.
 pub(super) struct JsonRequests {
@@ -24,7 +24,7 @@ pub(super) struct JsonRequests {
     body: Option<Body>,
     unread: BytesMut,
     /// Counts the bytes of `unread` in the memory budget.
-    held: HeldMemory,
+    memory_charge: HeldMemory,
     memory: Arc<MemoryBudget>,
     scanner: Scanner,
     message_bytes_max: usize,
@@ -37,7 +37,7 @@ impl JsonRequests {
             body: Some(body),
             unread: BytesMut::new(),
             scanner: Scanner::default(),
-            held: HeldMemory::new(Arc::clone(&connection.memory)),
+            memory_charge: HeldMemory::new(Arc::clone(&connection.memory)),
             memory: Arc::clone(&connection.memory),
             message_bytes_max: connection.message_bytes_max,
         }
@@ -52,15 +52,17 @@ impl JsonRequests {
         let Route { method, codec } = self.route;
         let message =
             object.and_then(|json| codec.read_message(*method, &json, self.message_bytes_max));
+        // An error ends the stream: drop the rest of the body, and release its memory.
         if message.is_err() {
             self.body = None;
             self.unread = BytesMut::new();
-            self.held.set(0);
+            self.memory_charge.set(0);
         }
         Poll::Ready(Some(message))
     }
 
-    /// The next JSON object. An error if its beginning exceeds a limit.
+    /// The next JSON object of the request body. `None` at the body's end. An error if an incomplete object exceeds the size
+    /// limit, which is lower under severe memory pressure.
     fn poll_object(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BytesMut, Status>>> {
         loop {
             if let Some(object) = self.scanner.next(&mut self.unread) {
@@ -68,11 +70,12 @@ impl JsonRequests {
                     // Move the unread bytes to a new buffer to free the large one: streams are long-lived, and mostly idle.
                     self.unread = self.unread[..].into();
                 }
-                self.held.set(self.unread.len());
+                self.memory_charge.set(self.unread.len());
                 return Poll::Ready(Some(Ok(object)));
             }
-            self.held.set(self.unread.len());
-            if self.unread.len() > SCARCE_BYTES_MAX && self.memory.level() == MemoryPressure::Scarce
+            self.memory_charge.set(self.unread.len());
+            if self.unread.len() > UNREAD_BYTES_MAX_UNDER_PRESSURE
+                && self.memory.level() == MemoryPressure::Scarce
             {
                 self.memory.count_refused();
                 return Poll::Ready(Some(Err(Unavailable::TooManyRequests.into())));
@@ -100,7 +103,7 @@ impl JsonRequests {
 #[derive(Default)]
 struct Scanner {
     /// Bytes of the current JSON object that have been scanned.
-    at: usize,
+    scanned_bytes: usize,
     /// Number of JSON objects and arrays that have begun and not ended.
     depth: usize,
     is_in_string: bool,
@@ -110,14 +113,14 @@ struct Scanner {
 impl Scanner {
     /// Takes the next JSON object if it is complete. Bytes that begin no object are all taken, so that the parser rejects them.
     fn next(&mut self, bytes: &mut BytesMut) -> Option<BytesMut> {
-        if self.at == 0 {
+        if self.scanned_bytes == 0 {
             bytes.advance(bytes.iter().take_while(|byte| byte.is_ascii_whitespace()).count());
             if *bytes.first()? != b'{' {
                 return Some(bytes.split());
             }
         }
-        while let Some(&byte) = bytes.get(self.at) {
-            self.at += 1;
+        while let Some(&byte) = bytes.get(self.scanned_bytes) {
+            self.scanned_bytes += 1;
             match byte {
                 _ if self.is_escaped => self.is_escaped = false,
                 b'\\' if self.is_in_string => self.is_escaped = true,
@@ -127,7 +130,7 @@ impl Scanner {
                 b'}' | b']' => {
                     self.depth -= 1;
                     if self.depth == 0 {
-                        return Some(bytes.split_to(std::mem::take(&mut self.at)));
+                        return Some(bytes.split_to(std::mem::take(&mut self.scanned_bytes)));
                     }
                 }
                 _ => {}

@@ -11,10 +11,11 @@ pub(super) struct Route {
 }
 
 macro_rules! routes {
-    ($($path:literal $(| $other:literal)? $method:ident $request:ty => $response:ty)+) => {
+    ($($path:literal $(| $alias:literal)? $method:ident $request:ty => $response:ty)+) => {
+        /// The gRPC method and the JSON conversions for a gateway path without its prefix `/v3/`, such as `kv/put`.
         pub(super) fn find(path: &str) -> Option<&'static Route> {
             Some(match path {
-                $($path $(| $other)? => const {
+                $($path $(| $alias)? => const {
                     &Route { method: Method::$method, codec: json::codec::<$request, $response>() }
                 },)+
                 _ => return None,
@@ -23,7 +24,7 @@ macro_rules! routes {
 
         /// All paths of the gateway, without `/v3/`.
         #[cfg(test)]
-        pub(super) const PATHS: &[&str] = &[$($path, $($other,)?)+];
+        pub(super) const PATHS: &[&str] = &[$($path, $($alias,)?)+];
     };
 }
 

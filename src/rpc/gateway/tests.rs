@@ -298,14 +298,14 @@ fn paths_and_methods_are_those_of_etcd() {
         let route = routes::find(path).unwrap();
         for prefix in PREFIXES {
             let path = format!("{prefix}{path}");
-            assert!(is_ours(&HttpMethod::POST, &path));
+            assert!(is_gateway_request(&HttpMethod::POST, &path));
             assert_eq!(streams_requests(&path), route.method.streams_requests());
         }
     }
     for path in ["/v3", "/v2/keys", "/version", "/v3//kv/range", "/v3/kv/../kv/range", "/V3/kv"] {
-        assert!(!is_ours(&HttpMethod::POST, path), "{path}");
+        assert!(!is_gateway_request(&HttpMethod::POST, path), "{path}");
     }
-    assert!(!is_ours(&HttpMethod::OPTIONS, "/v3/kv/range"));
+    assert!(!is_gateway_request(&HttpMethod::OPTIONS, "/v3/kv/range"));
     let not_found = r#"{"error":"Not Found","message":"Not Found","code":5}"#;
     for path in ["/v3/", "/v3/kv/range/", "/v3/kv/nothing"] {
         assert_eq!(read(ask(request(path, "{}"), never)), (404, not_found.to_owned()));

@@ -10,47 +10,47 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use urd_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest};
 use urd_proto::txn::DEPTH_MAX;
 
-use super::messages::read_inner;
+use super::messages::read_nested;
 
 /// Converts a `TxnRequest` from JSON to protobuf, and ignores the text after it. An error has its cause and position.
 pub(super) fn read(json: &[u8]) -> Result<Vec<u8>, String> {
-    let mut reader = Reader { json, at: 0, out: Output::default() };
-    reader.txn(0)?;
-    Ok(reader.out.finish())
+    let mut reader = Reader { json, position: 0, protobuf: Output::default() };
+    reader.convert_txn(0)?;
+    Ok(reader.protobuf.finish())
 }
 
 struct Reader<'a> {
     json: &'a [u8],
-    at: usize,
-    out: Output,
+    position: usize,
+    protobuf: Output,
 }
 
 impl Reader<'_> {
     /// Converts a JSON `TxnRequest` that is nested in `depth` others. 1 to 3 are the numbers of its protobuf fields.
-    fn txn(&mut self, depth: usize) -> Result<(), String> {
+    fn convert_txn(&mut self, depth: usize) -> Result<(), String> {
         if depth > DEPTH_MAX {
             // Skip a transaction beyond the nesting limit: the service refuses the request anyway.
-            return self.skip();
+            return self.skip_value();
         }
-        let mut seen = Vec::new();
-        self.object(|reader, name| {
-            let field = match name {
+        let mut seen_fields = Vec::new();
+        self.read_object(|reader, name| {
+            let field_number = match name {
                 "compare" => 1,
                 "success" => 2,
                 "failure" => 3,
-                _ => return reader.skip(),
+                _ => return reader.skip_value(),
             };
-            if seen.contains(&field) {
+            if seen_fields.contains(&field_number) {
                 return Err(reader.error(&format!("duplicate field `{name}`")));
             }
-            seen.push(field);
+            seen_fields.push(field_number);
             if reader.is_null() {
-                return reader.skip();
+                return reader.skip_value();
             }
-            reader.items(*b"[]", |reader| {
-                reader.field(field, |reader| match field {
-                    1 => reader.message::<Compare>("etcdserverpb.Compare"),
-                    _ => reader.op(depth),
+            reader.read_items(*b"[]", |reader| {
+                reader.write_field(field_number, |reader| match field_number {
+                    1 => reader.convert_message::<Compare>("etcdserverpb.Compare"),
+                    _ => reader.convert_op(depth),
                 })
             })
         })
@@ -58,25 +58,27 @@ impl Reader<'_> {
 
     /// Converts a JSON `RequestOp` of a transaction at nesting level `depth`. 1 to 4 are the numbers of its protobuf fields.
     /// As in etcd, `null` means that a field is not set, and unknown fields are ignored.
-    fn op(&mut self, depth: usize) -> Result<(), String> {
+    fn convert_op(&mut self, depth: usize) -> Result<(), String> {
         let mut has_request = false;
-        self.object(|reader, name| {
-            let field = match name {
-                _ if reader.is_null() => return reader.skip(),
+        self.read_object(|reader, name| {
+            let field_number = match name {
+                _ if reader.is_null() => return reader.skip_value(),
                 "request_range" | "requestRange" => 1,
                 "request_put" | "requestPut" => 2,
                 "request_delete_range" | "requestDeleteRange" => 3,
                 "request_txn" | "requestTxn" => 4,
-                _ => return reader.skip(),
+                _ => return reader.skip_value(),
             };
             if std::mem::replace(&mut has_request, true) {
                 return Err(reader.error("an operation has more than one request"));
             }
-            reader.field(field, |reader| match field {
-                1 => reader.message::<RangeRequest>("etcdserverpb.RangeRequest"),
-                2 => reader.message::<PutRequest>("etcdserverpb.PutRequest"),
-                3 => reader.message::<DeleteRangeRequest>("etcdserverpb.DeleteRangeRequest"),
-                _ => reader.txn(depth + 1),
+            reader.write_field(field_number, |reader| match field_number {
+                1 => reader.convert_message::<RangeRequest>("etcdserverpb.RangeRequest"),
+                2 => reader.convert_message::<PutRequest>("etcdserverpb.PutRequest"),
+                3 => {
+                    reader.convert_message::<DeleteRangeRequest>("etcdserverpb.DeleteRangeRequest")
+                }
+                _ => reader.convert_txn(depth + 1),
             })
         })
     }
@@ -84,66 +86,68 @@ impl Reader<'_> {
     /// Converts the next JSON value to the protobuf message `M`, which has no lists. `name` is the full name of `M`.
     // Inlined, its large locals would take stack at each level of nesting.
     #[inline(never)]
-    fn message<M: Message + DeserializeOwned>(&mut self, name: &str) -> Result<(), String> {
-        let begin = self.at;
-        self.skip()?;
-        let message = read_inner::<M>(name, &self.json[begin..self.at]);
-        self.out.bytes.extend(message.map_err(|error| in_value(&error, begin))?);
+    fn convert_message<M: Message + DeserializeOwned>(&mut self, name: &str) -> Result<(), String> {
+        let begin = self.position;
+        // Skip the value only to find its end.
+        self.skip_value()?;
+        let message = read_nested::<M>(name, &self.json[begin..self.position]);
+        self.protobuf.bytes.extend(message.map_err(|error| error_in_value(&error, begin))?);
         Ok(())
     }
 
-    /// Writes a length-delimited protobuf field. The closure `content` writes its bytes.
-    fn field(
+    /// Writes a length-delimited protobuf field. Its length is filled in after `write_content` has written its bytes.
+    fn write_field(
         &mut self,
-        field: u32,
-        content: impl FnOnce(&mut Self) -> Result<(), String>,
+        field_number: u32,
+        write_content: impl FnOnce(&mut Self) -> Result<(), String>,
     ) -> Result<(), String> {
-        let open = self.out.open(field);
-        content(self)?;
-        self.out.close(open);
+        let open_field = self.protobuf.begin_field(field_number);
+        write_content(self)?;
+        self.protobuf.end_field(open_field);
         Ok(())
     }
 
-    /// Reads an object. `value` gets the name of each field, and reads its value.
-    fn object(
+    /// Reads an object. `read_value` gets the name of each field, and reads its value.
+    fn read_object(
         &mut self,
-        mut value: impl FnMut(&mut Self, &str) -> Result<(), String>,
+        mut read_value: impl FnMut(&mut Self, &str) -> Result<(), String>,
     ) -> Result<(), String> {
-        self.items(*b"{}", |reader| {
-            let name: String = reader.value()?;
+        self.read_items(*b"{}", |reader| {
+            let name: String = reader.parse_value()?;
             reader.expect(b':')?;
-            value(reader, &name)
+            read_value(reader, &name)
         })
     }
 
-    /// Reads a JSON array or object, and calls `item` for each comma-separated element.
-    fn items(
+    /// Reads a JSON array or object, and calls `read_item` for each comma-separated element.
+    fn read_items(
         &mut self,
         [open, close]: [u8; 2],
-        mut item: impl FnMut(&mut Self) -> Result<(), String>,
+        mut read_item: impl FnMut(&mut Self) -> Result<(), String>,
     ) -> Result<(), String> {
         self.expect(open)?;
         let mut has_next = self.peek() != Some(close);
         while has_next {
-            item(self)?;
+            read_item(self)?;
             has_next = self.peek() == Some(b',');
-            self.at += usize::from(has_next);
+            self.position += usize::from(has_next);
         }
         self.expect(close)
     }
 
     /// Parses the next JSON value with `serde_json`, and moves past it.
     #[inline(never)]
-    fn value<T: DeserializeOwned>(&mut self) -> Result<T, String> {
-        let mut values = serde_json::Deserializer::from_slice(&self.json[self.at..]).into_iter();
+    fn parse_value<T: DeserializeOwned>(&mut self) -> Result<T, String> {
+        let mut values =
+            serde_json::Deserializer::from_slice(&self.json[self.position..]).into_iter();
         let value = values.next().ok_or_else(|| self.error("EOF while parsing a value"))?;
-        let value = value.map_err(|error| in_value(&error, self.at))?;
-        self.at += values.byte_offset();
+        let value = value.map_err(|error| error_in_value(&error, self.position))?;
+        self.position += values.byte_offset();
         Ok(value)
     }
 
-    fn skip(&mut self) -> Result<(), String> {
-        self.value::<IgnoredAny>().map(drop)
+    fn skip_value(&mut self) -> Result<(), String> {
+        self.parse_value::<IgnoredAny>().map(drop)
     }
 
     fn is_null(&mut self) -> bool {
@@ -153,24 +157,25 @@ impl Reader<'_> {
     /// Skips white space, and returns the next byte without consuming it. `None` at the end of the JSON.
     fn peek(&mut self) -> Option<u8> {
         let is_space = |byte: &&u8| matches!(byte, b' ' | b'\t' | b'\n' | b'\r');
-        self.at += self.json[self.at..].iter().take_while(is_space).count();
-        self.json.get(self.at).copied()
+        self.position += self.json[self.position..].iter().take_while(is_space).count();
+        self.json.get(self.position).copied()
     }
 
+    /// Consumes the next byte of the JSON after any white space. Fails unless it is `byte`.
     fn expect(&mut self, byte: u8) -> Result<(), String> {
         if self.peek() != Some(byte) {
             return Err(self.error(&format!("expected `{}`", char::from(byte))));
         }
-        self.at += 1;
+        self.position += 1;
         Ok(())
     }
 
     fn error(&self, what: &str) -> String {
-        format!("{what} at byte {}", self.at)
+        format!("{what} at byte {}", self.position)
     }
 }
 
-fn in_value(error: &serde_json::Error, begin: usize) -> String {
+fn error_in_value(error: &serde_json::Error, begin: usize) -> String {
     format!("{error} of the value at byte {begin}")
 }
 
@@ -180,52 +185,56 @@ fn in_value(error: &serde_json::Error, begin: usize) -> String {
 struct Output {
     bytes: Vec<u8>,
     /// `(offset, length)` of each protobuf length prefix that exceeds its one reserved byte. A final pass inserts them.
-    lengths: Vec<(usize, usize)>,
+    long_lengths: Vec<(usize, usize)>,
     /// Bytes by which the protobuf output will grow when one-byte placeholders are replaced by longer length prefixes.
-    added: usize,
+    extra_bytes: usize,
 }
 
 /// A length-delimited protobuf field whose length prefix is not written yet.
 #[derive(Clone, Copy)]
-struct Open {
+struct OpenField {
     /// Offset in the output of the byte that is reserved for this protobuf field's length.
-    at: usize,
-    /// [`Output::added`] when this protobuf field began. Its increase since then is the bytes that the length prefixes of nested
-    /// fields will add to this field.
-    added: usize,
+    length_offset: usize,
+    /// [`Output::extra_bytes`] when this protobuf field began. Its increase since then is the bytes that the length prefixes of
+    /// nested fields will add to this field.
+    extra_bytes: usize,
 }
 
 impl Output {
-    fn open(&mut self, field: u32) -> Open {
+    /// Begins a length-delimited protobuf field: writes its key, and reserves one byte for the length, which `end_field` sets.
+    fn begin_field(&mut self, field: u32) -> OpenField {
         encode_key(field, WireType::LengthDelimited, &mut self.bytes);
         self.bytes.push(0);
-        Open { at: self.bytes.len() - 1, added: self.added }
+        OpenField { length_offset: self.bytes.len() - 1, extra_bytes: self.extra_bytes }
     }
 
-    /// Ends a protobuf field, and writes its length into the byte reserved at `at`. A longer length is left to `finish`; `added`
-    /// counts the bytes that such lengths will add, which the enclosing fields' lengths must include.
-    fn close(&mut self, Open { at, added }: Open) {
-        let length = self.bytes.len() - at - 1 + self.added - added;
+    /// Ends a protobuf field, and writes its length into the byte reserved at `length_offset`. A length of several bytes is left
+    /// to `finish`. `extra_bytes` counts the bytes that such lengths will add, which the enclosing fields' lengths must include.
+    fn end_field(
+        &mut self,
+        OpenField { length_offset, extra_bytes: extra_bytes_before }: OpenField,
+    ) {
+        let length = self.bytes.len() - length_offset - 1 + self.extra_bytes - extra_bytes_before;
         match encoded_len_varint(length as u64) {
-            1 => self.bytes[at] = length as u8,
-            bytes => {
-                self.lengths.push((at, length));
-                self.added += bytes - 1;
+            1 => self.bytes[length_offset] = length as u8,
+            varint_bytes => {
+                self.long_lengths.push((length_offset, length));
+                self.extra_bytes += varint_bytes - 1;
             }
         }
     }
 
     /// Returns the protobuf message, after inserting the field lengths that did not fit into their one reserved byte.
     fn finish(mut self) -> Vec<u8> {
-        self.lengths.sort_unstable();
-        let mut message = Vec::with_capacity(self.bytes.len() + self.added);
-        let mut next = 0;
-        for (at, length) in self.lengths {
-            message.extend_from_slice(&self.bytes[next..at]);
+        self.long_lengths.sort_unstable();
+        let mut message = Vec::with_capacity(self.bytes.len() + self.extra_bytes);
+        let mut copied_up_to = 0;
+        for (length_offset, length) in self.long_lengths {
+            message.extend_from_slice(&self.bytes[copied_up_to..length_offset]);
             encode_varint(length as u64, &mut message);
-            next = at + 1;
+            copied_up_to = length_offset + 1;
         }
-        message.extend_from_slice(&self.bytes[next..]);
+        message.extend_from_slice(&self.bytes[copied_up_to..]);
         message
     }
 }

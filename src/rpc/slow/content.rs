@@ -13,30 +13,31 @@ use urd_proto::etcdserverpb::{
 use urd_store::command::Command;
 
 /// The text of a request in a slow-request warning is truncated to this many bytes.
-const BYTES_MAX: usize = 2048;
+const TEXT_BYTES_MAX: usize = 2048;
 
 /// A write as text for the log of slow requests. Empty unless it is about keys, since other requests may have passwords.
 pub(super) fn of_command(command: &Command) -> String {
-    finished(match command {
+    truncate_for_log(match command {
         Command::Put(request) => put(request),
         Command::DeleteRange(request) => delete_range(request),
         Command::Txn(request) => txn(request),
+        // A put or a transaction with compressed values is logged in its decompressed form.
         other => return other.decompressed().as_ref().map(of_command).unwrap_or_default(),
     })
 }
 
 pub(super) fn of_range(request: &RangeRequest) -> String {
-    finished(range(request))
+    truncate_for_log(range(request))
 }
 
 pub(super) fn of_txn(request: &TxnRequest) -> String {
-    finished(txn(request))
+    truncate_for_log(txn(request))
 }
 
-fn finished(mut text: String) -> String {
-    if text.len() > BYTES_MAX {
+fn truncate_for_log(mut text: String) -> String {
+    if text.len() > TEXT_BYTES_MAX {
         // The text is ASCII, so truncating cannot split a character.
-        text.truncate(BYTES_MAX);
+        text.truncate(TEXT_BYTES_MAX);
         text.push_str("...");
     }
     text
@@ -44,19 +45,22 @@ fn finished(mut text: String) -> String {
 
 /// Builds the `name:value` text of a message, without the fields that have their default value.
 #[derive(Default)]
-struct Fields(String);
+struct Fields {
+    text: String,
+}
 
 impl Fields {
+    /// Appends `name:value` to the text, unless the field has its default value.
     fn add(mut self, name: &str, value: impl Display, is_default: bool) -> Self {
         if !is_default {
-            let space = if self.0.is_empty() { "" } else { " " };
-            write!(self.0, "{space}{name}:{value}").expect("invariant: a String takes any text");
+            let space = if self.text.is_empty() { "" } else { " " };
+            write!(self.text, "{space}{name}:{value}").expect("invariant: a String takes any text");
         }
         self
     }
 
     fn bytes(self, name: &str, value: &Bytes) -> Self {
-        let begin = value.get(..BYTES_MAX).unwrap_or(value);
+        let begin = value.get(..TEXT_BYTES_MAX).unwrap_or(value);
         self.add(name, format_args!("\"{}\"", begin.escape_ascii()), value.is_empty())
     }
 
@@ -69,6 +73,7 @@ impl Fields {
     }
 }
 
+/// A put as text for the log of slow requests, with the size of its value instead of the value.
 fn put(request: &PutRequest) -> String {
     let fields = Fields::default()
         .bytes("key", &request.key)
@@ -78,9 +83,10 @@ fn put(request: &PutRequest) -> String {
         .flag("ignore_value", request.ignore_value)
         .flag("ignore_lease", request.ignore_lease);
     // Add a trailing space, as etcd's log has after a put.
-    fields.0 + " "
+    fields.text + " "
 }
 
+/// A range request as text for the log of slow requests, without the fields that have their default value.
 fn range(request: &RangeRequest) -> String {
     let order = request.sort_order();
     let target = request.sort_target();
@@ -98,15 +104,16 @@ fn range(request: &RangeRequest) -> String {
         .number("max_mod_revision", request.max_mod_revision)
         .number("min_create_revision", request.min_create_revision)
         .number("max_create_revision", request.max_create_revision);
-    fields.0
+    fields.text
 }
 
+/// A deletion as text for the log of slow requests, without the fields that have their default value.
 fn delete_range(request: &DeleteRangeRequest) -> String {
     let fields = Fields::default()
         .bytes("key", &request.key)
         .bytes("range_end", &request.range_end)
         .flag("prev_kv", request.prev_kv);
-    fields.0
+    fields.text
 }
 
 /// A transaction as text for the log of slow requests. The mix of `<>` and `{}` is that of etcd's log.
@@ -140,6 +147,7 @@ fn compare(compare: &Compare) -> String {
         .add("result", result.as_str_name(), result == CompareResult::Equal)
         .add("target", target.as_str_name(), target == CompareTarget::Version)
         .bytes("key", &compare.key);
+    // The operand is written even if it is zero: `false` means that it does not count as a default value.
     let fields = match &compare.target_union {
         Some(TargetUnion::Version(version)) => fields.add("version", version, false),
         Some(TargetUnion::CreateRevision(it)) => fields.add("create_revision", it, false),
@@ -148,7 +156,7 @@ fn compare(compare: &Compare) -> String {
         Some(TargetUnion::Lease(lease)) => fields.add("lease", lease, false),
         None => fields,
     };
-    fields.bytes("range_end", &compare.range_end).0 + " "
+    fields.bytes("range_end", &compare.range_end).text + " "
 }
 
 #[cfg(test)]
@@ -193,6 +201,6 @@ mod tests {
              success:<request_put:<key:\"foo\" value_size:6 > request_range:{key:\"b\"}> failure:<>"
         );
         let long = PutRequest { key: vec![0; 10_000].into(), ..Default::default() };
-        assert_eq!(of_command(&Command::Put(long)).len(), BYTES_MAX + 3);
+        assert_eq!(of_command(&Command::Put(long)).len(), TEXT_BYTES_MAX + 3);
     }
 }

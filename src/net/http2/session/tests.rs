@@ -4,7 +4,7 @@ use urd_proto::http2::hpack::put_literal;
 use urd_rpc::Encoded;
 
 use super::super::guard::{FloodLimits, Guard};
-use super::super::incoming::KEPT_BYTES;
+use super::super::incoming::REUSED_FRAME_BYTES_MAX;
 use super::super::stream::ResponseEnd;
 use super::*;
 use crate::options::BODIES_BYTES_MAX;
@@ -15,12 +15,12 @@ const CALL: u8 = flag::END_HEADERS;
 fn session() -> Session {
     let limits = FloodLimits {
         idle_frames_per_second: 100,
-        resets_at_once: 100,
+        reset_burst_max: 100,
         resets_per_second: 100,
         ping_interval_min: Duration::ZERO,
     };
     let mut session = Session::new(4, 1 << 20, Guard::new(limits));
-    session.sender.out.clear();
+    session.sender.buffer.clear();
     session
 }
 
@@ -66,7 +66,7 @@ fn feed(session: &mut Session, mut bytes: &[u8]) -> Result<Vec<SessionEvent>, Ht
 
 /// The frames written since the last call: kind, flags, stream, payload.
 fn sent(session: &mut Session) -> Vec<(u8, u8, u32, Vec<u8>)> {
-    let out = std::mem::take(&mut session.sender.out);
+    let out = std::mem::take(&mut session.sender.buffer);
     let mut rest = &out[..];
     let mut frames = Vec::new();
     while let Some(head) = FrameHead::parse(rest) {
@@ -112,7 +112,7 @@ fn frames_may_arrive_in_any_pieces() {
             events.extend(feed(&mut session, piece).unwrap());
         }
         let bodies: Vec<_> = (session.streams.iter())
-            .map(|(key, stream)| (key, stream.id, stream.request.body.len()))
+            .map(|(slot, stream)| (slot, stream.id, stream.request.body.len()))
             .collect();
         (format!("{events:?}"), bodies, sent(&mut session))
     };
@@ -217,10 +217,13 @@ fn malformed_requests_reset_their_stream() {
         feed(&mut session, &bytes).unwrap();
         let reset = (kind::RST_STREAM, 0, 1, code.0.to_be_bytes().to_vec());
         assert_eq!(sent(&mut session), [reset], "{what}");
-        assert!(session.open.is_empty(), "{what}");
+        assert!(session.open_streams.is_empty(), "{what}");
         // Other streams go on, and the header table is still correct.
         let events = feed(&mut session, &call(3, b"x")).unwrap();
-        assert!(matches!(events.last(), Some(SessionEvent::Whole(_))), "{what}: {events:?}");
+        assert!(
+            matches!(events.last(), Some(SessionEvent::RequestComplete(_))),
+            "{what}: {events:?}"
+        );
     }
 }
 
@@ -232,7 +235,7 @@ fn frames_for_a_closed_stream_are_skipped() {
     assert_eq!(body.unwrap(), b"x"[..]);
     session.respond_unary(0, encoded(3)).unwrap();
     session.release(0);
-    assert!(session.streams.is_empty() && session.open.is_empty());
+    assert!(session.streams.is_empty() && session.open_streams.is_empty());
     for late in [
         frame(kind::DATA, 0, 1, b"late"),
         frame(kind::RST_STREAM, 0, 1, &[0; 4]),
@@ -241,7 +244,10 @@ fn frames_for_a_closed_stream_are_skipped() {
     ] {
         assert!(feed(&mut session, &late).unwrap().is_empty());
     }
-    assert!(matches!(feed(&mut session, &call(3, b"y")).unwrap()[..], [_, SessionEvent::Whole(0)]));
+    assert!(matches!(
+        feed(&mut session, &call(3, b"y")).unwrap()[..],
+        [_, SessionEvent::RequestComplete(0)]
+    ));
 }
 
 #[test]
@@ -257,7 +263,7 @@ fn streams_above_the_limit_are_refused() {
     // A reset allows a new stream, unless the service still has too many calls.
     for nth in 0..4 {
         assert!(session.take_request(nth).unwrap().1.is_ok());
-        session.streams[nth].call.handed = true;
+        session.streams[nth].call.is_in_service = true;
         let reset = frame(kind::RST_STREAM, 0, 2 * nth as u32 + 1, &[0; 4]);
         assert!(matches!(feed(&mut session, &reset).unwrap()[..], [SessionEvent::Reset(_)]));
     }
@@ -272,18 +278,18 @@ fn streams_above_the_limit_are_refused() {
 fn responses_respect_the_windows() {
     let mut session = session_with_settings();
     feed(&mut session, &[call(1, b"x"), call(3, b"x"), call(5, b"x")].concat()).unwrap();
-    for key in 0..3 {
-        assert!(session.take_request(key).unwrap().1.is_ok());
-        session.respond_unary(key, encoded(100_000)).unwrap();
+    for slot in 0..3 {
+        assert!(session.take_request(slot).unwrap().1.is_ok());
+        session.respond_unary(slot, encoded(100_000)).unwrap();
     }
     let first = sent(&mut session);
     assert_eq!(data_on(&first, 1), (65_535, false), "the stream's window, and the connection's");
     assert_eq!(data_on(&first, 3), (0, false));
-    assert_eq!(session.queued, 300_015 - 65_535);
+    assert_eq!(session.queued_bytes, 300_015 - 65_535);
 
     // The connection's window opens. Only the second stream has a window.
     feed(&mut session, &frame(kind::WINDOW_UPDATE, 0, 0, &[0, 1, 0, 0])).unwrap();
-    session.pump();
+    session.write_waiting_streams();
     let second = sent(&mut session);
     assert_eq!(data_on(&second, 1).0, 0);
     assert_eq!(data_on(&second, 3).0 + data_on(&second, 5).0, 65_536);
@@ -292,14 +298,14 @@ fn responses_respect_the_windows() {
     feed(&mut session, &frame(kind::RST_STREAM, 0, 5, &[0; 4])).unwrap();
     feed(&mut session, &frame(kind::SETTINGS, 0, 0, &[0, 4, 0, 8, 0, 0])).unwrap();
     feed(&mut session, &frame(kind::WINDOW_UPDATE, 0, 0, &[0, 8, 0, 0])).unwrap();
-    session.pump();
+    session.write_waiting_streams();
     let third = sent(&mut session);
     let bytes =
         |stream| data_on(&first, stream).0 + data_on(&second, stream).0 + data_on(&third, stream).0;
     assert_eq!((bytes(1), bytes(3)), (100_005, 100_005));
     assert!(data_on(&third, 1).1 && data_on(&third, 3).1);
-    assert_eq!((session.queued, session.open.len()), (0, 0));
-    (0..3).for_each(|key| session.release(key));
+    assert_eq!((session.queued_bytes, session.open_streams.len()), (0, 0));
+    (0..3).for_each(|slot| session.release(slot));
     assert!(session.streams.is_empty());
 }
 
@@ -308,26 +314,28 @@ fn a_status_never_follows_half_a_message() {
     let status = Status::new(Code::Unavailable, "why");
     type End = fn(&mut Session, usize, Status);
     let ends: [(End, ErrorCode); 3] = [
-        (|session, key, status| session.expire(key, &status), ErrorCode::CANCEL),
+        (|session, slot, status| session.expire(slot, &status), ErrorCode::CANCEL),
         (
-            |session, key, status| session.end(key, ResponseEnd::Status(status)),
+            |session, slot, status| session.end(slot, ResponseEnd::Status(status)),
             ErrorCode::INTERNAL_ERROR,
         ),
-        (|session, key, _| session.release(key), ErrorCode::INTERNAL_ERROR),
+        (|session, slot, _| session.release(slot), ErrorCode::INTERNAL_ERROR),
     ];
     for (end, code) in ends {
         for (announced, is_whole) in [(100, true), (101, false), (200_000, false)] {
             let mut session = session_with_settings();
             let events = feed(&mut session, &call(1, b"")).unwrap();
-            let Some(&SessionEvent::Whole(key)) = events.last() else { panic!("{events:?}") };
-            session.begin_stream(key);
-            session.begin_message(key, announced);
-            session.send_part(key, vec![7; 100.max(announced as usize / 2)].into());
-            end(&mut session, key, status.clone());
+            let Some(&SessionEvent::RequestComplete(slot)) = events.last() else {
+                panic!("{events:?}")
+            };
+            session.begin_stream(slot);
+            session.begin_message(slot, announced);
+            session.send_part(slot, vec![7; 100.max(announced as usize / 2)].into());
+            end(&mut session, slot, status.clone());
             let frames = sent(&mut session);
             let reset = (kind::RST_STREAM, 0, 1, code.0.to_be_bytes().to_vec());
             assert_eq!((data_on(&frames, 1).1, frames.contains(&reset)), (is_whole, !is_whole));
-            assert_eq!(session.queued, 0);
+            assert_eq!(session.queued_bytes, 0);
         }
     }
     // The service has passed all of the message, and the window has taken a part.
@@ -348,7 +356,7 @@ fn the_last_window_size_of_a_frame_counts() {
         .chain([0, 4, 0, 0, 0, 9])
         .collect();
     feed(&mut session, &frame(kind::SETTINGS, 0, 0, &settings)).unwrap();
-    assert_eq!(session.streams[0].response.window, 9);
+    assert_eq!(session.streams[0].response.send_window, 9);
 }
 
 #[test]
@@ -361,7 +369,7 @@ fn requests_of_a_stream_that_the_service_does_not_read_are_bounded() {
         put_literal(&mut head, 0, 4, 0, name.as_bytes(), value.as_bytes());
     }
     feed(&mut session, &frame(kind::HEADERS, CALL, 1, &head)).unwrap();
-    session.streams[0].call.handed = true;
+    session.streams[0].call.is_in_service = true;
     let piece = frame(kind::DATA, 0, 1, &[0; 16_000]);
     let mut most = 0;
     let gone = (0..10_000).any(|_| {
@@ -440,7 +448,7 @@ fn the_memory_of_a_long_header_list_is_not_kept() {
     let first = block(&[("x", &"v".repeat(3000))]);
     // Each of these bytes refers to the whole field in the header table, which has two newer ones.
     let short = [block(&[]), vec![0x80 | 64; 100]].concat();
-    assert!(short.len() < KEPT_BYTES);
+    assert!(short.len() < REUSED_FRAME_BYTES_MAX);
     for (stream, block) in [(1, first), (3, short)] {
         let head = frame(kind::HEADERS, CALL | flag::END_STREAM, stream, &block);
         assert_eq!(feed(&mut session, &head).unwrap().len(), 1);
@@ -473,44 +481,47 @@ fn counters_are_right_after_random_frames() {
             let Ok(events) = feed(&mut session, &bytes) else { break };
             for event in events {
                 match event {
-                    SessionEvent::Whole(key) => {
-                        session.take_request(key);
-                        session.streams[key].call.handed = true;
+                    SessionEvent::RequestComplete(slot) => {
+                        session.take_request(slot);
+                        session.streams[slot].call.is_in_service = true;
                     }
                     // The slot may be free already.
-                    SessionEvent::Reset(key)
-                        if session.streams.get(key).is_some_and(|s| !s.call.handed) =>
+                    SessionEvent::Reset(slot)
+                        if session.streams.get(slot).is_some_and(|s| !s.call.is_in_service) =>
                     {
-                        session.release(key);
+                        session.release(slot);
                     }
-                    SessionEvent::Refused(key, status) => {
-                        session.respond_status(key, StatusCode::OK, &status);
-                        session.release(key);
+                    SessionEvent::Refused(slot, status) => {
+                        session.respond_status(slot, StatusCode::OK, &status);
+                        session.release(slot);
                     }
                     _ => {}
                 }
             }
             let handed: Vec<usize> = (session.streams.iter())
-                .filter(|(_, stream)| stream.call.handed)
-                .map(|(key, _)| key)
+                .filter(|(_, stream)| stream.call.is_in_service)
+                .map(|(slot, _)| slot)
                 .collect();
             if random.bool()
-                && let Some(key) = random.choice(&handed)
+                && let Some(slot) = random.choice(&handed)
             {
-                session.respond_unary(*key, encoded(random.usize(..60_000))).ok();
-                session.release(*key);
+                session.respond_unary(*slot, encoded(random.usize(..60_000))).ok();
+                session.release(*slot);
             }
-            session.pump();
+            session.write_waiting_streams();
             let pending: usize = session.streams.iter().map(|(_, s)| s.pending_bytes()).sum();
-            assert_eq!(session.queued, pending, "seed {seed}");
+            assert_eq!(session.queued_bytes, pending, "seed {seed}");
             let bodies: usize = session.streams.iter().map(|(_, s)| s.request.body.len()).sum();
             assert_eq!(session.bodies_bytes, bodies, "seed {seed}");
-            for (id, key) in &session.open {
-                assert!(!session.streams[*key].is_closed() && session.streams[*key].id == *id);
+            for (id, slot) in &session.open_streams {
+                assert!(!session.streams[*slot].is_closed() && session.streams[*slot].id == *id);
             }
             assert!(session.streams.len() <= 8, "seed {seed}");
         }
         session.close();
-        assert_eq!((session.queued, session.bodies_bytes, session.open.len()), (0, 0, 0));
+        assert_eq!(
+            (session.queued_bytes, session.bodies_bytes, session.open_streams.len()),
+            (0, 0, 0)
+        );
     }
 }
