@@ -36,10 +36,11 @@ impl Discovery {
             scope.spawn(|| dns::find(SERVICE, &self.name, &self.domain)).join()
         });
         let found = found.map_err(|_| "the lookup in DNS failed".to_owned())?;
-        self.judge(&found)
+        self.usable_endpoints(&found)
     }
 
-    fn judge(&self, found: &SrvLookup) -> Result<Vec<String>, String> {
+    /// The URLs of the `found` servers. Skips those without TLS, unless `--insecure-discovery` is set. Fails if none is left.
+    fn usable_endpoints(&self, found: &SrvLookup) -> Result<Vec<String>, String> {
         let (usable, ignored): (Vec<&SrvTarget>, Vec<&SrvTarget>) =
             found.servers.iter().partition(|server| server.is_encrypted || self.is_insecure);
         for server in &ignored {
@@ -65,14 +66,18 @@ mod tests {
         let server = |is_encrypted, port| SrvTarget { is_encrypted, host: "a".to_owned(), port };
         let found =
             SrvLookup { servers: vec![server(true, 1), server(false, 2)], missing: Vec::new() };
-        let judge = |is_insecure, found: &SrvLookup| {
+        let usable_endpoints = |is_insecure, found: &SrvLookup| {
             let domain = "example.com".to_owned();
             let name = String::new();
-            Discovery { domain, name, is_insecure }.judge(found)
+            Discovery { domain, name, is_insecure }.usable_endpoints(found)
         };
-        assert_eq!(judge(true, &found).unwrap(), ["https://a:1", "http://a:2"]);
-        assert_eq!(judge(false, &found).unwrap(), ["https://a:1"]);
+        assert_eq!(usable_endpoints(true, &found).unwrap(), ["https://a:1", "http://a:2"]);
+        assert_eq!(usable_endpoints(false, &found).unwrap(), ["https://a:1"]);
         let plain = SrvLookup { servers: vec![server(false, 2)], missing: Vec::new() };
-        assert!(judge(false, &plain).unwrap_err().contains("--discovery-srv=example.com finds no"));
+        assert!(
+            usable_endpoints(false, &plain)
+                .unwrap_err()
+                .contains("--discovery-srv=example.com finds no")
+        );
     }
 }

@@ -17,37 +17,40 @@ pub(crate) struct Failure {
 impl Failure {
     /// A general failure with exit code 1, such as a refused request.
     pub(crate) fn error(text: impl Display) -> Failure {
-        Failure::with_code(1, text)
+        Failure::with_exit_code(1, text)
     }
 
+    /// A failure with exit code 2, as after a failed login or a failed renewal of a lease.
     pub(crate) fn connection(text: impl Display) -> Failure {
-        Failure::with_code(2, text)
+        Failure::with_exit_code(2, text)
     }
 
     /// The failure for invalid standard input of `txn` or `watch`.
     pub(crate) fn invalid_input(text: impl Display) -> Failure {
-        Failure::with_code(3, text)
+        Failure::with_exit_code(3, text)
     }
 
     /// The failure for an invalid value of a flag.
-    pub(crate) fn bad_feature(text: impl Display) -> Failure {
-        Failure::with_code(4, text)
+    pub(crate) fn bad_flag_value(text: impl Display) -> Failure {
+        Failure::with_exit_code(4, text)
     }
 
+    /// A failure with exit code 5, as after a signal or a canceled watch.
     pub(crate) fn interrupted(text: impl Display) -> Failure {
-        Failure::with_code(5, text)
+        Failure::with_exit_code(5, text)
     }
 
+    /// The failure for missing, surplus or conflicting arguments, with exit code 128.
     pub(crate) fn bad_arguments(text: impl Display) -> Failure {
-        Failure::with_code(128, text)
+        Failure::with_exit_code(128, text)
     }
 
     /// A failure with only an exit code, for an error that is printed already.
-    pub(crate) fn silent(code: u8) -> Failure {
+    pub(crate) fn silent_exit(code: u8) -> Failure {
         Failure { code, text: None, is_transient: false }
     }
 
-    pub(crate) fn with_code(code: u8, text: impl Display) -> Failure {
+    pub(crate) fn with_exit_code(code: u8, text: impl Display) -> Failure {
         Failure { code, text: Some(text.to_string()), is_transient: false }
     }
 
@@ -57,7 +60,7 @@ impl Failure {
     }
 
     /// Changes the exit code.
-    pub(crate) fn code(self, code: u8) -> Failure {
+    pub(crate) fn set_exit_code(self, code: u8) -> Failure {
         Failure { code, ..self }
     }
 

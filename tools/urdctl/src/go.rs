@@ -24,7 +24,7 @@ pub(crate) fn unquote(quoted: &[u8]) -> Option<Vec<u8>> {
 /// Decodes the escape that follows a backslash, and appends it to `bytes`. Returns the rest of `text`, or `None` if invalid.
 fn unescape<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
     let (&letter, mut rest) = text.split_first()?;
-    let plain = match letter {
+    let byte = match letter {
         b'a' => 0x07,
         b'b' => 0x08,
         b'f' => 0x0c,
@@ -35,39 +35,44 @@ fn unescape<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
         b'\\' | b'"' => letter,
         b'x' => take_number(&mut rest, 2, 16)?.try_into().ok()?,
         b'u' | b'U' => {
-            let digits = if letter == b'u' { 4 } else { 8 };
-            let character = char::from_u32(take_number(&mut rest, digits, 16)?)?;
+            let digit_count = if letter == b'u' { 4 } else { 8 };
+            let character = char::from_u32(take_number(&mut rest, digit_count, 16)?)?;
             bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
             return Some(rest);
         }
         b'0'..=b'7' => {
+            // An octal escape has no letter: its first character is already one of the three digits.
             rest = text;
             take_number(&mut rest, 3, 8)?.try_into().ok()?
         }
         _ => return None,
     };
-    bytes.push(plain);
+    bytes.push(byte);
     Some(rest)
 }
 
-/// Removes exactly `digits` digits from the start of `text`, and returns their value. `None` if there are fewer.
-fn take_number(text: &mut &[u8], digits: usize, radix: u32) -> Option<u32> {
-    let mut digits = text.split_off(..digits)?.iter();
+/// Removes exactly `digit_count` digits from the start of `text`, and returns their value. `None` if there are fewer.
+fn take_number(text: &mut &[u8], digit_count: usize, radix: u32) -> Option<u32> {
+    let mut digits = text.split_off(..digit_count)?.iter();
     digits.try_fold(0, |number, &digit| Some(number * radix + char::from(digit).to_digit(radix)?))
 }
 
 /// Reads a number as `strconv.ParseInt` does, with the same error texts.
 pub(crate) fn parse_i64(text: &str, radix: u32) -> Result<i64, String> {
-    i64::from_str_radix(text, radix).map_err(|error| refused("ParseInt", text, error.kind()))
+    i64::from_str_radix(text, radix)
+        .map_err(|error| strconv_error_text("ParseInt", text, error.kind()))
 }
 
 /// Reads a number as `strconv.ParseUint` does, with the same error texts.
 pub(crate) fn parse_u64(text: &str, radix: u32) -> Result<u64, String> {
+    // Rust accepts a leading `+`. To refuse it as invalid syntax, parse the empty string instead.
     let digits = if text.starts_with('+') { "" } else { text };
-    u64::from_str_radix(digits, radix).map_err(|error| refused("ParseUint", text, error.kind()))
+    u64::from_str_radix(digits, radix)
+        .map_err(|error| strconv_error_text("ParseUint", text, error.kind()))
 }
 
-fn refused(function: &str, text: &str, kind: &std::num::IntErrorKind) -> String {
+/// The error text of Go's `strconv.FUNCTION` for a `text` that is not a valid number.
+fn strconv_error_text(function: &str, text: &str, kind: &std::num::IntErrorKind) -> String {
     use std::num::IntErrorKind::{NegOverflow, PosOverflow};
     let reason = match kind {
         PosOverflow | NegOverflow => "value out of range",
@@ -85,8 +90,8 @@ pub(crate) fn flag_number(text: &str) -> Result<i64, String> {
 }
 
 pub(crate) fn flag_bool(text: &str) -> Result<bool, String> {
-    let refused = |_| format!("{} is neither true nor false", quote(text.as_bytes()));
-    urd_base::values::boolean(text).map_err(refused)
+    let error_text = |_| format!("{} is neither true nor false", quote(text.as_bytes()));
+    urd_base::values::boolean(text).map_err(error_text)
 }
 
 /// Quotes `text` as a JSON string, with the escapes of Go's encoder.

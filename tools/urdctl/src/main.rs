@@ -38,11 +38,11 @@ fn main() -> ExitCode {
     if words.first().is_some_and(|command| command == "manual") {
         return urd_base::manual::run(v3::command(), words);
     }
-    let ran = which_api(arguments).and_then(|(api, arguments)| match api {
+    let result = which_api(arguments).and_then(|(api, arguments)| match api {
         Api::V2 => v2::run(arguments),
         Api::V3 => v3::run(arguments),
     });
-    match ran {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if let Some(text) = failure.text() {
@@ -61,27 +61,27 @@ enum Api {
 
 /// The API version that `--api` or `ETCDCTL_API` chooses, and the arguments without `--api`.
 fn which_api(arguments: Vec<OsString>) -> Result<(Api, Vec<OsString>), Failure> {
-    let mut named = std::env::var("ETCDCTL_API").ok().filter(|value| !value.is_empty());
-    let mut rest = Vec::with_capacity(arguments.len());
+    let mut version = std::env::var("ETCDCTL_API").ok().filter(|value| !value.is_empty());
+    let mut other_arguments = Vec::with_capacity(arguments.len());
     let mut arguments = arguments.into_iter();
     while let Some(argument) = arguments.next() {
         let text = argument.to_string_lossy();
         if text == "--" {
-            rest.push(argument);
-            rest.extend(arguments.by_ref());
+            other_arguments.push(argument);
+            other_arguments.extend(arguments.by_ref());
         } else if text == "--api" {
             let value = arguments.next();
-            named =
+            version =
                 Some(value.map(|value| value.to_string_lossy().into_owned()).unwrap_or_default());
         } else if let Some(value) = text.strip_prefix("--api=") {
-            named = Some(value.to_owned());
+            version = Some(value.to_owned());
         } else {
-            rest.push(argument);
+            other_arguments.push(argument);
         }
     }
-    match named.as_deref() {
-        None | Some("3") => Ok((Api::V3, rest)),
-        Some("2") => Ok((Api::V2, rest)),
+    match version.as_deref() {
+        None | Some("3") => Ok((Api::V3, other_arguments)),
+        Some("2") => Ok((Api::V2, other_arguments)),
         Some(other) => Err(Failure::error(format!(
             "unknown API version {}; --api and ETCDCTL_API take 2 or 3",
             go::quote(other.as_bytes())

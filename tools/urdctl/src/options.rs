@@ -11,9 +11,10 @@ pub(crate) use urd_base::command_line::accept_go_flags;
 use crate::failure::Failure;
 use crate::go;
 
-const PREFIX: &str = "ETCDCTL_";
+const VARIABLE_PREFIX: &str = "ETCDCTL_";
 /// Environment variables that set no flag, and yet cause no warning.
-const NO_FLAGS: &[&str] = &["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
+const VARIABLES_WITHOUT_FLAG: &[&str] =
+    &["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
 // Collects the arguments of a command that takes none, to refuse them with etcdctl's error. Not a doc comment, because clap would
 // show it as help text.
@@ -25,7 +26,7 @@ pub(crate) struct NoArguments {
 
 impl NoArguments {
     /// Fails with `refusal` if there are arguments.
-    pub(crate) fn check(&self, refusal: impl FnOnce() -> Failure) -> Result<(), Failure> {
+    pub(crate) fn ensure_empty(&self, refusal: impl FnOnce() -> Failure) -> Result<(), Failure> {
         if self.words.is_empty() { Ok(()) } else { Err(refusal()) }
     }
 }
@@ -38,7 +39,10 @@ pub(crate) struct RoleName {
 }
 
 /// Returns the word if `words` has exactly one. Otherwise fails with `refusal`.
-pub(crate) fn one(words: &[String], refusal: impl FnOnce() -> Failure) -> Result<&str, Failure> {
+pub(crate) fn single_argument(
+    words: &[String],
+    refusal: impl FnOnce() -> Failure,
+) -> Result<&str, Failure> {
     if let [word] = words { Ok(word) } else { Err(refusal()) }
 }
 
@@ -49,7 +53,7 @@ pub(crate) fn parse<C: Parser>(words: Vec<OsString>) -> Result<C, clap::Error> {
 
 /// Makes each `ETCDCTL_*` variable the default value of its global flag.
 pub(crate) fn with_environment(command: Command, variables: &BTreeMap<String, String>) -> Command {
-    command.mut_args(|arg| match variable_of(&arg).and_then(|name| variables.get(&name)) {
+    command.mut_args(|arg| match variable_name_of(&arg).and_then(|name| variables.get(&name)) {
         Some(value) if !value.is_empty() => {
             arg.default_value(value.clone()).hide_default_value(true)
         }
@@ -63,16 +67,17 @@ pub(crate) fn environment() -> BTreeMap<String, String> {
         .filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.to_string_lossy().into()))
         })
-        .filter(|(name, _)| name.starts_with(PREFIX))
+        .filter(|(name, _)| name.starts_with(VARIABLE_PREFIX))
         .collect()
 }
 
-fn variable_of(arg: &Arg) -> Option<String> {
+/// The name of the `ETCDCTL_*` variable that sets the flag `arg`. `None` unless it is a global flag with a long name.
+fn variable_name_of(arg: &Arg) -> Option<String> {
     if !arg.is_global_set() {
         return None;
     }
     let long = arg.get_long()?;
-    Some(format!("{PREFIX}{}", long.to_uppercase().replace('-', "_")))
+    Some(format!("{VARIABLE_PREFIX}{}", long.to_uppercase().replace('-', "_")))
 }
 
 /// Fails if a global flag is given both on the command line and as an `ETCDCTL_*` variable. Warns of unknown variables.
@@ -81,19 +86,22 @@ pub(crate) fn check_environment(
     matches: &ArgMatches,
     variables: &BTreeMap<String, String>,
 ) -> Result<(), Failure> {
-    let mut innermost = matches;
-    while let Some((_, inner)) = innermost.subcommand() {
-        innermost = inner;
+    // A global flag may come before or after the subcommands, so the matches of the innermost one are checked too.
+    let mut subcommand_matches = matches;
+    while let Some((_, inner)) = subcommand_matches.subcommand() {
+        subcommand_matches = inner;
     }
-    let flags: BTreeMap<String, &Arg> =
-        command.get_arguments().filter_map(|arg| Some((variable_of(arg)?, arg))).collect();
+    let flags_by_variable: BTreeMap<String, &Arg> =
+        command.get_arguments().filter_map(|arg| Some((variable_name_of(arg)?, arg))).collect();
     // The value of an unknown variable may be a password, so it is not printed.
-    for (name, value) in variables.iter().filter(|(name, _)| !NO_FLAGS.contains(&&name[..])) {
-        let Some(arg) = flags.get(name) else {
+    for (name, value) in
+        variables.iter().filter(|(name, _)| !VARIABLES_WITHOUT_FLAG.contains(&&name[..]))
+    {
+        let Some(arg) = flags_by_variable.get(name) else {
             eprintln!("warning: unrecognized environment variable {name}");
             continue;
         };
-        let from_command_line = [matches, innermost].iter().any(|matches| {
+        let from_command_line = [matches, subcommand_matches].iter().any(|matches| {
             matches.try_contains_id(arg.get_id().as_str()).is_ok()
                 && matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
         });
@@ -109,15 +117,15 @@ pub(crate) fn check_environment(
 }
 
 /// Prints the help or version that clap reports as `error`. A real parse error becomes a failure with the exit code `code`.
-pub(crate) fn parse_failure(error: &clap::Error, code: u8) -> Result<(), Failure> {
+pub(crate) fn help_or_failure(error: &clap::Error, code: u8) -> Result<(), Failure> {
     let text = error.render().to_string();
     match error.kind() {
         ErrorKind::DisplayHelp
         | ErrorKind::DisplayVersion
-        | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => crate::output::report(text),
+        | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => crate::output::print_report(text),
         _ => {
             let text = text.strip_prefix("error: ").unwrap_or(&text);
-            Err(Failure::with_code(code, text.trim_end()))
+            Err(Failure::with_exit_code(code, text.trim_end()))
         }
     }
 }

@@ -36,8 +36,8 @@ pub(crate) fn new_password(name: &str) -> Result<String, Failure> {
     }
 }
 
-/// The first word of standard input.
-pub(crate) fn from_stdin() -> Result<String, Failure> {
+/// Reads a password without a prompt: the first word of standard input.
+pub(crate) fn password_from_stdin() -> Result<String, Failure> {
     let mut text = String::new();
     let read = io::stdin().read_to_string(&mut text);
     read.map_err(|error| Failure::error(format!("failed to read the password: {error}")))?;

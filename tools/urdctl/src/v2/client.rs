@@ -20,26 +20,29 @@ pub(crate) struct Client {
     endpoints: Vec<String>,
     tls: ClientTls,
     authorization: Option<Secret>,
-    timeout: Duration,
+    /// `--timeout`: for connecting to an endpoint, and for a read that the next endpoint could answer.
+    endpoint_timeout: Duration,
+    /// When `--total-timeout` ends.
     deadline: Instant,
     debug: bool,
 }
 
 impl Client {
     /// A client for all members, or with `--no-sync` for the given endpoints.
-    pub(crate) fn synced(global: &Global) -> Result<Client, Failure> {
+    pub(crate) fn for_all_members(global: &Global) -> Result<Client, Failure> {
         let mut client = Client::new(global)?;
         if !global.no_sync {
-            client.sync()?;
+            client.sync_endpoints()?;
         }
         Ok(client)
     }
 
+    /// A client for the endpoints of the flags. `--total-timeout` counts from now, for all its requests together.
     pub(crate) fn new(global: &Global) -> Result<Client, Failure> {
         let authorization = match global.credentials()? {
             ClientCredentials::Password { user, password } => {
-                let pair = BASE64.encode(format!("{user}:{}", password.reveal()));
-                Some(Secret::from(format!("Basic {pair}")))
+                let encoded_credentials = BASE64.encode(format!("{user}:{}", password.reveal()));
+                Some(Secret::from(format!("Basic {encoded_credentials}")))
             }
             _ => None,
         };
@@ -47,29 +50,32 @@ impl Client {
             endpoints: global.endpoints()?,
             tls: global.tls()?,
             authorization,
-            timeout: global.timeout,
+            endpoint_timeout: global.timeout,
             deadline: Instant::now() + global.total_timeout,
             debug: global.debug,
         })
     }
 
-    /// Replaces the endpoints by the client URLs of all members, as the first responding endpoint lists them.
-    fn sync(&mut self) -> Result<(), Failure> {
-        let members = self.members().map_err(|failure| failure.code(2))?;
-        let urls: Vec<String> =
+    /// Replaces the endpoints by the client URLs of all members, as the first responding endpoint lists them. Fails with exit
+    /// code 2 if the members cannot be listed.
+    fn sync_endpoints(&mut self) -> Result<(), Failure> {
+        let members = self.members().map_err(|failure| failure.set_exit_code(2))?;
+        let member_urls: Vec<String> =
             members.iter().flat_map(|member| member.client_urls.clone()).collect();
-        if urls.is_empty() {
+        if member_urls.is_empty() {
             eprintln!(
                 "etcd cluster has no published client endpoints.\nTry '--no-sync' if you want to access non-published client \
                  endpoints({}).",
                 self.endpoints.join(",")
             );
-            return Err(Failure::with_code(4, " client: no endpoints available"));
+            // The text begins with a space, since etcdctl prints two after `Error:`.
+            return Err(Failure::with_exit_code(4, " client: no endpoints available"));
         }
         // Of the members' URLs, those that the user gave stay first, so that they are tried first.
-        self.endpoints.retain(|endpoint| urls.iter().any(|url| same(url, endpoint)));
-        for url in urls {
-            if !self.endpoints.iter().any(|endpoint| same(&url, endpoint)) {
+        self.endpoints
+            .retain(|endpoint| member_urls.iter().any(|url| is_same_endpoint(url, endpoint)));
+        for url in member_urls {
+            if !self.endpoints.iter().any(|endpoint| is_same_endpoint(&url, endpoint)) {
                 self.endpoints.push(url);
             }
         }
@@ -78,12 +84,17 @@ impl Client {
 
     /// `GET path` at one URL of a member.
     pub(crate) fn get_at(&self, url: &str, path: &str) -> Result<HttpAnswer, String> {
-        http::get(url, &self.tls, path).map_err(|error| explained(&error))
+        http::get(url, &self.tls, path).map_err(|error| v2_error_text(&error))
     }
 
     pub(crate) fn members(&self) -> Result<Vec<ListedMember>, Failure> {
-        let members = json(&self.call(&HttpRequest::new("GET", "/v2/members"), &[200])?)?;
-        Ok(members["members"].as_array().into_iter().flatten().map(ListedMember::read).collect())
+        let members = parse_json(&self.call(&HttpRequest::new("GET", "/v2/members"), &[200])?)?;
+        Ok(members["members"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(ListedMember::from_json)
+            .collect())
     }
 
     /// Sends a request. Fails with the server's error unless the response has one of `statuses`.
@@ -93,76 +104,83 @@ impl Client {
         statuses: &[u16],
     ) -> Result<HttpAnswer, Failure> {
         let answer = self.send(request)?;
-        if statuses.contains(&answer.status) { Ok(answer) } else { Err(refusal(&answer)) }
+        if statuses.contains(&answer.status) { Ok(answer) } else { Err(response_failure(&answer)) }
     }
 
     /// Sends a request to the endpoints in order until one responds, within `--total-timeout`.
     pub(crate) fn send(&self, request: &HttpRequest) -> Result<HttpAnswer, Failure> {
-        self.send_for(request, false)
+        self.send_with_failover(request, false)
     }
 
-    /// Sends a request. `waits`: the request is a watch, so only connecting has a timeout.
-    pub(crate) fn send_for(
+    /// Sends a request to the endpoints in order until one responds. A read also moves on after a 5xx status or a broken
+    /// connection. A write does not, because it may have been applied. With `is_watch`, only connecting has a timeout.
+    pub(crate) fn send_with_failover(
         &self,
         request: &HttpRequest,
-        waits: bool,
+        is_watch: bool,
     ) -> Result<HttpAnswer, Failure> {
         let mut request = request.clone();
         if let Some(authorization) = &self.authorization {
             request.headers.push(("Authorization", authorization.reveal().to_owned()));
         }
-        let mut reasons = Vec::new();
+        let mut endpoint_errors = Vec::new();
         for (position, endpoint) in self.endpoints.iter().enumerate() {
-            let left = self.deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() && !waits {
-                reasons.push("the time is over (--total-timeout)".to_owned());
+            let time_left = self.deadline.saturating_duration_since(Instant::now());
+            if time_left.is_zero() && !is_watch {
+                endpoint_errors.push("the time is over (--total-timeout)".to_owned());
                 break;
             }
             if self.debug {
                 eprintln!("debug: {} {endpoint}{}", request.method, request.path);
             }
             // A member that hangs must leave time to repeat a read at the next endpoint.
-            let is_repeatable = request.method == "GET" && position + 1 < self.endpoints.len();
-            let left = if is_repeatable { self.timeout.min(left) } else { left };
+            let can_retry_at_next = request.method == "GET" && position + 1 < self.endpoints.len();
+            let time_left =
+                if can_retry_at_next { self.endpoint_timeout.min(time_left) } else { time_left };
             let timeouts = Timeouts {
-                connect: if waits { self.timeout } else { self.timeout.min(left) },
-                response: if waits { Duration::MAX } else { left },
+                connect: if is_watch {
+                    self.endpoint_timeout
+                } else {
+                    self.endpoint_timeout.min(time_left)
+                },
+                response: if is_watch { Duration::MAX } else { time_left },
             };
             match http::send(endpoint, &self.tls, request.clone(), timeouts) {
                 Ok(answer) if answer.status / 100 != 5 || request.method != "GET" => {
                     return Ok(answer);
                 }
                 Ok(HttpAnswer { status: 500 | 503, .. }) => {
-                    reasons.push(format!("client: etcd member {endpoint} has no leader"));
+                    endpoint_errors.push(format!("client: etcd member {endpoint} has no leader"));
                 }
-                Ok(HttpAnswer { status, .. }) => {
-                    reasons.push(format!("client: etcd member {endpoint} returned status {status}"))
-                }
+                Ok(HttpAnswer { status, .. }) => endpoint_errors
+                    .push(format!("client: etcd member {endpoint} returned status {status}")),
                 Err(error @ Error::Broken(_)) if request.method != "GET" => {
-                    return Err(Failure::with_code(
+                    return Err(Failure::with_exit_code(
                         4,
                         format!(
                             " {endpoint}: the connection broke ({}); it is not known whether the change was made, look \
                              before you repeat it",
-                            explained(&error)
+                            v2_error_text(&error)
                         ),
                     ));
                 }
-                Err(error) => reasons.push(format!("dial tcp {endpoint}: {}", explained(&error))),
+                Err(error) => {
+                    endpoint_errors.push(format!("dial tcp {endpoint}: {}", v2_error_text(&error)))
+                }
             }
         }
-        Err(unavailable(&reasons))
+        Err(unavailable_failure(&endpoint_errors))
     }
 }
 
 /// The text of an error, with the TLS flags renamed to those of the v2 commands, such as `--ca-file`.
-fn explained(error: &Error) -> String {
+fn v2_error_text(error: &Error) -> String {
     let text = error.to_string().replace("--cacert", "--ca-file");
     text.replace("--cert", "--cert-file").replace("--key", "--key-file")
 }
 
 /// Whether two endpoints are the same, with or without a scheme.
-fn same(url: &str, endpoint: &str) -> bool {
+fn is_same_endpoint(url: &str, endpoint: &str) -> bool {
     let bare = |url: &str| {
         let after_scheme = url.split_once("://").map_or(url, |(_, rest)| rest);
         after_scheme.trim_end_matches('/').to_owned()
@@ -170,12 +188,14 @@ fn same(url: &str, endpoint: &str) -> bool {
     bare(url) == bare(endpoint)
 }
 
-fn unavailable(reasons: &[String]) -> Failure {
-    let numbered = reasons.iter().enumerate();
+/// The failure, with exit code 4, if no endpoint has served a request. The text begins with a space, since etcdctl prints two
+/// after `Error:`.
+fn unavailable_failure(endpoint_errors: &[String]) -> Failure {
+    let numbered = endpoint_errors.iter().enumerate();
     let numbered =
-        numbered.map(|(at, reason)| format!("; error #{at}: {reason}\n")).collect::<String>();
+        numbered.map(|(index, reason)| format!("; error #{index}: {reason}\n")).collect::<String>();
     let text = format!(" client: etcd cluster is unavailable or misconfigured{numbered}");
-    Failure::with_code(4, text.trim_end())
+    Failure::with_exit_code(4, text.trim_end())
 }
 
 pub(crate) fn json_request(method: &'static str, path: &str, document: &Value) -> HttpRequest {
@@ -187,22 +207,23 @@ pub(crate) fn json_request(method: &'static str, path: &str, document: &Value) -
     }
 }
 
-pub(crate) fn json(answer: &HttpAnswer) -> Result<Value, Failure> {
+/// Parses the body of a response as JSON. Fails with exit code 4.
+pub(crate) fn parse_json(answer: &HttpAnswer) -> Result<Value, Failure> {
     serde_json::from_slice(&answer.body).map_err(|_| {
-        Failure::with_code(
+        Failure::with_exit_code(
             4,
             " client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint",
         )
     })
 }
 
-/// The failure for an error response that is not in the error format of the keys API.
-pub(crate) fn refusal(answer: &HttpAnswer) -> Failure {
+/// The failure, with exit code 4, for an error response that is not in the error format of the keys API.
+pub(crate) fn response_failure(answer: &HttpAnswer) -> Failure {
     let message = serde_json::from_slice::<Value>(&answer.body)
         .ok()
         .and_then(|document| document["message"].as_str().map(str::to_owned));
     let text = message.unwrap_or_else(|| format!("unexpected status code {}", answer.status));
-    Failure::with_code(4, text)
+    Failure::with_exit_code(4, text)
 }
 
 /// A member in `/v2/members`.
@@ -215,19 +236,19 @@ pub(crate) struct ListedMember {
 }
 
 impl ListedMember {
-    pub(crate) fn read(document: &Value) -> ListedMember {
-        let text = |name: &str| document[name].as_str().unwrap_or_default().to_owned();
+    pub(crate) fn from_json(document: &Value) -> ListedMember {
+        let string_field = |name: &str| document[name].as_str().unwrap_or_default().to_owned();
         ListedMember {
-            id: text("id"),
-            name: text("name"),
-            peer_urls: strings(&document["peerURLs"]),
-            client_urls: strings(&document["clientURLs"]),
+            id: string_field("id"),
+            name: string_field("name"),
+            peer_urls: array_strings(&document["peerURLs"]),
+            client_urls: array_strings(&document["clientURLs"]),
         }
     }
 }
 
 /// The strings of a JSON array. Empty for any other JSON value.
-pub(crate) fn strings(document: &Value) -> Vec<String> {
-    let all = document.as_array().into_iter().flatten();
-    all.filter_map(|text| text.as_str().map(str::to_owned)).collect()
+pub(crate) fn array_strings(document: &Value) -> Vec<String> {
+    let elements = document.as_array().into_iter().flatten();
+    elements.filter_map(|element| element.as_str().map(str::to_owned)).collect()
 }

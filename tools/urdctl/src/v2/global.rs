@@ -73,9 +73,10 @@ pub(crate) struct Global {
 }
 
 impl Global {
+    /// The settings for finding endpoints in DNS. `None` unless `--discovery-srv` or its environment variable names a domain.
     fn discovery(&self) -> Option<Discovery> {
-        let variable = || std::env::var("ETCDCTL_DISCOVERY_SRV").ok();
-        let domain = self.discovery_srv.clone().or_else(variable)?;
+        let from_environment = || std::env::var("ETCDCTL_DISCOVERY_SRV").ok();
+        let domain = self.discovery_srv.clone().or_else(from_environment)?;
         if domain.is_empty() {
             return None;
         }
@@ -110,41 +111,44 @@ impl Global {
 
     /// The TLS settings from the flags or their environment variables.
     pub(super) fn tls(&self) -> Result<ClientTls, Failure> {
-        let file = |flag: &Option<PathBuf>, variable: &str| {
-            let variable = std::env::var_os(variable).map(PathBuf::from);
-            flag.clone().or(variable).filter(|path| !path.as_os_str().is_empty())
+        let path_from = |flag: &Option<PathBuf>, variable_name: &str| {
+            let from_environment = std::env::var_os(variable_name).map(PathBuf::from);
+            flag.clone().or(from_environment).filter(|path| !path.as_os_str().is_empty())
         };
         let settings = tls::Settings {
-            trusted_ca_file: file(&self.ca_file, "ETCDCTL_CA_FILE"),
-            client_cert_file: file(&self.cert_file, "ETCDCTL_CERT_FILE"),
-            client_key_file: file(&self.key_file, "ETCDCTL_KEY_FILE"),
+            trusted_ca_file: path_from(&self.ca_file, "ETCDCTL_CA_FILE"),
+            client_cert_file: path_from(&self.cert_file, "ETCDCTL_CERT_FILE"),
+            client_key_file: path_from(&self.key_file, "ETCDCTL_KEY_FILE"),
             server_domain: self.discovery().and_then(|discovery| discovery.server_domain()),
             ..tls::Settings::default()
         };
         ClientTls::load(&settings, HTTP_1).map_err(Failure::error)
     }
 
+    /// The credentials from `--username`, or else from `ETCDCTL_USERNAME`. Prompts for the password if these have none.
     pub(super) fn credentials(&self) -> Result<ClientCredentials, Failure> {
-        let variable = || std::env::var("ETCDCTL_USERNAME").unwrap_or_default().into();
-        let user = if self.username.is_empty() { variable() } else { self.username.clone() };
-        let ask = || prompt::password("Password: ");
-        ClientCredentials::of_user(&user, &Secret::default(), ask)
+        let from_environment = || std::env::var("ETCDCTL_USERNAME").unwrap_or_default().into();
+        let user =
+            if self.username.is_empty() { from_environment() } else { self.username.clone() };
+        let ask_password = || prompt::password("Password: ");
+        ClientCredentials::of_user(&user, &Secret::default(), ask_password)
     }
 }
 
 /// Prints `text` on stderr without `Error:`, as etcdctl 3.4 does for some errors. Returns a silent failure with exit code 1.
-pub(super) fn plain_error(text: impl std::fmt::Display) -> Failure {
+pub(super) fn print_plain_error(text: impl std::fmt::Display) -> Failure {
     eprintln!("{text}");
-    Failure::silent(1)
+    Failure::silent_exit(1)
 }
 
-/// Prints a failure after `prefix` instead of `Error:`, as etcdctl 3.4 does for members, users and roles.
-pub(super) fn plainly(prefix: &str) -> impl Fn(Failure) -> Failure {
-    move |failure| plain_error(format!("{prefix}{}", failure.to_string().trim_start()))
+/// Returns a function for `map_err` that prints a failure after `prefix` instead of `Error:`, and turns it into a silent one with
+/// exit code 1. etcdctl 3.4 prints errors about members, users and roles in this way.
+pub(super) fn print_error_after(prefix: &str) -> impl Fn(Failure) -> Failure {
+    move |failure| print_plain_error(format!("{prefix}{}", failure.to_string().trim_start()))
 }
 
 /// The failure for wrong arguments, with exit code 1.
-pub(super) fn wrong(text: &str) -> Failure {
+pub(super) fn usage_failure(text: &str) -> Failure {
     // Begin the text with a space, since etcdctl prints two after `Error:`.
     Failure::error(format!(" {text}"))
 }

@@ -6,13 +6,13 @@ use clap::Args;
 use urd_tools::http::{HttpRequest, escape_path, form};
 
 use super::client::Client;
-use super::global::{Global, plain_error, wrong};
+use super::global::{Global, print_plain_error, usage_failure};
 use super::node::{KeysResponse, Node};
 use crate::failure::Failure;
 use crate::go;
 use crate::output::print;
 
-const PREFIX: &str = "/v2/keys";
+const KEYS_PATH: &str = "/v2/keys";
 
 #[derive(Debug, Args)]
 #[command(override_usage = "urdctl get [options] <key>")]
@@ -122,18 +122,20 @@ pub(crate) struct RmArgs {
     with_index: i64,
 }
 
+/// `get KEY`: prints a key's value. Fails for a directory.
 pub(crate) fn get(global: &Global, args: &GetArgs) -> Result<(), Failure> {
-    let key = key_of(&args.words)?;
-    let response = read(global, key, args.sort, false, args.quorum)?;
+    let key = key_argument(&args.words)?;
+    let response = read_node(global, key, args.sort, false, args.quorum)?;
     if response.node.dir {
-        return Err(plain_error(format!("{}: is a directory", response.node.key)));
+        return Err(print_plain_error(format!("{}: is a directory", response.node.key)));
     }
     response.print(&global.output)
 }
 
+/// `ls [KEY]`: prints the keys in a directory, or the key itself if it is not a directory.
 pub(crate) fn list(global: &Global, args: &LsArgs) -> Result<(), Failure> {
     let key = args.words.first().map_or("/", |key| &key[..]);
-    let response = read(global, key, args.sort, args.recursive, args.quorum)?;
+    let response = read_node(global, key, args.sort, args.recursive, args.quorum)?;
     if global.output != "simple" {
         return response.print(&global.output);
     }
@@ -142,20 +144,22 @@ pub(crate) fn list(global: &Global, args: &LsArgs) -> Result<(), Failure> {
         text += &format!("{}\n", response.node.key);
     }
     for node in response.node.nodes.iter().flatten() {
-        list_below(node, args.slash, &mut text);
+        append_subtree(node, args.slash, &mut text);
     }
     print(&text)
 }
 
-fn list_below(node: &Node, slash: bool, text: &mut String) {
-    let slash_behind = if node.dir && slash { "/" } else { "" };
-    *text += &format!("{}{slash_behind}\n", node.key);
+/// Appends the key of `node` and those of all nodes below it to `text`, one per line.
+fn append_subtree(node: &Node, marks_directories: bool, text: &mut String) {
+    let suffix = if node.dir && marks_directories { "/" } else { "" };
+    *text += &format!("{}{suffix}\n", node.key);
     for node in node.nodes.iter().flatten() {
-        list_below(node, slash, text);
+        append_subtree(node, marks_directories, text);
     }
 }
 
-fn read(
+/// Requests a key or a directory from the v2 keys API.
+fn read_node(
     global: &Global,
     key: &str,
     sorted: bool,
@@ -167,48 +171,55 @@ fn read(
         ("recursive", recursive.to_string()),
         ("sorted", sorted.to_string()),
     ]);
-    let request = HttpRequest::new("GET", &format!("{}?{query}", path_of(key)));
-    KeysResponse::read(&Client::synced(global)?.send(&request)?)
+    let request = HttpRequest::new("GET", &format!("{}?{query}", key_url_path(key)));
+    KeysResponse::parse(&Client::for_all_members(global)?.send(&request)?)
 }
 
+/// `set KEY [VALUE]`: creates or replaces a key. With `--swap-with-index` or `--swap-with-value` it is a compare-and-swap.
 pub(crate) fn set(global: &Global, args: &SetArgs) -> Result<(), Failure> {
     let (key, value) = key_and_value(&args.words)?;
     let query = preconditions(args.swap_with_index, &args.swap_with_value);
-    write(global, "PUT", key, &query, &body(Some(value), args.ttl))?.print(&global.output)
+    write_node(global, "PUT", key, &query, &form_fields(Some(value), args.ttl))?
+        .print(&global.output)
 }
 
+/// `mk KEY [VALUE]`: creates a key that must not exist. With `--in-order`, KEY is a directory, and the server names the new key.
 pub(crate) fn make(global: &Global, args: &MkArgs) -> Result<(), Failure> {
     let (key, value) = key_and_value(&args.words)?;
-    let body = body(Some(value), args.ttl);
+    let fields = form_fields(Some(value), args.ttl);
     let response = if args.in_order {
-        write(global, "POST", key, &[], &body)
+        write_node(global, "POST", key, &[], &fields)
     } else {
-        write(global, "PUT", key, &[("prevExist", "false".to_owned())], &body)
+        write_node(global, "PUT", key, &[("prevExist", "false".to_owned())], &fields)
     };
     response?.print(&global.output)
 }
 
+/// `update KEY [VALUE]`: replaces the value of a key that must exist.
 pub(crate) fn update(global: &Global, args: &UpdateArgs) -> Result<(), Failure> {
     let (key, value) = key_and_value(&args.words)?;
     let query = [("prevExist", "true".to_owned())];
-    write(global, "PUT", key, &query, &body(Some(value), args.ttl))?.print(&global.output)
+    write_node(global, "PUT", key, &query, &form_fields(Some(value), args.ttl))?
+        .print(&global.output)
 }
 
-/// Sets a directory. `exists` is `prevExist`: `Some(true)` only changes, `Some(false)` only creates, `None` omits it.
-pub(crate) fn directory(
+/// Creates a directory or sets its TTL. `prev_exist`: `Some(true)` only updates, `Some(false)` only creates, `None` sets no
+/// condition. Simple output is empty.
+pub(crate) fn put_directory(
     global: &Global,
     args: &DirArgs,
-    exists: Option<bool>,
+    prev_exist: Option<bool>,
 ) -> Result<(), Failure> {
-    let key = key_of(&args.words)?;
+    let key = key_argument(&args.words)?;
     let mut query = vec![("dir", "true".to_owned())];
-    query.extend(exists.map(|exists| ("prevExist", exists.to_string())));
-    let response = write(global, "PUT", key, &query, &body(None, args.ttl))?;
+    query.extend(prev_exist.map(|prev_exist| ("prevExist", prev_exist.to_string())));
+    let response = write_node(global, "PUT", key, &query, &form_fields(None, args.ttl))?;
     if global.output == "simple" { Ok(()) } else { response.print(&global.output) }
 }
 
+/// `rm KEY`: deletes a key, or with `--dir` or `--recursive` a directory.
 pub(crate) fn remove(global: &Global, args: &RmArgs) -> Result<(), Failure> {
-    let key = key_of(&args.words)?;
+    let key = key_argument(&args.words)?;
     let mut query = Vec::new();
     if args.dir {
         query.push(("dir", "true".to_owned()));
@@ -217,14 +228,15 @@ pub(crate) fn remove(global: &Global, args: &RmArgs) -> Result<(), Failure> {
     if args.recursive {
         query.push(("recursive", "true".to_owned()));
     }
-    print_removed(global, &write(global, "DELETE", key, &query, &[])?)
+    print_removed(global, &write_node(global, "DELETE", key, &query, &[])?)
 }
 
 pub(crate) fn remove_directory(global: &Global, args: &KeyArgs) -> Result<(), Failure> {
-    let key = key_of(&args.words)?;
-    print_removed(global, &write(global, "DELETE", key, &[("dir", "true".to_owned())], &[])?)
+    let key = key_argument(&args.words)?;
+    print_removed(global, &write_node(global, "DELETE", key, &[("dir", "true".to_owned())], &[])?)
 }
 
+/// Prints the response to a deletion. Simple output is empty for a directory, which has no previous value to print.
 fn print_removed(global: &Global, response: &KeysResponse) -> Result<(), Failure> {
     if response.node.dir && global.output == "simple" {
         return Ok(());
@@ -244,25 +256,27 @@ fn preconditions(index: i64, value: &str) -> Vec<(&'static str, String)> {
     query
 }
 
-fn body(value: Option<String>, ttl: i64) -> Vec<(&'static str, String)> {
-    let mut body = Vec::new();
+/// The form fields for writing a key, or without `value` a directory. `ttl` is in seconds, and is sent only if it is positive.
+fn form_fields(value: Option<String>, ttl: i64) -> Vec<(&'static str, String)> {
+    let mut fields = Vec::new();
     if ttl > 0 {
-        body.push(("ttl", ttl.to_string()));
+        fields.push(("ttl", ttl.to_string()));
     }
     if let Some(value) = value {
-        body.push(("value", value));
+        fields.push(("value", value));
     }
-    body
+    fields
 }
 
-fn write(
+/// Sends a request that changes `key` to the v2 keys API, with `body` as a URL-encoded form.
+fn write_node(
     global: &Global,
     method: &'static str,
     key: &str,
     query: &[(&str, String)],
     body: &[(&str, String)],
 ) -> Result<KeysResponse, Failure> {
-    let mut path = path_of(key);
+    let mut path = key_url_path(key);
     if !query.is_empty() {
         path += &format!("?{}", form(query));
     }
@@ -272,31 +286,32 @@ fn write(
         headers: vec![("Content-Type", "application/x-www-form-urlencoded".to_owned())],
         body: form(body).into(),
     };
-    KeysResponse::read(&Client::synced(global)?.send(&request)?)
+    KeysResponse::parse(&Client::for_all_members(global)?.send(&request)?)
 }
 
-pub(crate) fn key_of(words: &[String]) -> Result<&str, Failure> {
-    words.first().map(|key| &key[..]).ok_or_else(|| wrong("key required"))
+pub(crate) fn key_argument(arguments: &[String]) -> Result<&str, Failure> {
+    arguments.first().map(|key| &key[..]).ok_or_else(|| usage_failure("key required"))
 }
 
-fn key_and_value(words: &[String]) -> Result<(&str, String), Failure> {
-    let key = key_of(words)?;
-    if let Some(value) = words.get(1) {
+/// The key and the value from the arguments `KEY [VALUE]`. Without VALUE, all of standard input is the value.
+fn key_and_value(arguments: &[String]) -> Result<(&str, String), Failure> {
+    let key = key_argument(arguments)?;
+    if let Some(value) = arguments.get(1) {
         return Ok((key, value.clone()));
     }
     let mut value = String::new();
     match std::io::stdin().read_to_string(&mut value) {
         Ok(_) if !value.is_empty() => Ok((key, value)),
-        _ => Err(wrong("value required")),
+        _ => Err(usage_failure("value required")),
     }
 }
 
-pub(crate) fn path_of(key: &str) -> String {
-    escape_path(&canonical(&format!("{PREFIX}/{}", key.strip_prefix('/').unwrap_or(key))))
+pub(crate) fn key_url_path(key: &str) -> String {
+    escape_path(&canonical_path(&format!("{KEYS_PATH}/{}", key.strip_prefix('/').unwrap_or(key))))
 }
 
 /// A path without empty parts, `.` and `..`. A slash at its end stays.
-pub(crate) fn canonical(path: &str) -> String {
+pub(crate) fn canonical_path(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {
         match part {
@@ -313,8 +328,8 @@ pub(crate) fn canonical(path: &str) -> String {
 
 #[test]
 fn equal_keys_have_one_path() {
-    assert_eq!(path_of("message"), "/v2/keys/message");
-    assert_eq!(path_of("//a/./b/../c/"), "/v2/keys/a/c/");
-    assert_eq!(path_of("/"), "/v2/keys/");
-    assert_eq!(canonical("a*"), "/a*");
+    assert_eq!(key_url_path("message"), "/v2/keys/message");
+    assert_eq!(key_url_path("//a/./b/../c/"), "/v2/keys/a/c/");
+    assert_eq!(key_url_path("/"), "/v2/keys/");
+    assert_eq!(canonical_path("a*"), "/a*");
 }

@@ -6,8 +6,8 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use urd_tools::http::{self, HttpRequest};
 
-use super::client::{Client, ListedMember, json as json_of, json_request};
-use super::global::{Global, plain_error, plainly};
+use super::client::{Client, ListedMember, json_request, parse_json};
+use super::global::{Global, print_error_after, print_plain_error};
 use crate::failure::Failure;
 use crate::go;
 use crate::options::NoArguments;
@@ -48,76 +48,82 @@ pub(crate) enum MemberCommand {
 
 pub(crate) fn run(global: &Global, command: &MemberCommand) -> Result<(), Failure> {
     match command {
-        MemberCommand::List(none) => {
-            none.check(|| plain_error("No arguments accepted"))?;
+        MemberCommand::List(no_arguments) => {
+            no_arguments.ensure_empty(|| print_plain_error("No arguments accepted"))?;
             list(global)
         }
         MemberCommand::Add { words } => match &words[..] {
             [name, url] => add(global, name, url),
-            _ => Err(plain_error("Provide a name and a single member peerURL")),
+            _ => Err(print_plain_error("Provide a name and a single member peerURL")),
         },
         MemberCommand::Remove { words } => match &words[..] {
             [id] => remove(global, id),
-            _ => Err(plain_error("Provide a single member ID")),
+            _ => Err(print_plain_error("Provide a single member ID")),
         },
         MemberCommand::Update { words } => match &words[..] {
             [id, urls] => update(global, id, urls),
-            _ => Err(plain_error(
+            _ => Err(print_plain_error(
                 "Provide an ID and a list of comma separated peerURL (0xabcd http://example.com,http://example1.com)",
             )),
         },
     }
 }
 
+/// `member list`: prints a line for each member. A member has no name until it has started.
 fn list(global: &Global) -> Result<(), Failure> {
-    let client = Client::synced(global)?;
-    let members = client.members().map_err(plainly(""))?;
-    let leader = leader(&client).map_err(plainly("Failed to get leader:  "))?;
+    let client = Client::for_all_members(global)?;
+    let members = client.members().map_err(print_error_after(""))?;
+    let leader_id =
+        fetch_leader_id(&client).map_err(print_error_after("Failed to get leader:  "))?;
     for member in members {
         let id = &member.id;
-        let peers = member.peer_urls.join(",");
+        let peer_urls = member.peer_urls.join(",");
         if member.name.is_empty() {
-            print(format!("{id}[unstarted]: peerURLs={peers}\n"))?;
+            print(format!("{id}[unstarted]: peerURLs={peer_urls}\n"))?;
         } else {
             print(format!(
-                "{id}: name={} peerURLs={peers} clientURLs={} isLeader={}\n",
+                "{id}: name={} peerURLs={peer_urls} clientURLs={} isLeader={}\n",
                 member.name,
                 member.client_urls.join(","),
-                leader == *id
+                leader_id == *id
             ))?;
         }
     }
     Ok(())
 }
 
-fn leader(client: &Client) -> Result<String, Failure> {
+fn fetch_leader_id(client: &Client) -> Result<String, Failure> {
     let response = client.call(&HttpRequest::new("GET", "/v2/members/leader"), &[200])?;
-    Ok(ListedMember::read(&json_of(&response)?).id)
+    Ok(ListedMember::from_json(&parse_json(&response)?).id)
 }
 
-fn add(global: &Global, name: &str, url: &str) -> Result<(), Failure> {
-    let client = Client::synced(global)?;
-    let added = json_request("POST", "/v2/members", &json!({ "peerURLs": [url] }));
-    let added = client.call(&added, &[201]).and_then(|response| json_of(&response));
-    let id = ListedMember::read(&added.map_err(plainly(""))?).id;
+/// `member add`: adds a member, and prints the environment variables to start it with.
+fn add(global: &Global, name: &str, peer_url: &str) -> Result<(), Failure> {
+    let client = Client::for_all_members(global)?;
+    let request = json_request("POST", "/v2/members", &json!({ "peerURLs": [peer_url] }));
+    let added = client.call(&request, &[201]).and_then(|response| parse_json(&response));
+    let id = ListedMember::from_json(&added.map_err(print_error_after(""))?).id;
     print(format!("Added member named {name} with ID {id} to cluster\n"))?;
-    let members = client.members().map_err(plainly(""))?;
-    let peers = members.iter().flat_map(|member| {
+    let members = client.members().map_err(print_error_after(""))?;
+    let initial_cluster = members.iter().flat_map(|member| {
+        // The cluster does not know the new member's name until that member starts.
         let name = if member.id == id { name } else { &member.name };
-        member.peer_urls.iter().map(move |url| format!("{name}={url}"))
+        member.peer_urls.iter().map(move |peer_url| format!("{name}={peer_url}"))
     });
-    let peers = peers.collect::<Vec<_>>().join(",");
+    let initial_cluster = initial_cluster.collect::<Vec<_>>().join(",");
     print(format!(
         "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
         go::quote(name.as_bytes()),
-        go::quote(peers.as_bytes())
+        go::quote(initial_cluster.as_bytes())
     ))
 }
 
+/// `member remove`: removes the member `id`. Prints a hint if the user has given a member's name instead.
 fn remove(global: &Global, id: &str) -> Result<(), Failure> {
-    let client = Client::synced(global)?;
-    let members =
-        client.members().map_err(plainly("Error while verifying ID against known members: "))?;
+    let client = Client::for_all_members(global)?;
+    let members = client
+        .members()
+        .map_err(print_error_after("Error while verifying ID against known members: "))?;
     for member in members.iter().filter(|member| member.name == id) {
         eprintln!(
             "Found a member named {}; if this is correct, please use its ID, eg:\n\turdctl member remove {}\n",
@@ -125,24 +131,29 @@ fn remove(global: &Global, id: &str) -> Result<(), Failure> {
         );
     }
     if !members.iter().any(|member| member.id == id) {
-        return Err(plain_error(format!(
+        return Err(print_plain_error(format!(
             "Couldn't find a member in the cluster with an ID of {id}."
         )));
     }
     let request = HttpRequest::new("DELETE", &format!("/v2/members/{id}"));
+    // 410 Gone means that the member is removed already.
     let removed = client.call(&request, &[204, 410]);
-    removed.map_err(plainly(&format!("Received an error trying to remove member {id}: ")))?;
+    removed
+        .map_err(print_error_after(&format!("Received an error trying to remove member {id}: ")))?;
     print(format!("Removed member {id} from cluster\n"))
 }
 
-fn update(global: &Global, id: &str, urls: &str) -> Result<(), Failure> {
-    let urls: Vec<&str> = urls.split(',').collect();
+/// `member update`: replaces the peer URLs of the member `id` by a comma-separated list.
+fn update(global: &Global, id: &str, peer_urls: &str) -> Result<(), Failure> {
+    let peer_urls: Vec<&str> = peer_urls.split(',').collect();
     let path = format!("/v2/members/{}", http::escape_path(id));
-    let request = json_request("PUT", &path, &json!({ "peerURLs": urls }));
-    Client::synced(global)?.call(&request, &[204]).map_err(plainly(""))?;
+    let request = json_request("PUT", &path, &json!({ "peerURLs": peer_urls }));
+    Client::for_all_members(global)?.call(&request, &[204]).map_err(print_error_after(""))?;
     print(format!("Updated member with ID {id} in cluster\n"))
 }
 
+/// `cluster-health`: prints the health of each member, and of the cluster. Ends with exit code 5 unless all members are healthy.
+/// With `--forever` it repeats the check instead.
 pub(crate) fn health(global: &Global, args: &HealthArgs) -> Result<(), Failure> {
     let client = Client::new(global)?;
     let members = match client.members() {
@@ -153,20 +164,24 @@ pub(crate) fn health(global: &Global, args: &HealthArgs) -> Result<(), Failure> 
         }
     };
     loop {
-        let mut healthy = 0;
+        let mut healthy_count = 0;
         for member in &members {
-            if is_healthy(&client, member)? {
-                healthy += 1;
+            if check_member_health(&client, member)? {
+                healthy_count += 1;
             }
         }
-        let verdict = match healthy {
-            all if all == members.len() => "cluster is healthy\n",
+        let verdict = match healthy_count {
+            count if count == members.len() => "cluster is healthy\n",
             0 => "cluster is unavailable\n",
             _ => "cluster is degraded\n",
         };
         print(verdict)?;
         if !args.forever {
-            return if healthy == members.len() { Ok(()) } else { Err(Failure::silent(5)) };
+            return if healthy_count == members.len() {
+                Ok(())
+            } else {
+                Err(Failure::silent_exit(5))
+            };
         }
         print("\nnext check after 10 second...\n\n")?;
         std::thread::sleep(CHECK_INTERVAL);
@@ -174,7 +189,7 @@ pub(crate) fn health(global: &Global, args: &HealthArgs) -> Result<(), Failure> 
 }
 
 /// Requests a member's health at each of its URLs until one responds, and prints it. An unreachable member is not healthy.
-fn is_healthy(client: &Client, member: &ListedMember) -> Result<bool, Failure> {
+fn check_member_health(client: &Client, member: &ListedMember) -> Result<bool, Failure> {
     let id = &member.id;
     if member.client_urls.is_empty() {
         print(format!("member {id} is unreachable: no available published client urls\n"))?;

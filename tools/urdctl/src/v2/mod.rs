@@ -78,6 +78,7 @@ enum Commands {
     Auth(users::AuthCommand),
 }
 
+/// Parses a command line of the v2 API, and runs its command. `arguments` begins with the program's name.
 pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     let asks_for_version = arguments.get(1).is_some_and(|word| word == "--version" || word == "-v");
     if asks_for_version {
@@ -87,8 +88,8 @@ pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     match options::parse::<Cli>(arguments) {
         Ok(cli) => dispatch(&cli.global, cli.command),
         Err(error) => {
-            let code = if error.kind() == ErrorKind::InvalidSubcommand { 3 } else { 1 };
-            options::parse_failure(&error, code)
+            let exit_code = if error.kind() == ErrorKind::InvalidSubcommand { 3 } else { 1 };
+            options::help_or_failure(&error, exit_code)
         }
     }
 }
@@ -97,15 +98,16 @@ fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
     match command {
         Commands::ClusterHealth(args) => members::health(global, &args),
         Commands::Mk(args) => keys::make(global, &args),
-        Commands::Mkdir(args) => keys::directory(global, &args, Some(false)),
+        // The last argument of `put_directory` is the condition `prevExist`.
+        Commands::Mkdir(args) => keys::put_directory(global, &args, Some(false)),
         Commands::Rm(args) => keys::remove(global, &args),
         Commands::Rmdir(args) => keys::remove_directory(global, &args),
         Commands::Get(args) => keys::get(global, &args),
         Commands::Ls(args) => keys::list(global, &args),
         Commands::Set(args) => keys::set(global, &args),
-        Commands::Setdir(args) => keys::directory(global, &args, None),
+        Commands::Setdir(args) => keys::put_directory(global, &args, None),
         Commands::Update(args) => keys::update(global, &args),
-        Commands::Updatedir(args) => keys::directory(global, &args, Some(true)),
+        Commands::Updatedir(args) => keys::put_directory(global, &args, Some(true)),
         Commands::Watch(args) => watch::watch(global, &args),
         Commands::ExecWatch(args) => watch::exec_watch(global, args),
         Commands::Member(command) => members::run(global, &command),

@@ -33,7 +33,7 @@ pub(crate) struct Node {
 }
 
 #[derive(Debug, Deserialize)]
-struct Refusal {
+struct KeysErrorBody {
     #[serde(rename = "errorCode")]
     code: i64,
     message: String,
@@ -45,34 +45,38 @@ struct Refusal {
 
 impl KeysResponse {
     /// Parses a response of the keys API. An error response becomes a failure with exit code 4.
-    pub(crate) fn read(answer: &HttpAnswer) -> Result<KeysResponse, Failure> {
+    pub(crate) fn parse(answer: &HttpAnswer) -> Result<KeysResponse, Failure> {
         if !matches!(answer.status, 200 | 201) {
-            let Ok(refusal) = serde_json::from_slice::<Refusal>(&answer.body) else {
-                return Err(client::refusal(answer));
+            let Ok(error_body) = serde_json::from_slice::<KeysErrorBody>(&answer.body) else {
+                return Err(client::response_failure(answer));
             };
-            let Refusal { code, message, cause, index } = refusal;
+            let KeysErrorBody { code, message, cause, index } = error_body;
+            // The text begins with a space, since etcdctl prints two after `Error:`.
             let text = format!(" {code}: {message} ({cause}) [{index}]");
-            return Err(Failure::with_code(4, text));
+            return Err(Failure::with_exit_code(4, text));
         }
-        let document = client::json(answer)?;
+        let document = client::parse_json(answer)?;
         let response = serde_json::from_value::<KeysResponse>(document);
         let mut response = response.map_err(|_| {
-            Failure::with_code(4, " client: the response is not about keys; is this etcd's v2 API?")
+            Failure::with_exit_code(
+                4,
+                " client: the response is not about keys; is this etcd's v2 API?",
+            )
         })?;
         let index = answer.header("X-Etcd-Index");
         response.index = index.and_then(|index| index.parse().ok()).unwrap_or(0);
         Ok(response)
     }
 
-    /// Prints the response in a format of `--output`.
+    /// Prints the response in a format of `--output`. An unknown format prints only a warning, and is no failure.
     pub(crate) fn print(&self, format: &str) -> Result<(), Failure> {
-        let previous = self.previous.as_ref().map(|node| &node.value[..]);
+        let previous_value = self.previous.as_ref().map(|node| &node.value[..]);
         let text = match format {
             "simple" if self.action == "delete" => {
-                format!("PrevNode.Value: {}\n", previous.unwrap_or_default())
+                format!("PrevNode.Value: {}\n", previous_value.unwrap_or_default())
             }
             "simple" => format!("{}\n", self.node.value),
-            "extended" => self.extended(previous),
+            "extended" => self.extended_text(previous_value),
             "json" => {
                 let previous = self.previous.as_ref().map_or("null".to_owned(), Node::json);
                 let action = json_string(&self.action);
@@ -89,14 +93,15 @@ impl KeysResponse {
         print(&text)
     }
 
-    fn extended(&self, previous: Option<&str>) -> String {
+    /// The response as `--output=extended` prints it.
+    fn extended_text(&self, previous_value: Option<&str>) -> String {
         let node = &self.node;
         let mut text = format!(
             "Key: {}\nCreated-Index: {}\nModified-Index: {}\n",
             node.key, node.created_index, node.modified_index
         );
-        if let Some(previous) = previous {
-            text += &format!("PrevNode.Value: {previous}\n");
+        if let Some(previous_value) = previous_value {
+            text += &format!("PrevNode.Value: {previous_value}\n");
         }
         text += &format!("TTL: {}\nIndex: {}\n", node.ttl, self.index);
         if self.action != "delete" {
@@ -107,6 +112,7 @@ impl KeysResponse {
 }
 
 impl Node {
+    /// The node and its children as `--output=json` prints them. `dir`, `expiration` and `ttl` are omitted unless they are set.
     fn json(&self) -> String {
         let dir = if self.dir { ",\"dir\":true" } else { "" };
         let nodes = match &self.nodes {

@@ -4,12 +4,12 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use urd_tools::http::{HttpRequest, escape_path};
 
-use super::client::{Client, strings};
-use super::global::{Global, plain_error};
-use super::keys::canonical;
-use super::users::{ask, list};
+use super::client::{Client, array_strings};
+use super::global::{Global, print_plain_error};
+use super::keys::canonical_path;
+use super::users::{call_auth_api, list_names};
 use crate::failure::Failure;
-use crate::options::{NoArguments, RoleName, one};
+use crate::options::{NoArguments, RoleName, single_argument};
 use crate::output::print;
 
 #[derive(Debug, Subcommand)]
@@ -48,75 +48,92 @@ pub(crate) struct PermissionArgs {
 
 pub(crate) fn run(global: &Global, command: &RoleCommand) -> Result<(), Failure> {
     match command {
-        RoleCommand::Add(role) => add(global, name_of(role)?),
+        RoleCommand::Add(role) => add(global, role_name_argument(role)?),
         RoleCommand::Get(role) => {
-            let role = ask(&Client::synced(global)?, "GET", &path_of(name_of(role)?), None)?;
-            let permitted = |kind: &str| -> String {
-                let paths = strings(&role["permissions"]["kv"][kind]);
+            let document = call_auth_api(
+                &Client::for_all_members(global)?,
+                "GET",
+                &role_url_path(role_name_argument(role)?),
+                None,
+            )?;
+            let permission_lines = |access: &str| -> String {
+                let paths = array_strings(&document["permissions"]["kv"][access]);
                 paths.iter().map(|path| format!("\t{path}\n")).collect()
             };
             print(format!(
                 "Role: {}\nKV Read:\n{}KV Write:\n{}",
-                role["role"].as_str().unwrap_or_default(),
-                permitted("read"),
-                permitted("write")
+                document["role"].as_str().unwrap_or_default(),
+                permission_lines("read"),
+                permission_lines("write")
             ))
         }
-        RoleCommand::List(none) => list(global, none, "role"),
+        RoleCommand::List(no_arguments) => list_names(global, no_arguments, "role"),
         RoleCommand::Remove(role) => {
-            let name = name_of(role)?;
-            ask(&Client::synced(global)?, "DELETE", &path_of(name), None)?;
+            let name = role_name_argument(role)?;
+            call_auth_api(&Client::for_all_members(global)?, "DELETE", &role_url_path(name), None)?;
             print(format!("Role {name} removed\n"))
         }
-        RoleCommand::Grant(args) => change(global, args, "grant"),
-        RoleCommand::Revoke(args) => change(global, args, "revoke"),
+        RoleCommand::Grant(args) => change_permission(global, args, "grant"),
+        RoleCommand::Revoke(args) => change_permission(global, args, "revoke"),
     }
 }
 
-fn path_of(name: &str) -> String {
+fn role_url_path(name: &str) -> String {
     format!("/v2/auth/roles/{}", escape_path(name))
 }
 
-fn name_of(role: &RoleName) -> Result<&str, Failure> {
-    one(&role.words, || plain_error("Please provide a role name"))
+fn role_name_argument(role: &RoleName) -> Result<&str, Failure> {
+    single_argument(&role.words, || print_plain_error("Please provide a role name"))
 }
 
+/// `role add`: creates a role without permissions.
 fn add(global: &Global, name: &str) -> Result<(), Failure> {
-    let client = Client::synced(global)?;
-    let path = path_of(name);
-    let known = client.send(&HttpRequest::new("GET", &path))?;
-    if known.status == 200 {
-        return Err(plain_error(format!("Role {name} already exists")));
+    let client = Client::for_all_members(global)?;
+    let path = role_url_path(name);
+    let lookup = client.send(&HttpRequest::new("GET", &path))?;
+    if lookup.status == 200 {
+        return Err(print_plain_error(format!("Role {name} already exists")));
     }
-    ask(&client, "PUT", &path, Some(&document(name)))?;
+    call_auth_api(&client, "PUT", &path, Some(&empty_role_json(name)))?;
     print(format!("Role {name} created\n"))
 }
 
-fn document(name: &str) -> Value {
+/// The JSON of a role without permissions.
+fn empty_role_json(name: &str) -> Value {
     json!({ "role": name, "permissions": { "kv": { "read": null, "write": null } } })
 }
 
-fn change(global: &Global, args: &PermissionArgs, verb: &str) -> Result<(), Failure> {
+/// `role grant` and `role revoke`. `grant_or_revoke` is the name of the JSON field in which the server gets the permission.
+fn change_permission(
+    global: &Global,
+    args: &PermissionArgs,
+    grant_or_revoke: &str,
+) -> Result<(), Failure> {
     let path = &args.path;
     if path.is_empty() {
-        return Err(plain_error("No path specified; please use `--path`"));
+        return Err(print_plain_error("No path specified; please use `--path`"));
     }
-    let right = canonical(path);
-    if right != *path {
-        return Err(plain_error(format!("Not canonical path; please use `--path={right}`")));
+    let canonical = canonical_path(path);
+    if canonical != *path {
+        return Err(print_plain_error(format!(
+            "Not canonical path; please use `--path={canonical}`"
+        )));
     }
-    if [args.read, args.write, args.readwrite].iter().filter(|kind| **kind).count() != 1 {
-        return Err(plain_error("Please specify exactly one of --read, --write or --readwrite"));
+    if [args.read, args.write, args.readwrite].iter().filter(|is_set| **is_set).count() != 1 {
+        return Err(print_plain_error(
+            "Please specify exactly one of --read, --write or --readwrite",
+        ));
     }
-    let name = name_of(&args.role)?;
-    let client = Client::synced(global)?;
-    ask(&client, "GET", &path_of(name), None)?;
-    let paths = |is_meant: bool| if is_meant { vec![path.clone()] } else { Vec::new() };
-    let mut role = document(name);
-    role[verb] = json!({ "kv": {
-        "read": paths(args.read || args.readwrite),
-        "write": paths(args.write || args.readwrite),
+    let name = role_name_argument(&args.role)?;
+    let client = Client::for_all_members(global)?;
+    // Fail if the role cannot be read, as when it does not exist.
+    call_auth_api(&client, "GET", &role_url_path(name), None)?;
+    let path_list = |is_selected: bool| if is_selected { vec![path.clone()] } else { Vec::new() };
+    let mut role = empty_role_json(name);
+    role[grant_or_revoke] = json!({ "kv": {
+        "read": path_list(args.read || args.readwrite),
+        "write": path_list(args.write || args.readwrite),
     }});
-    ask(&client, "PUT", &path_of(name), Some(&role))?;
+    call_auth_api(&client, "PUT", &role_url_path(name), Some(&role))?;
     print(format!("Role {name} updated\n"))
 }

@@ -4,10 +4,10 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use urd_tools::http::{HttpRequest, escape_path};
 
-use super::client::{Client, json as json_of, json_request};
-use super::global::{Global, plain_error, plainly};
+use super::client::{Client, json_request, parse_json};
+use super::global::{Global, print_error_after, print_plain_error};
 use crate::failure::Failure;
-use crate::options::{NoArguments, one};
+use crate::options::{NoArguments, single_argument};
 use crate::output::print;
 use crate::prompt;
 
@@ -56,18 +56,19 @@ pub(crate) enum AuthCommand {
     Disable(NoArguments),
 }
 
+/// `auth enable` and `auth disable`.
 pub(crate) fn auth(global: &Global, command: &AuthCommand) -> Result<(), Failure> {
-    let (method, arguments, text) = match command {
-        AuthCommand::Enable(none) => ("PUT", none, "Authentication Enabled\n"),
-        AuthCommand::Disable(none) => ("DELETE", none, "Authentication Disabled\n"),
+    let (method, no_arguments, confirmation) = match command {
+        AuthCommand::Enable(no_arguments) => ("PUT", no_arguments, "Authentication Enabled\n"),
+        AuthCommand::Disable(no_arguments) => ("DELETE", no_arguments, "Authentication Disabled\n"),
     };
-    arguments.check(|| plain_error("No arguments accepted"))?;
-    ask(&Client::synced(global)?, method, "/v2/auth/enable", None)?;
-    print(text)
+    no_arguments.ensure_empty(|| print_plain_error("No arguments accepted"))?;
+    call_auth_api(&Client::for_all_members(global)?, method, "/v2/auth/enable", None)?;
+    print(confirmation)
 }
 
 /// Sends a request about users or roles. Returns the response's JSON, `Null` if empty. Prints an error without `Error:`.
-pub(crate) fn ask(
+pub(crate) fn call_auth_api(
     client: &Client,
     method: &'static str,
     path: &str,
@@ -77,68 +78,79 @@ pub(crate) fn ask(
         Some(document) => json_request(method, path, document),
         None => HttpRequest::new(method, path),
     };
-    let asked = client.call(&request, &[200, 201]).and_then(|response| {
-        if response.body.is_empty() { Ok(Value::Null) } else { json_of(&response) }
+    let result = client.call(&request, &[200, 201]).and_then(|response| {
+        if response.body.is_empty() { Ok(Value::Null) } else { parse_json(&response) }
     });
-    asked.map_err(plainly(""))
+    result.map_err(print_error_after(""))
 }
 
 /// Prints the names of all users or all roles. `kind` is `user` or `role`.
-pub(crate) fn list(global: &Global, none: &NoArguments, kind: &str) -> Result<(), Failure> {
-    none.check(|| plain_error("No arguments accepted"))?;
-    let document = ask(&Client::synced(global)?, "GET", &format!("/v2/auth/{kind}s"), None)?;
-    let all = document[format!("{kind}s")].as_array().into_iter().flatten();
-    let names = all.filter_map(|one| one[kind].as_str());
+pub(crate) fn list_names(
+    global: &Global,
+    no_arguments: &NoArguments,
+    kind: &str,
+) -> Result<(), Failure> {
+    no_arguments.ensure_empty(|| print_plain_error("No arguments accepted"))?;
+    let document = call_auth_api(
+        &Client::for_all_members(global)?,
+        "GET",
+        &format!("/v2/auth/{kind}s"),
+        None,
+    )?;
+    let entries = document[format!("{kind}s")].as_array().into_iter().flatten();
+    let names = entries.filter_map(|entry| entry[kind].as_str());
     print(names.map(|name| format!("{name}\n")).collect::<String>())
 }
 
-fn path_of(name: &str) -> String {
+fn user_url_path(name: &str) -> String {
     format!("/v2/auth/users/{}", escape_path(name))
 }
 
-fn name_of(words: &[String]) -> Result<&str, Failure> {
-    one(words, || plain_error("Please provide a username"))
+fn user_name_argument(words: &[String]) -> Result<&str, Failure> {
+    single_argument(words, || print_plain_error("Please provide a username"))
 }
 
 pub(crate) fn run(global: &Global, command: &UserCommand) -> Result<(), Failure> {
     match command {
         UserCommand::Add { words } => {
-            let word = name_of(words)?;
-            let client = Client::synced(global)?;
-            let (name, password) = match word.split_once(':') {
+            let argument = user_name_argument(words)?;
+            let client = Client::for_all_members(global)?;
+            let (name, password) = match argument.split_once(':') {
                 Some((name, password)) => (name, password.to_owned()),
-                None => (word, new_password()?),
+                None => (argument, ask_new_password()?),
             };
             let user = json!({ "user": name, "password": password, "roles": null });
-            ask(&client, "PUT", &path_of(name), Some(&user))?;
+            call_auth_api(&client, "PUT", &user_url_path(name), Some(&user))?;
             print(format!("User {name} created\n"))
         }
-        UserCommand::Get(UserName { words }) => get(global, name_of(words)?),
-        UserCommand::List(none) => list(global, none, "user"),
+        UserCommand::Get(UserName { words }) => get(global, user_name_argument(words)?),
+        UserCommand::List(no_arguments) => list_names(global, no_arguments, "user"),
         UserCommand::Remove(UserName { words }) => {
-            let name = name_of(words)?;
-            ask(&Client::synced(global)?, "DELETE", &path_of(name), None)?;
+            let name = user_name_argument(words)?;
+            call_auth_api(&Client::for_all_members(global)?, "DELETE", &user_url_path(name), None)?;
             print(format!("User {name} removed\n"))
         }
         UserCommand::Grant(args) => change_roles(global, args, "grant"),
         UserCommand::Revoke(args) => change_roles(global, args, "revoke"),
         UserCommand::Passwd(UserName { words }) => {
-            let name = name_of(words)?;
-            let client = Client::synced(global)?;
-            let user = json!({ "user": name, "password": new_password()?, "roles": null });
-            ask(&client, "PUT", &path_of(name), Some(&user))?;
+            let name = user_name_argument(words)?;
+            let client = Client::for_all_members(global)?;
+            let user = json!({ "user": name, "password": ask_new_password()?, "roles": null });
+            call_auth_api(&client, "PUT", &user_url_path(name), Some(&user))?;
             print("Password updated\n")
         }
     }
 }
 
-fn new_password() -> Result<String, Failure> {
-    let new = prompt::password("New password: ").map_err(plainly("Error reading password: "))?;
+fn ask_new_password() -> Result<String, Failure> {
+    let new = prompt::password("New password: ")
+        .map_err(print_error_after("Error reading password: "))?;
     Ok(new.reveal().to_owned())
 }
 
+/// `user get`: prints a user's name and roles. The server sends each role as an object or as its name.
 fn get(global: &Global, name: &str) -> Result<(), Failure> {
-    let user = ask(&Client::synced(global)?, "GET", &path_of(name), None)?;
+    let user = call_auth_api(&Client::for_all_members(global)?, "GET", &user_url_path(name), None)?;
     let roles = user["roles"].as_array().into_iter().flatten();
     // Like etcdctl, print an extra space for each role that the server sends as an object. Scripts may rely on that.
     let spaces = " ".repeat(roles.clone().filter(|role| role.is_object()).count());
@@ -147,13 +159,14 @@ fn get(global: &Global, name: &str) -> Result<(), Failure> {
     print(format!("User: {}\nRoles: {roles}\n", user["user"].as_str().unwrap_or_default()))
 }
 
-fn change_roles(global: &Global, args: &UserRoles, verb: &str) -> Result<(), Failure> {
+/// `user grant` and `user revoke`. `grant_or_revoke` is the name of the JSON field in which the server gets the roles.
+fn change_roles(global: &Global, args: &UserRoles, grant_or_revoke: &str) -> Result<(), Failure> {
     let UserRoles { words, roles } = args;
     if roles.is_empty() {
-        return Err(plain_error("No roles specified; please use `--roles`"));
+        return Err(print_plain_error("No roles specified; please use `--roles`"));
     }
-    let name = name_of(words)?;
-    let user = json!({ "user": name, "roles": null, (verb): roles });
-    ask(&Client::synced(global)?, "PUT", &path_of(name), Some(&user))?;
+    let name = user_name_argument(words)?;
+    let user = json!({ "user": name, "roles": null, (grant_or_revoke): roles });
+    call_auth_api(&Client::for_all_members(global)?, "PUT", &user_url_path(name), Some(&user))?;
     print(format!("User {name} updated\n"))
 }

@@ -6,8 +6,8 @@ use clap::Args;
 use urd_tools::http::{HttpRequest, form};
 
 use super::client::Client;
-use super::global::{Global, wrong};
-use super::keys::{key_of, path_of};
+use super::global::{Global, usage_failure};
+use super::keys::{key_argument, key_url_path};
 use super::node::KeysResponse;
 use crate::failure::Failure;
 use crate::output::print;
@@ -53,7 +53,7 @@ struct Watcher {
     path: String,
     recursive: bool,
     /// The v2 index to send as `waitIndex` in the next long poll. 0 waits for the next change.
-    index: u64,
+    wait_index: u64,
 }
 
 impl Watcher {
@@ -65,35 +65,43 @@ impl Watcher {
         after_index: i64,
     ) -> Result<Watcher, Failure> {
         end_on_interrupt()?;
-        let index = if after_index > 0 { after_index.cast_unsigned() + 1 } else { 0 };
-        Ok(Watcher { client: Client::synced(global)?, path: path_of(key), recursive, index })
+        // A `waitIndex` of 0 waits for the next change.
+        let wait_index = if after_index > 0 { after_index.cast_unsigned() + 1 } else { 0 };
+        Ok(Watcher {
+            client: Client::for_all_members(global)?,
+            path: key_url_path(key),
+            recursive,
+            wait_index,
+        })
     }
 
-    fn next(&mut self) -> Result<KeysResponse, Failure> {
+    /// Waits for the next change with long polls.
+    fn next_change(&mut self) -> Result<KeysResponse, Failure> {
         loop {
             let query = form(&[
                 ("recursive", self.recursive.to_string()),
                 ("wait", "true".to_owned()),
-                ("waitIndex", self.index.to_string()),
+                ("waitIndex", self.wait_index.to_string()),
             ]);
             let request = HttpRequest::new("GET", &format!("{}?{query}", self.path));
-            let answer = self.client.send_for(&request, true)?;
+            let answer = self.client.send_with_failover(&request, true)?;
             // Poll again after an empty response, with which the server ends a long poll.
             if answer.status == 200 && answer.body.trim_ascii().is_empty() {
                 continue;
             }
-            let response = KeysResponse::read(&answer)?;
-            self.index = response.node.modified_index + 1;
+            let response = KeysResponse::parse(&answer)?;
+            self.wait_index = response.node.modified_index + 1;
             return Ok(response);
         }
     }
 }
 
+/// `watch KEY`: prints the next change, or with `--forever` all changes. Changes of directories are skipped.
 pub(crate) fn watch(global: &Global, args: &WatchArgs) -> Result<(), Failure> {
-    let key = key_of(&args.words)?;
+    let key = key_argument(&args.words)?;
     let mut watcher = Watcher::start(global, key, args.recursive, args.after_index)?;
     loop {
-        let response = watcher.next()?;
+        let response = watcher.next_change()?;
         if response.node.dir {
             continue;
         }
@@ -107,17 +115,19 @@ pub(crate) fn watch(global: &Global, args: &WatchArgs) -> Result<(), Failure> {
     }
 }
 
+/// `exec-watch KEY -- PROGRAM...`: starts the program for each change, which it gets in `ETCD_WATCH_*` variables. Ends with exit
+/// code 1 if the program cannot be started.
 pub(crate) fn exec_watch(global: &Global, args: ExecWatchArgs) -> Result<(), Failure> {
-    let mut words = args.words.into_iter();
-    let key = words.next();
-    let program: Vec<OsString> = words.chain(args.program).collect();
+    let mut arguments = args.words.into_iter();
+    let key = arguments.next();
+    let program: Vec<OsString> = arguments.chain(args.program).collect();
     let (Some(key), false) = (key, program.is_empty()) else {
-        return Err(wrong("key and command to exec required"));
+        return Err(usage_failure("key and command to exec required"));
     };
     let key = key.to_string_lossy().into_owned();
     let mut watcher = Watcher::start(global, &key, args.recursive, args.after_index)?;
     loop {
-        let response = watcher.next()?;
+        let response = watcher.next_change()?;
         if response.node.dir {
             eprintln!("Ignored dir {} change", response.node.key);
             continue;
@@ -128,10 +138,10 @@ pub(crate) fn exec_watch(global: &Global, args: ExecWatchArgs) -> Result<(), Fai
             ("ETCD_WATCH_KEY", response.node.key.into()),
             ("ETCD_WATCH_VALUE", response.node.value.into()),
         ];
-        let words = program.clone();
+        let command_line = program.clone();
         // Run the program of `exec-watch` from a new thread, so that the next change does not wait for it to exit.
         std::thread::spawn(move || {
-            if let Err(failure) = process::run(&words, &variables) {
+            if let Err(failure) = process::run(&command_line, &variables) {
                 eprintln!("Error:  {failure}");
                 std::process::exit(1);
             }

@@ -18,19 +18,21 @@ pub(crate) enum AlarmCommand {
     List(NoArguments),
 }
 
+/// `alarm list` and `alarm disarm`. The latter deactivates each listed alarm, and prints those that it has disarmed.
 pub(crate) async fn run(global: &Global, command: AlarmCommand) -> Result<(), Failure> {
-    let (verb, arguments) = match &command {
-        AlarmCommand::Disarm(none) => ("disarm", none),
-        AlarmCommand::List(none) => ("list", none),
+    let (verb, no_arguments) = match &command {
+        AlarmCommand::Disarm(no_arguments) => ("disarm", no_arguments),
+        AlarmCommand::List(no_arguments) => ("list", no_arguments),
     };
-    arguments
-        .check(|| Failure::bad_arguments(format!("alarm {verb} command accepts no arguments")))?;
+    no_arguments.ensure_empty(|| {
+        Failure::bad_arguments(format!("alarm {verb} command accepts no arguments"))
+    })?;
     let printer = global.printer()?;
     let client = Client::new(global)?;
-    let all = pb::AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
-    let alarms = client.call(&ALARM_LIST, &all).await?;
+    let list_request = pb::AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
+    let alarms = client.call(&ALARM_LIST, &list_request).await?;
     if matches!(command, AlarmCommand::List(_)) {
-        return printer.alarms(&alarms);
+        return printer.print_alarms(&alarms);
     }
     let mut disarmed = pb::AlarmResponse::default();
     for alarm in &alarms.alarms {
@@ -41,5 +43,5 @@ pub(crate) async fn run(global: &Global, command: AlarmCommand) -> Result<(), Fa
         };
         disarmed.alarms.extend(client.call(&ALARM_CHANGE, &request).await?.alarms);
     }
-    printer.alarms(&disarmed)
+    printer.print_alarms(&disarmed)
 }

@@ -11,9 +11,9 @@ use super::methods::{
     AUTH_DISABLE, AUTH_ENABLE, AUTH_STATUS, Method, ROLE_ADD, USER_ADD, USER_DELETE,
     USER_GRANT_ROLE,
 };
-use super::print::Named;
+use super::print::NamedResponse;
 use crate::failure::Failure;
-use crate::options::{NoArguments, one};
+use crate::options::{NoArguments, single_argument};
 use crate::output::print;
 
 #[derive(Debug, Subcommand)]
@@ -34,12 +34,12 @@ pub(crate) enum AuthCommand {
 }
 
 pub(crate) async fn run(global: &Global, command: AuthCommand) -> Result<(), Failure> {
-    let (verb, arguments) = match &command {
-        AuthCommand::Enable { none, .. } => ("enable", none),
-        AuthCommand::Disable(none) => ("disable", none),
-        AuthCommand::Status(none) => ("status", none),
+    let (verb, no_arguments) = match &command {
+        AuthCommand::Enable { none: no_arguments, .. } => ("enable", no_arguments),
+        AuthCommand::Disable(no_arguments) => ("disable", no_arguments),
+        AuthCommand::Status(no_arguments) => ("status", no_arguments),
     };
-    arguments.check(|| {
+    no_arguments.ensure_empty(|| {
         Failure::bad_arguments(format!("auth {verb} command does not accept any arguments"))
     })?;
     let printer = global.printer()?;
@@ -47,7 +47,7 @@ pub(crate) async fn run(global: &Global, command: AuthCommand) -> Result<(), Fai
     match command {
         AuthCommand::Enable { create_root, .. } => {
             if create_root {
-                prepare_root(&client).await?;
+                create_root_user(&client).await?;
             }
             enable(&client).await?;
             print("Authentication Enabled\n")
@@ -62,34 +62,34 @@ pub(crate) async fn run(global: &Global, command: AuthCommand) -> Result<(), Fai
                 "Authentication Status: {}\nAuthRevision: {}\n",
                 status.enabled, status.auth_revision
             );
-            printer.show(&status, text, None)
+            printer.print_response(&status, text, None)
         }
     }
 }
 
 /// The only argument of the command `KIND VERB`, where `kind` is `user` or `role`.
-pub(crate) fn name_of(words: &[String], kind: &str, verb: &str) -> Result<String, Failure> {
+pub(crate) fn name_argument(words: &[String], kind: &str, verb: &str) -> Result<String, Failure> {
     let refusal = format!("{kind} {verb} command requires {kind} name as its argument");
-    one(words, || Failure::bad_arguments(refusal)).map(str::to_owned)
+    single_argument(words, || Failure::bad_arguments(refusal)).map(str::to_owned)
 }
 
-/// Calls a method that changes users or roles, and prints `done`.
-pub(crate) async fn change<Q, A>(
+/// Calls a method that changes users or roles, and prints the response. `confirmation` is the text for simple output.
+pub(crate) async fn change_and_print<Q, A>(
     global: &Global,
     method: &Method<Q, A>,
     request: &Q,
-    done: String,
+    confirmation: String,
 ) -> Result<(), Failure>
 where
     Q: Message + Clone + Default + 'static,
-    A: Named + Default + 'static,
+    A: NamedResponse + Default + 'static,
 {
     let printer = global.printer()?;
-    printer.with_header(done, &Client::new(global)?.call(method, request).await?)
+    printer.print_confirmation(confirmation, &Client::new(global)?.call(method, request).await?)
 }
 
 /// Creates the user root with the client's password, unless authentication is enabled. Safe to repeat after any failure.
-async fn prepare_root(client: &Client) -> Result<(), Failure> {
+async fn create_root_user(client: &Client) -> Result<(), Failure> {
     let (name, password) = match client.credentials() {
         ClientCredentials::Password { user, password } if user == "root" => {
             (user.clone(), password.reveal().to_owned())
@@ -99,13 +99,13 @@ async fn prepare_root(client: &Client) -> Result<(), Failure> {
     if client.call(&AUTH_STATUS, &pb::AuthStatusRequest {}).await?.enabled {
         return Ok(());
     }
-    let add = pb::AuthUserAddRequest { name, password, ..Default::default() };
-    match client.call(&USER_ADD, &add).await {
+    let add_request = pb::AuthUserAddRequest { name, password, ..Default::default() };
+    match client.call(&USER_ADD, &add_request).await {
         // Delete an existing root and add it again: a new password would have no effect on a user added with --no-password.
         Err(failure) if failure.text() == Some("etcdserver: user name already exists") => {
-            let delete = pb::AuthUserDeleteRequest { name: add.name.clone() };
-            client.call(&USER_DELETE, &delete).await?;
-            client.call(&USER_ADD, &add).await.map(drop)
+            let delete_request = pb::AuthUserDeleteRequest { name: add_request.name.clone() };
+            client.call(&USER_DELETE, &delete_request).await?;
+            client.call(&USER_ADD, &add_request).await.map(drop)
         }
         added => added.map(drop),
     }

@@ -8,10 +8,10 @@ use super::client::Client;
 use super::datascale;
 use super::global::Global;
 use super::interrupts::Interrupts;
-use super::load::{CleanupArgs, PutLoad, PutResults, clean_up, expect_empty, size_of};
+use super::load::{CleanupArgs, PutLoad, PutResults, choose_workload, clean_up, ensure_no_keys};
 use crate::failure::Failure;
 use crate::go;
-use crate::output::report;
+use crate::output::print_report;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CheckCommand {
@@ -36,7 +36,9 @@ pub(crate) struct PerfArgs {
     after: CleanupArgs,
 }
 
+/// `check perf` and `check datascale`.
 pub(crate) async fn run(global: &Global, command: CheckCommand) -> Result<(), Failure> {
+    // Called only to fail for an unknown output format.
     global.printer()?;
     match command {
         CheckCommand::Perf(args) => perf(global, args).await,
@@ -44,11 +46,13 @@ pub(crate) async fn run(global: &Global, command: CheckCommand) -> Result<(), Fa
     }
 }
 
+/// `check perf`: puts keys at a fixed rate, deletes them, and checks throughput and latency.
 async fn perf(global: &Global, args: PerfArgs) -> Result<(), Failure> {
-    let sizes = [(150, 50), (1000, 200), (8000, 500), (15000, 1000)];
-    let (rate, clients) = size_of(&args.load, sizes)?;
+    // Puts per second and number of clients, for `--load` s, m, l and xl.
+    let workloads = [(150, 50), (1000, 200), (8000, 500), (15000, 1000)];
+    let (rate, clients) = choose_workload(&args.load, workloads)?;
     let client = Client::new(global)?;
-    expect_empty(&client, &args.prefix).await?;
+    ensure_no_keys(&client, &args.prefix).await?;
     let load = PutLoad {
         clients,
         prefix: args.prefix.clone(),
@@ -56,28 +60,41 @@ async fn perf(global: &Global, args: PerfArgs) -> Result<(), Failure> {
         value_bytes: 1024,
         rate: Some(rate),
         duration: Some(args.duration),
-        count: u64::MAX,
+        puts_max: u64::MAX,
     };
-    let outcome = load.run(global, Interrupts::new()?).await;
+    let results = load.run(global, Interrupts::new()?).await;
+    // Delete the keys also if the load has failed or was interrupted.
     clean_up(&client, &args.prefix, &args.after).await?;
 
-    judge(&outcome?, rate)
+    judge_results(&results?, rate)
 }
 
-fn judge(outcome: &PutResults, rate: u32) -> Result<(), Failure> {
-    let mut passed = outcome.print_errors()?;
-    let mut verdict = |fails: bool, bad: &str, good: &str, value: String| {
+/// Prints the verdicts of `check perf`. It passes if no put has failed, the throughput exceeds 90 % of `target_rate`, no put took
+/// over 0.5 s, and the standard deviation of the latencies is at most 0.1 s.
+fn judge_results(results: &PutResults, target_rate: u32) -> Result<(), Failure> {
+    let mut passed = results.print_errors()?;
+    let mut print_verdict = |fails: bool, fail_text: &str, pass_text: &str, value: String| {
         passed &= !fails;
-        report(format!("{} {value}\n", if fails { bad } else { good }))
+        print_report(format!("{} {value}\n", if fails { fail_text } else { pass_text }))
     };
-    let is_slow = outcome.rate() / f64::from(rate) <= 0.9;
-    let throughput = format!("{} writes/s", outcome.rate() as u64 + 1);
-    verdict(is_slow, "FAIL: Throughput too low:", "PASS: Throughput is", throughput)?;
-    let slowest = outcome.slowest();
-    let deviation = outcome.standard_deviation();
-    let took = format!("{slowest:.6}s");
-    verdict(slowest > 0.5, "Slowest request took too long:", "PASS: Slowest request took", took)?;
-    verdict(deviation > 0.1, "Stddev too high:", "PASS: Stddev is", format!("{deviation:.6}s"))?;
-    report(if passed { "PASS\n" } else { "FAIL\n" })?;
-    if passed { Ok(()) } else { Err(Failure::silent(1)) }
+    let is_slow = results.puts_per_second() / f64::from(target_rate) <= 0.9;
+    let throughput = format!("{} writes/s", results.puts_per_second() as u64 + 1);
+    print_verdict(is_slow, "FAIL: Throughput too low:", "PASS: Throughput is", throughput)?;
+    let slowest_seconds = results.slowest_seconds();
+    let deviation_seconds = results.standard_deviation();
+    let slowest_text = format!("{slowest_seconds:.6}s");
+    print_verdict(
+        slowest_seconds > 0.5,
+        "Slowest request took too long:",
+        "PASS: Slowest request took",
+        slowest_text,
+    )?;
+    print_verdict(
+        deviation_seconds > 0.1,
+        "Stddev too high:",
+        "PASS: Stddev is",
+        format!("{deviation_seconds:.6}s"),
+    )?;
+    print_report(if passed { "PASS\n" } else { "FAIL\n" })?;
+    if passed { Ok(()) } else { Err(Failure::silent_exit(1)) }
 }

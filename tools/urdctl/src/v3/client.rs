@@ -36,15 +36,17 @@ use crate::failure::Failure;
 use crate::go;
 
 const REQUEST_BYTES_MAX: usize = 2 << 20;
-const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
+const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 /// Shortest interval of keepalive pings. gRPC servers end connections that ping more often.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// A connection, with its endpoint as the user wrote it.
-type Link = call::EndpointConnection<String>;
+type Connection = call::EndpointConnection<String>;
 
 /// A client of a cluster.
-pub(crate) struct Client(Failover<CommandPolicy>);
+pub(crate) struct Client {
+    failover: Failover<CommandPolicy>,
+}
 
 /// The endpoints, credentials, timeouts and limits with which a command connects and fails over.
 #[derive(Clone)]
@@ -55,21 +57,27 @@ struct CommandPolicy {
     timing: Timing,
     command_timeout: Duration,
     request_bytes_max: usize,
-    answer_bytes_max: usize,
+    response_bytes_max: usize,
     debug: bool,
     /// The server has responded on the current connection.
-    answered: Cell<bool>,
+    has_responded: Cell<bool>,
     /// Whether an endpoint that does not respond gives a warning.
-    warns: Cell<bool>,
+    warns_of_failover: Cell<bool>,
 }
 
 impl Client {
+    /// A client for the endpoints of the flags. Prompts for the password if `--user` has none. The first call connects.
     pub(crate) fn new(global: &Global) -> Result<Client, Failure> {
-        Client::to(global, global.endpoints()?, global.tls(HTTP_2)?, global.credentials()?)
+        Client::with_endpoints(
+            global,
+            global.endpoints()?,
+            global.tls(HTTP_2)?,
+            global.credentials()?,
+        )
     }
 
-    /// A client for other endpoints than those of the flags.
-    pub(crate) fn to(
+    /// A client for `endpoints`, with the timeouts and size limits of the flags. The first call connects.
+    pub(crate) fn with_endpoints(
         global: &Global,
         endpoints: Vec<String>,
         tls: ClientTls,
@@ -85,55 +93,70 @@ impl Client {
                 "no endpoint is given; --endpoints takes HOST:PORT,...",
             ));
         }
+        // Refuse a malformed endpoint now, not only when a call fails over to it.
         for endpoint in &endpoints {
-            target(endpoint)?;
+            parse_endpoint(endpoint)?;
         }
-        let or = |value: usize, default: usize| if value == 0 { default } else { value };
-        Ok(Client(Failover::new(CommandPolicy {
-            endpoints,
-            tls,
-            credentials,
-            timing: Timing {
-                dial_timeout: global.dial_timeout,
-                keepalive_interval: global.keepalive_time.max(KEEPALIVE_TIME_MIN),
-                keepalive_timeout: global.keepalive_timeout,
-            },
-            command_timeout: global.short_timeout(),
-            request_bytes_max: or(global.max_request_bytes, REQUEST_BYTES_MAX),
-            answer_bytes_max: or(global.max_recv_bytes, ANSWER_BYTES_MAX),
-            debug: global.debug,
-            answered: Cell::new(false),
-            warns: Cell::new(true),
-        })))
+        let default_if_zero =
+            |value: usize, default: usize| if value == 0 { default } else { value };
+        Ok(Client {
+            failover: Failover::new(CommandPolicy {
+                endpoints,
+                tls,
+                credentials,
+                timing: Timing {
+                    dial_timeout: global.dial_timeout,
+                    keepalive_interval: global.keepalive_time.max(KEEPALIVE_TIME_MIN),
+                    keepalive_timeout: global.keepalive_timeout,
+                },
+                command_timeout: global.short_timeout(),
+                request_bytes_max: default_if_zero(global.max_request_bytes, REQUEST_BYTES_MAX),
+                response_bytes_max: default_if_zero(global.max_recv_bytes, RESPONSE_BYTES_MAX),
+                debug: global.debug,
+                has_responded: Cell::new(false),
+                warns_of_failover: Cell::new(true),
+            }),
+        })
     }
 
     /// A client with the same settings that connects only to `endpoint`.
-    pub(crate) fn only(&self, endpoint: &str) -> Result<Client, Failure> {
-        target(endpoint)?;
+    pub(crate) fn for_endpoint(&self, endpoint: &str) -> Result<Client, Failure> {
+        // Called only to fail for a malformed endpoint.
+        parse_endpoint(endpoint)?;
         let endpoints = vec![endpoint.to_owned()];
-        Ok(Client(Failover::new(CommandPolicy { endpoints, ..self.0.policy.clone() })))
+        Ok(Client {
+            failover: Failover::new(CommandPolicy { endpoints, ..self.failover.policy.clone() }),
+        })
     }
 
     /// A client that connects only to the learner at `endpoint`. A learner serves no login, so it gets this client's token.
-    pub(crate) async fn only_learner(&self, endpoint: &str) -> Result<Client, Failure> {
-        target(endpoint)?;
-        let link = self.0.link_for_stream(self.0.policy.timeout(None)).await?;
-        let credentials = match &link.metadata.token {
+    pub(crate) async fn for_learner(&self, endpoint: &str) -> Result<Client, Failure> {
+        // Called only to fail for a malformed endpoint.
+        parse_endpoint(endpoint)?;
+        // Connect and log in if necessary, to get a recent token.
+        let connection = self.failover.link_for_stream(self.failover.policy.timeout(None)).await?;
+        let credentials = match &connection.metadata.token {
             Some(token) => {
                 ClientCredentials::Token(String::from_utf8_lossy(token).into_owned().into())
             }
             None => ClientCredentials::None,
         };
         let endpoints = vec![endpoint.to_owned()];
-        Ok(Client(Failover::new(CommandPolicy { endpoints, credentials, ..self.0.policy.clone() })))
+        Ok(Client {
+            failover: Failover::new(CommandPolicy {
+                endpoints,
+                credentials,
+                ..self.failover.policy.clone()
+            }),
+        })
     }
 
     pub(crate) fn credentials(&self) -> &ClientCredentials {
-        &self.0.policy.credentials
+        &self.failover.policy.credentials
     }
 
     pub(crate) fn endpoints(&self) -> &[String] {
-        &self.0.policy.endpoints
+        &self.failover.policy.endpoints
     }
 
     /// Makes a unary gRPC call, limited by `--command-timeout`.
@@ -142,9 +165,11 @@ impl Client {
         Q: Message + Clone + Default + 'static,
         A: Message + Default + 'static,
     {
-        self.call_within(Some(self.0.policy.command_timeout), method, request).await
+        self.call_within(Some(self.failover.policy.command_timeout), method, request).await
     }
 
+    /// Makes a unary gRPC call, and waits at most `timeout` for each attempt's response. `None` means no limit. If the connection
+    /// breaks, a read is repeated at the next endpoint, and a change is not.
     pub(crate) async fn call_within<Q, A>(
         &self,
         timeout: Option<Duration>,
@@ -156,72 +181,78 @@ impl Client {
         A: Message + Default + 'static,
     {
         self.check_size(request)?;
-        let policy = &self.0.policy;
+        let policy = &self.failover.policy;
         let effect = method.effect;
-        let called =
-            self.0.call(policy.timeout(timeout), method.path, effect == Effect::Read, request);
-        let response = called.await.map_err(|failed| failure_of(failed, timeout, effect))?;
-        policy.answered.set(true);
+        let call = self.failover.call(
+            policy.timeout(timeout),
+            method.path,
+            effect == Effect::Read,
+            request,
+        );
+        let response = call.await.map_err(|failure| failure_of(failure, timeout, effect))?;
+        policy.has_responded.set(true);
         Ok(response)
     }
 
-    /// Opens a stream in both directions. `leader`: the stream requires a leader, as etcdctl does for watches.
+    /// Opens a gRPC stream in both directions. `needs_leader`: the stream requires a leader, as etcdctl does for watches.
     pub(crate) async fn stream<Q, A>(
         &self,
         method: &Method<Q, A>,
         requests: impl tokio_stream::Stream<Item = Q> + Send + 'static,
-        leader: bool,
+        needs_leader: bool,
     ) -> Result<Streaming<A>, BrokenStream>
     where
         Q: Message + Default + Send + 'static,
         A: Message + Default + Send + 'static,
     {
-        let link = self.0.link_for_stream(self.0.policy.timeout(None)).await;
-        let link = link.map_err(BrokenStream::Unreachable)?;
-        let metadata = Metadata { needs_leader: leader, ..link.metadata.clone() };
-        let opened = link.streaming(method.path, &metadata, requests).await;
+        let connection = self.failover.link_for_stream(self.failover.policy.timeout(None)).await;
+        let connection = connection.map_err(BrokenStream::Unreachable)?;
+        let metadata = Metadata { needs_leader, ..connection.metadata.clone() };
+        let opened = connection.streaming(method.path, &metadata, requests).await;
         opened.map_err(|status| {
             if is_broken(&status) {
-                self.disconnect();
+                self.switch_endpoint();
             }
-            BrokenStream::Status(link.target, status)
+            BrokenStream::Status(connection.target, status)
         })
     }
 
     /// Ends the warnings about endpoints that do not respond.
-    pub(crate) fn expect_failovers(&self) {
-        self.0.policy.warns.set(false);
+    pub(crate) fn silence_failover_warnings(&self) {
+        self.failover.policy.warns_of_failover.set(false);
     }
 
     /// Drops the connection, so that the next call connects to the next of this client's endpoints.
-    pub(crate) fn disconnect(&self) {
-        self.0.advance();
+    pub(crate) fn switch_endpoint(&self) {
+        self.failover.advance();
     }
 
     /// The connected endpoint. Without a connection, the endpoint that is tried first.
     pub(crate) fn endpoint(&self) -> String {
-        self.0.target()
+        self.failover.target()
     }
 
+    /// Fails if the encoded request exceeds `--max-request-bytes`.
     fn check_size(&self, request: &impl Message) -> Result<(), Failure> {
-        let length = request.encoded_len();
-        let most = self.0.policy.request_bytes_max;
-        if length <= most {
+        let request_bytes = request.encoded_len();
+        let bytes_max = self.failover.policy.request_bytes_max;
+        if request_bytes <= bytes_max {
             return Ok(());
         }
         Err(Failure::error(format!(
-            "rpc error: code = ResourceExhausted desc = trying to send message larger than max ({length} vs. {most})"
+            "rpc error: code = ResourceExhausted desc = trying to send message larger than max ({request_bytes} vs. {bytes_max})"
         )))
     }
 }
 
 impl CommandPolicy {
-    fn warn(&self, text: &str) {
-        if self.warns.get() {
+    fn warn_of_failover(&self, text: &str) {
+        if self.warns_of_failover.get() {
             eprintln!("warning: {text}");
         }
     }
 
+    /// The limits of a call: `--dial-timeout` for connecting, and `response` for each attempt.
     fn timeout(&self, response: Option<Duration>) -> Timeout {
         Timeout::Each { connect: self.timing.dial_timeout, response }
     }
@@ -230,21 +261,23 @@ impl CommandPolicy {
     /// certificate may end a connection without a reason.
     fn advice_on_tls(&self, endpoint: &str) -> &'static str {
         let is_plain = |target: EndpointTarget| matches!(self.encryption(&target), Ok(None));
-        match (self.answered.get(), endpoint.parse().is_ok_and(is_plain)) {
+        match (self.has_responded.get(), endpoint.parse().is_ok_and(is_plain)) {
             (true, _) => "",
             (false, true) => "; if the server speaks TLS, write https:// before its address",
             (false, false) => "; if the server wants a certificate, name one with --cert and --key",
         }
     }
 
+    /// The TLS settings for `target`, or `None` for plain text. If the first endpoint uses TLS, all do, as in etcdctl.
     fn encryption(&self, target: &EndpointTarget) -> Result<Option<Encryption>, String> {
-        let first = self.endpoints.first().and_then(|first| first.parse().ok());
-        let encryption = self.tls.encryption(target, first.as_ref().unwrap_or(target));
+        let first_endpoint =
+            self.endpoints.first().and_then(|first_endpoint| first_endpoint.parse().ok());
+        let encryption = self.tls.encryption(target, first_endpoint.as_ref().unwrap_or(target));
         encryption.map_err(|error| error.to_string())
     }
 
-    /// The token for later calls. `None` without a user, or if authentication is disabled.
-    async fn token(&self, link: &Link) -> Result<Option<Bytes>, Failure> {
+    /// The auth token for later calls, from a login if there is a password. `None` without a user, or if authentication is off.
+    async fn token(&self, connection: &Connection) -> Result<Option<Bytes>, Failure> {
         let (name, password) = match &self.credentials {
             ClientCredentials::None | ClientCredentials::PasswordFile { .. } => return Ok(None),
             ClientCredentials::Token(token) => return Ok(Some(token.reveal().to_owned().into())),
@@ -252,30 +285,31 @@ impl CommandPolicy {
                 (user.clone(), password.reveal().to_owned())
             }
         };
-        let asked = log_in(link, &name, &password);
+        let login = log_in(connection, &name, &password);
         let timeout = Some(self.command_timeout);
-        match self.timeout(timeout).limit(asked).await {
+        match self.timeout(timeout).limit(login).await {
             Some(token) => token.map_err(|status| Failure::connection(error_text(&status))),
-            None => Err(no_answer(&link.target, timeout, Effect::Read)),
+            None => Err(timeout_failure(&connection.target, timeout, Effect::Read)),
         }
     }
 
     /// Connects to an endpoint, without a timeout.
-    async fn open(&self, endpoint: &str) -> Result<Link, String> {
+    async fn open(&self, endpoint: &str) -> Result<Connection, String> {
         let target = endpoint.parse::<EndpointTarget>().map_err(|error| error.to_string())?;
         let connector = Connector::new(target.server.clone(), self.encryption(&target)?);
         let settings = connector.endpoint(self.timing)?;
         let channel = connector.channel(settings).await;
         let channel = channel.map_err(|error| first_cause(&error))?;
-        let link = Link::new(endpoint.to_owned(), channel, self.answer_bytes_max);
+        let connection = Connection::new(endpoint.to_owned(), channel, self.response_bytes_max);
         if self.endpoints.len() == 1 {
-            return Ok(link);
+            return Ok(connection);
         }
-        // Of several endpoints, accept only one that responds. An error from the server counts as a response.
-        match link.sheds_clients().await {
+        // Of several endpoints, accept only one that responds to a health check, as a paused process still accepts connections.
+        // A member that cannot serve reports there that clients should use the others. A server's error counts as a response.
+        match connection.sheds_clients().await {
             Ok(true) => Err("it sends its clients to the other members".to_owned()),
-            Err(status) if is_broken(&status) => Err(reason(&status)),
-            Ok(false) | Err(_) => Ok(link),
+            Err(status) if is_broken(&status) => Err(root_cause(&status)),
+            Ok(false) | Err(_) => Ok(connection),
         }
     }
 }
@@ -289,23 +323,33 @@ impl Policy for CommandPolicy {
         self.endpoints.clone()
     }
 
-    async fn dial(&self, endpoint: &String) -> Result<Link, Unusable<Failure>> {
-        let time = self.timing.dial_timeout;
-        let opened = tokio::time::timeout(time, self.open(endpoint)).await;
-        let too_late = |_| Err(format!("no response within {}", go::GoDuration(time)));
-        opened.unwrap_or_else(too_late).map_err(Unusable::Endpoint)
+    /// Connects to `endpoint` within `--dial-timeout`. After an error, the caller tries the next endpoint.
+    async fn dial(&self, endpoint: &String) -> Result<Connection, Unusable<Failure>> {
+        let dial_timeout = self.timing.dial_timeout;
+        let opened = tokio::time::timeout(dial_timeout, self.open(endpoint)).await;
+        let timed_out = |_| Err(format!("no response within {}", go::GoDuration(dial_timeout)));
+        opened.unwrap_or_else(timed_out).map_err(Unusable::Endpoint)
     }
 
-    async fn accept(&self, link: &mut Link, skipped: &[(String, String)]) -> Result<(), Failure> {
-        for skipped in skipped {
-            self.warn(&format!("{}; going on with {}", unreachable_text(skipped), link.target));
+    /// Logs in on a new connection before calls use it. Warns of the `skipped` endpoints, which were tried first and failed.
+    async fn accept(
+        &self,
+        connection: &mut Connection,
+        skipped: &[(String, String)],
+    ) -> Result<(), Failure> {
+        for endpoint_error in skipped {
+            self.warn_of_failover(&format!(
+                "{}; going on with {}",
+                unreachable_text(endpoint_error),
+                connection.target
+            ));
         }
         if self.debug {
-            eprintln!("debug: connected to {}", link.target);
+            eprintln!("debug: connected to {}", connection.target);
         }
-        self.answered.set(false);
-        let token = self.token(link).await?;
-        link.set_token(token);
+        self.has_responded.set(false);
+        let token = self.token(connection).await?;
+        connection.set_token(token);
         Ok(())
     }
 
@@ -318,17 +362,23 @@ impl Policy for CommandPolicy {
         matches!(self.credentials, ClientCredentials::Password { .. })
     }
 
-    async fn log_in(&self, link: &Link) -> Result<Option<Bytes>, Unusable<Failure>> {
-        self.token(link).await.map_err(Unusable::Refused)
+    async fn log_in(&self, connection: &Connection) -> Result<Option<Bytes>, Unusable<Failure>> {
+        self.token(connection).await.map_err(Unusable::Refused)
     }
 
-    fn reason(&self, link: &Link, status: &Status) -> String {
-        reason(status) + self.advice_on_tls(&link.target)
+    fn reason(&self, connection: &Connection, status: &Status) -> String {
+        root_cause(status) + self.advice_on_tls(&connection.target)
     }
 
-    fn check_repeat(&self, link: &Link, reason: &str, breaks: usize) -> Result<(), Failure> {
-        self.warn(&format!("{} does not respond ({reason})", link.target));
-        if breaks < self.endpoints.len() {
+    /// Allows repeating a read whose connection has broken `break_count` times, until that count is the number of endpoints.
+    fn check_repeat(
+        &self,
+        connection: &Connection,
+        reason: &str,
+        break_count: usize,
+    ) -> Result<(), Failure> {
+        self.warn_of_failover(&format!("{} does not respond ({reason})", connection.target));
+        if break_count < self.endpoints.len() {
             return Ok(());
         }
         Err(Failure::error(format!("no endpoint responds: {}", self.endpoints.join(", "))))
@@ -337,17 +387,21 @@ impl Policy for CommandPolicy {
 
 /// Logs in. If a password with a line break at its end is refused, tries it without: a variable that Kubernetes takes from a
 /// Secret keeps the line break that `--initial-root-password-file` drops.
-async fn log_in(link: &Link, name: &str, password: &str) -> Result<Option<Bytes>, Status> {
+async fn log_in(
+    connection: &Connection,
+    name: &str,
+    password: &str,
+) -> Result<Option<Bytes>, Status> {
     let attempt = |password: &str| {
-        link.authenticate(pb::AuthenticateRequest {
+        connection.authenticate(pb::AuthenticateRequest {
             name: name.to_owned(),
             password: password.to_owned(),
         })
     };
-    let line = password.trim_end_matches(['\r', '\n']);
+    let trimmed_password = password.trim_end_matches(['\r', '\n']);
     match attempt(password).await {
-        Err(status) if line != password && status.code() == Code::InvalidArgument => {
-            attempt(line).await
+        Err(status) if trimmed_password != password && status.code() == Code::InvalidArgument => {
+            attempt(trimmed_password).await
         }
         outcome => outcome,
     }
@@ -361,6 +415,7 @@ fn unreachable_text((endpoint, reason): &(String, String)) -> String {
 #[derive(Debug)]
 pub(crate) enum BrokenStream {
     Unreachable(Failure),
+    /// The endpoint, and the error of the stream there.
     Status(String, Status),
 }
 
@@ -368,6 +423,7 @@ impl BrokenStream {
     /// Whether the request may succeed at another endpoint.
     pub(crate) fn is_worth_another_try(&self) -> bool {
         match self {
+            // All endpoints were tried already, or the login has failed.
             BrokenStream::Unreachable(_) => false,
             BrokenStream::Status(_, status) => {
                 is_broken(status) || matches!(status.code(), Code::Unavailable | Code::Internal)
@@ -379,7 +435,7 @@ impl BrokenStream {
         match self {
             BrokenStream::Unreachable(failure) => failure.to_string(),
             BrokenStream::Status(endpoint, status) if is_broken(status) => {
-                format!("the connection to {endpoint} broke: {}", reason(status))
+                format!("the connection to {endpoint} broke: {}", root_cause(status))
             }
             BrokenStream::Status(_, status) => error_text(status),
         }
@@ -396,7 +452,7 @@ impl From<BrokenStream> for Failure {
 }
 
 /// Parses an endpoint, such as an item of `--endpoints`.
-fn target(endpoint: &str) -> Result<EndpointTarget, Failure> {
+fn parse_endpoint(endpoint: &str) -> Result<EndpointTarget, Failure> {
     endpoint.parse().map_err(|error| {
         Failure::bad_arguments(format!("endpoint {endpoint} cannot be used: {error}"))
     })
@@ -410,27 +466,28 @@ fn failure_of(
 ) -> Failure {
     match failed {
         CallFailure::Ended(failure) => failure,
-        CallFailure::TimedOut(link) => no_answer(&link.target, timeout, effect),
+        CallFailure::TimedOut(connection) => timeout_failure(&connection.target, timeout, effect),
         CallFailure::Refused(status) => {
             let code = grpc::status::Code(status.code() as u32);
-            let is_open = grpc::status::leaves_outcome_open(code, status.message());
-            let unknown_outcome = if is_open { unknown_outcome(effect) } else { "" };
-            let failure = Failure::error(error_text(&status) + unknown_outcome);
+            let may_be_applied = grpc::status::leaves_outcome_open(code, status.message());
+            let warning = if may_be_applied { unknown_outcome_warning(effect) } else { "" };
+            let failure = Failure::error(error_text(&status) + warning);
             if is_transient(&status) { failure.transient() } else { failure }
         }
         CallFailure::Broken(endpoint, reason) => Failure::error(format!(
             "the connection to {endpoint} broke ({reason}){}",
-            unknown_outcome(effect)
+            unknown_outcome_warning(effect)
         ))
         .transient(),
     }
 }
 
-fn no_answer(endpoint: &str, timeout: Option<Duration>, effect: Effect) -> Failure {
-    let time = go::GoDuration(timeout.unwrap_or_default());
-    let unknown_outcome = unknown_outcome(effect);
+/// The failure of a call that has timed out. Its text says if a change may have been made.
+fn timeout_failure(endpoint: &str, timeout: Option<Duration>, effect: Effect) -> Failure {
+    let duration = go::GoDuration(timeout.unwrap_or_default());
+    let warning = unknown_outcome_warning(effect);
     Failure::error(format!(
-        "context deadline exceeded: {endpoint} did not respond within {time}{unknown_outcome}"
+        "context deadline exceeded: {endpoint} did not respond within {duration}{warning}"
     ))
     .transient()
 }
@@ -452,7 +509,7 @@ fn is_transient(status: &Status) -> bool {
 }
 
 /// The warning to append to an error that leaves the outcome of a write unknown. Empty for reads.
-fn unknown_outcome(effect: Effect) -> &'static str {
+fn unknown_outcome_warning(effect: Effect) -> &'static str {
     match effect {
         Effect::Change => {
             "; it is not known whether the change was made, look before you repeat it"
@@ -461,7 +518,8 @@ fn unknown_outcome(effect: Effect) -> &'static str {
     }
 }
 
-fn reason(status: &Status) -> String {
+/// The root cause of a failed connection, or else the message of `status`.
+fn root_cause(status: &Status) -> String {
     status.source().map_or_else(|| status.message().to_owned(), first_cause)
 }
 

@@ -8,7 +8,7 @@ use super::global::Global;
 use super::methods::COMPACT;
 use crate::failure::Failure;
 use crate::go;
-use crate::options::one;
+use crate::options::single_argument;
 use crate::output::print;
 
 /// Remove the history before a revision
@@ -22,9 +22,11 @@ pub(crate) struct CompactionArgs {
     physical: bool,
 }
 
+/// `compaction REVISION`: removes the history before that revision.
 pub(crate) async fn run(global: &Global, args: CompactionArgs) -> Result<(), Failure> {
-    let revision =
-        one(&args.words, || Failure::bad_arguments("compaction command needs 1 argument"))?;
+    let revision = single_argument(&args.words, || {
+        Failure::bad_arguments("compaction command needs 1 argument")
+    })?;
     let revision = go::parse_i64(revision, 10).map_err(Failure::error)?;
     // Called only to fail for an unknown output format.
     global.printer()?;

@@ -16,6 +16,7 @@ pub(crate) struct CompletionArgs {
     shell: Shell,
 }
 
+/// `completion`: prints a shell's completion script. It completes `etcdctl` if this binary was started under that name.
 pub(crate) fn run(args: &CompletionArgs, mut command: Command) -> Result<(), Failure> {
     let mut script = Vec::new();
     let name = if is_called("etcdctl") { "etcdctl" } else { "urdctl" };

@@ -7,11 +7,11 @@ use urd_tools::tls::{ClientTls, HTTP_1};
 use super::client::Client;
 use super::global::Global;
 use super::interrupts::Interrupts;
-use super::load::{CleanupArgs, PutLoad, clean_up, expect_empty, size_of};
+use super::load::{CleanupArgs, PutLoad, choose_workload, clean_up, ensure_no_keys};
 use crate::failure::Failure;
-use crate::output::report;
+use crate::output::print_report;
 
-const METRIC: &str = "process_resident_memory_bytes ";
+const MEMORY_METRIC: &str = "process_resident_memory_bytes ";
 /// Size of each key-value pair that `check datascale` puts: half key, half value.
 const PAIR_BYTES: usize = 1024;
 
@@ -27,16 +27,18 @@ pub(crate) struct DatascaleArgs {
     after: CleanupArgs,
 }
 
+/// `check datascale`: puts many keys, prints how much the first endpoint's resident memory has grown, and deletes the keys.
 pub(crate) async fn run(global: &Global, args: DatascaleArgs) -> Result<(), Failure> {
-    let sizes = [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)];
-    let (count, clients) = size_of(&args.load, sizes)?;
+    // Number of keys and number of clients, for `--load` s, m, l and xl.
+    let workloads = [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)];
+    let (key_count, clients) = choose_workload(&args.load, workloads)?;
     let client = Client::new(global)?;
-    expect_empty(&client, &args.prefix).await?;
+    ensure_no_keys(&client, &args.prefix).await?;
     let endpoint = client.endpoints().first().cloned().unwrap_or_default();
     let tls = global.tls(HTTP_1)?;
-    let before = resident_bytes(&endpoint, &tls, "before")?;
-    report(format!(
-        "Start data scale check for work load [{count} key-value pairs, {PAIR_BYTES} bytes per key-value, {clients} \
+    let bytes_before = resident_bytes(&endpoint, &tls, "before")?;
+    print_report(format!(
+        "Start data scale check for work load [{key_count} key-value pairs, {PAIR_BYTES} bytes per key-value, {clients} \
          concurrent clients].\n"
     ))?;
     let load = PutLoad {
@@ -46,30 +48,36 @@ pub(crate) async fn run(global: &Global, args: DatascaleArgs) -> Result<(), Fail
         value_bytes: PAIR_BYTES / 2,
         rate: None,
         duration: None,
-        count,
+        puts_max: key_count,
     };
-    let outcome = load.run(global, Interrupts::new()?).await;
-    let after = resident_bytes(&endpoint, &tls, "after");
+    let results = load.run(global, Interrupts::new()?).await;
+    let bytes_after = resident_bytes(&endpoint, &tls, "after");
+    // Delete the keys before returning an error of the load or of the measurement.
     clean_up(&client, &args.prefix, &args.after).await?;
 
-    let outcome = outcome?;
-    let after = after?;
-    if !outcome.print_errors()? {
-        return Err(Failure::silent(1));
+    let results = results?;
+    let bytes_after = bytes_after?;
+    // `print_errors` returns false if a put has failed.
+    if !results.print_errors()? {
+        return Err(Failure::silent_exit(1));
     }
-    let mebibytes = (after - before) / f64::from(1 << 20);
-    report(format!("PASS: Approximate system memory used : {mebibytes:.2} MB.\n"))
+    let mebibytes = (bytes_after - bytes_before) / f64::from(1 << 20);
+    print_report(format!("PASS: Approximate system memory used : {mebibytes:.2} MB.\n"))
 }
 
-fn resident_bytes(endpoint: &str, tls: &ClientTls, when: &str) -> Result<f64, Failure> {
-    let read = http::get(endpoint, tls, "/metrics").map_err(|error| error.to_string());
-    let read = read.and_then(|answer| {
-        let page = String::from_utf8_lossy(&answer.body);
-        let number = page.lines().find_map(|line| line.strip_prefix(METRIC)?.trim().parse().ok());
+/// Reads a server's resident memory from its `/metrics`. `before_or_after` is only for the error message.
+fn resident_bytes(endpoint: &str, tls: &ClientTls, before_or_after: &str) -> Result<f64, Failure> {
+    let result = http::get(endpoint, tls, "/metrics").map_err(|error| error.to_string());
+    let result = result.and_then(|answer| {
+        let metrics = String::from_utf8_lossy(&answer.body);
+        let number =
+            metrics.lines().find_map(|line| line.strip_prefix(MEMORY_METRIC)?.trim().parse().ok());
         number.ok_or_else(|| format!("HTTP status {}, and no such line", answer.status))
     });
-    read.or_else(|error| {
-        report(format!("FAIL: Could not read {METRIC}{when} the put operations.\n"))?;
+    result.or_else(|error| {
+        print_report(format!(
+            "FAIL: Could not read {MEMORY_METRIC}{before_or_after} the put operations.\n"
+        ))?;
         Err(Failure::error(format!("{endpoint}/metrics: {error}")))
     })
 }

@@ -6,12 +6,12 @@ use clap::Args;
 use urd_proto::etcdserverpb as pb;
 
 use super::client::Client;
-use super::endpoint::endpoints;
+use super::endpoint::select_endpoints;
 use super::global::Global;
 use super::methods::DEFRAGMENT;
 use crate::failure::Failure;
 use crate::go;
-use crate::output::report;
+use crate::output::print_report;
 
 /// Give the space of a member's compacted data back to the file system
 ///
@@ -26,24 +26,26 @@ pub(crate) struct DefragArgs {
     words: Vec<String>,
 }
 
+/// `defrag`: defragments one endpoint after the other, and goes on after an error. Fails if any of them has failed.
 pub(crate) async fn run(global: &Global, args: DefragArgs) -> Result<(), Failure> {
+    // Called only to fail for an unknown output format.
     global.printer()?;
     let client = Client::new(global)?;
     let mut has_failed = false;
-    for endpoint in endpoints(&client, args.cluster).await? {
-        let begin = Instant::now();
+    for endpoint in select_endpoints(&client, args.cluster).await? {
+        let started_at = Instant::now();
         let request = pb::DefragmentRequest {};
-        let done = client.only(&endpoint)?.call(&DEFRAGMENT, &request).await;
-        let took = go::GoDuration(begin.elapsed());
-        match done {
-            Ok(_) => {
-                report(format!("Finished defragmenting etcd member[{endpoint}]. took {took}\n"))?
-            }
+        let result = client.for_endpoint(&endpoint)?.call(&DEFRAGMENT, &request).await;
+        let took = go::GoDuration(started_at.elapsed());
+        match result {
+            Ok(_) => print_report(format!(
+                "Finished defragmenting etcd member[{endpoint}]. took {took}\n"
+            ))?,
             Err(failure) => {
                 has_failed = true;
                 eprintln!("Failed to defragment etcd member[{endpoint}]. took {took}. ({failure})");
             }
         }
     }
-    if has_failed { Err(Failure::silent(1)) } else { Ok(()) }
+    if has_failed { Err(Failure::silent_exit(1)) } else { Ok(()) }
 }

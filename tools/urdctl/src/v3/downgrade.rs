@@ -28,10 +28,10 @@ pub(crate) enum DowngradeCommand {
 pub(crate) async fn run(global: &Global, command: DowngradeCommand) -> Result<(), Failure> {
     let (action, verb, version) = match &command {
         DowngradeCommand::Validate { words } => {
-            (DowngradeAction::Validate, "validate", version_of(words)?)
+            (DowngradeAction::Validate, "validate", target_version_argument(words)?)
         }
         DowngradeCommand::Enable { words } => {
-            (DowngradeAction::Enable, "enable", version_of(words)?)
+            (DowngradeAction::Enable, "enable", target_version_argument(words)?)
         }
         DowngradeCommand::Cancel => (DowngradeAction::Cancel, "cancel", String::new()),
     };
@@ -39,11 +39,11 @@ pub(crate) async fn run(global: &Global, command: DowngradeCommand) -> Result<()
     let request = pb::DowngradeRequest { action: action.into(), version };
     let response = Client::new(global)?.call(&DOWNGRADE, &request).await?;
     let text = format!("Downgrade {verb} success, cluster version {}\n", response.version);
-    printer.show(&response, text, None)
+    printer.print_response(&response, text, None)
 }
 
-fn version_of(words: &[String]) -> Result<String, Failure> {
-    match words {
+fn target_version_argument(arguments: &[String]) -> Result<String, Failure> {
+    match arguments {
         [] => Err(Failure::bad_arguments("TARGET_VERSION not provided")),
         [version] if version.is_empty() => {
             Err(Failure::bad_arguments("target version not provided"))

@@ -20,7 +20,7 @@ use super::words::bytes_of;
 use crate::failure::Failure;
 
 /// TTL of the candidate's lease, in seconds. If urdctl crashes while it leads, another candidate wins after this time.
-const TTL: i64 = 60;
+const SESSION_TTL_SECONDS: i64 = 60;
 
 /// Campaign in an election, or print its leader (-l)
 #[derive(Debug, Args)]
@@ -34,12 +34,14 @@ pub(crate) struct ElectArgs {
     listen: bool,
 }
 
+/// `elect`: with `-l`, prints the election's leader until interrupted. With a proposal, campaigns with it as the value, prints
+/// this client's key once it has won, and leads until interrupted.
 pub(crate) async fn run(global: &Global, args: ElectArgs) -> Result<(), Failure> {
-    let mut words = args.words.into_iter().map(bytes_of);
-    let name = words.next();
-    let proposal = words.next();
-    let more = words.next();
-    let (Some(name), None) = (name, more) else {
+    let mut arguments = args.words.into_iter().map(bytes_of);
+    let name = arguments.next();
+    let proposal = arguments.next();
+    let surplus_argument = arguments.next();
+    let (Some(name), None) = (name, surplus_argument) else {
         return Err(Failure::bad_arguments(
             "elect takes one election name argument and an optional proposal argument",
         ));
@@ -54,53 +56,62 @@ pub(crate) async fn run(global: &Global, args: ElectArgs) -> Result<(), Failure>
         }
         Some(_) if args.listen => Err(Failure::bad_arguments("proposal given but -l is set")),
         Some(proposal) => {
-            hold_first_place(client, TTL, &name, proposal, async |own, session, interrupts| {
-                printer.get(&own)?;
-                session.hold(interrupts, "elect: session expired").await
-            })
+            // Adds a key with a lease under `NAME/`, and runs the closure once that key is the oldest there.
+            hold_first_place(
+                client,
+                SESSION_TTL_SECONDS,
+                &name,
+                proposal,
+                async |own_key_response, session, interrupts| {
+                    printer.print_range(&own_key_response)?;
+                    session.hold(interrupts, "elect: session expired").await
+                },
+            )
             .await
         }
     }
 }
 
-/// Prints the key and value of the leader of the election `name`, and again whenever the leader or its value changes.
+/// Prints the key and value of the leader of the election `name`, and again whenever the leader or its value changes. Each
+/// candidate has a key under `NAME/`, and the oldest key leads.
 async fn observe(client: &Rc<Client>, printer: Printer, name: &[u8]) -> Result<(), Failure> {
-    let queue = keys_of(name);
+    let candidate_keys = keys_of(name);
     loop {
-        let oldest = pb::RangeRequest {
+        let oldest_key_request = pb::RangeRequest {
             limit: 1,
             sort_order: SortOrder::Ascend.into(),
             sort_target: SortTarget::Create.into(),
-            ..queue.range()
+            ..candidate_keys.range()
         };
-        let mut response = client.call(&RANGE, &oldest).await?;
+        let mut response = client.call(&RANGE, &oldest_key_request).await?;
         let revision = response.header.unwrap_or_default().revision;
         let leader = match response.kvs.pop() {
             Some(leader) => leader,
             None => {
-                let candidates = ResumingWatch::new(Rc::clone(client), queue.watch(revision + 1));
-                candidates.first(EventType::Put).await?
+                let candidate_watch =
+                    ResumingWatch::new(Rc::clone(client), candidate_keys.watch(revision + 1));
+                candidate_watch.first(EventType::Put).await?
             }
         };
-        let shown = |leader: &KeyValue| pb::RangeResponse {
+        let as_range_response = |leader: &KeyValue| pb::RangeResponse {
             header: response.header,
             kvs: vec![leader.clone()],
             ..Default::default()
         };
-        printer.get(&shown(&leader))?;
+        printer.print_range(&as_range_response(&leader))?;
         let request = pb::WatchCreateRequest {
             key: leader.key.clone(),
             start_revision: revision.max(leader.mod_revision) + 1,
             ..Default::default()
         };
-        let mut watching = ResumingWatch::new(Rc::clone(client), request);
+        let mut leader_watch = ResumingWatch::new(Rc::clone(client), request);
         'leads: loop {
-            let response = watching.next_events().await?;
+            let response = leader_watch.next_events().await?;
             for event in &response.events {
                 if event.r#type() == EventType::Delete {
                     break 'leads;
                 }
-                printer.get(&shown(&event.kv.clone().unwrap_or_default()))?;
+                printer.print_range(&as_range_response(&event.kv.clone().unwrap_or_default()))?;
             }
         }
     }

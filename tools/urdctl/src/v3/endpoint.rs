@@ -45,9 +45,10 @@ enum EndpointCommand {
 }
 
 pub(crate) async fn run(global: &Global, args: EndpointArgs) -> Result<(), Failure> {
+    // Called only to fail for an unknown output format.
     global.printer()?;
     let client = Client::new(global)?;
-    let endpoints = endpoints(&client, args.cluster).await?;
+    let endpoints = select_endpoints(&client, args.cluster).await?;
     match args.command {
         EndpointCommand::Health => health(global, client, endpoints).await,
         EndpointCommand::Status { history } => status(global, &client, endpoints, history).await,
@@ -55,57 +56,68 @@ pub(crate) async fn run(global: &Global, args: EndpointArgs) -> Result<(), Failu
     }
 }
 
-/// The endpoints of `client`, or with `cluster` the client URLs of all members.
-pub(crate) async fn endpoints(client: &Client, cluster: bool) -> Result<Vec<String>, Failure> {
-    if !cluster {
+/// The endpoints of `client`, or with `is_whole_cluster` the client URLs of all members.
+pub(crate) async fn select_endpoints(
+    client: &Client,
+    is_whole_cluster: bool,
+) -> Result<Vec<String>, Failure> {
+    if !is_whole_cluster {
         return Ok(client.endpoints().to_vec());
     }
-    Ok(members(client).await?.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+    Ok(list_members(client)
+        .await?
+        .members
+        .into_iter()
+        .flat_map(|member| member.client_ur_ls)
+        .collect())
 }
 
 /// The members of the cluster, by a linearizable read.
-pub(crate) async fn members(client: &Client) -> Result<pb::MemberListResponse, Failure> {
+pub(crate) async fn list_members(client: &Client) -> Result<pb::MemberListResponse, Failure> {
     let members = client.call(&MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await;
     members.map_err(|failure| {
         failure.context("failed to fetch endpoints from etcd cluster member list")
     })
 }
 
+/// `endpoint health`: checks and prints each endpoint. Fails unless all are healthy.
 async fn health(global: &Global, client: Client, endpoints: Vec<String>) -> Result<(), Failure> {
     // Check all endpoints at the same time, as each may take its whole timeout.
-    let mut asked = Vec::new();
+    let mut tasks = Vec::new();
     for endpoint in endpoints {
-        let client = client.only(&endpoint)?;
-        asked.push(tokio::task::spawn_local(async move { ask_health(&client, endpoint).await }));
+        let client = client.for_endpoint(&endpoint)?;
+        tasks.push(tokio::task::spawn_local(async move { check_health(&client, endpoint).await }));
     }
     let mut healths = Vec::new();
-    for task in asked {
+    for task in tasks {
         healths.push(task.await.map_err(Failure::error)?);
     }
-    global.printer()?.health(&healths)?;
+    global.printer()?.print_health(&healths)?;
     if healths.iter().any(|health| health.error.is_some()) {
         return Err(Failure::error("unhealthy cluster"));
     }
     Ok(())
 }
 
-async fn ask_health(client: &Client, endpoint: String) -> Health {
-    let begin = Instant::now();
+/// An endpoint is healthy if it serves a linearizable read and reports no alarm. `took` is the duration of the read.
+async fn check_health(client: &Client, endpoint: String) -> Health {
+    let started_at = Instant::now();
     let request = pb::RangeRequest { key: "health".into(), ..Default::default() };
     let read = client.call(&RANGE, &request).await;
-    let took = go::GoDuration(begin.elapsed()).to_string();
-    let denied = "etcdserver: permission denied";
+    let took = go::GoDuration(started_at.elapsed()).to_string();
+    let permission_denied = "etcdserver: permission denied";
     let error = match read {
         // "Permission denied" counts as healthy, because the server reports it only after a quorum has confirmed the read.
-        Err(failure) if failure.text() != Some(denied) => Some(failure.to_string()),
-        _ => alarms(client).await,
+        Err(failure) if failure.text() != Some(permission_denied) => Some(failure.to_string()),
+        _ => alarm_error(client).await,
     };
     Health { endpoint, took, error }
 }
 
-async fn alarms(client: &Client) -> Option<String> {
-    let all = pb::AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
-    match client.call(&ALARM_LIST, &all).await {
+/// The reason why alarms make an endpoint unhealthy: the active ones, or that they cannot be listed. `None` if there are none.
+async fn alarm_error(client: &Client) -> Option<String> {
+    let list_request = pb::AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
+    match client.call(&ALARM_LIST, &list_request).await {
         Err(_) => Some("Unable to fetch the alarm list".to_owned()),
         Ok(response) if response.alarms.is_empty() => None,
         Ok(response) => {
@@ -119,6 +131,7 @@ async fn alarms(client: &Client) -> Option<String> {
     }
 }
 
+/// `endpoint status`: prints the status of each endpoint that responds. Fails if one does not. `shows_history` is `--history`.
 async fn status(
     global: &Global,
     client: &Client,
@@ -128,7 +141,7 @@ async fn status(
     let mut statuses = Vec::new();
     let mut has_failed = false;
     for endpoint in endpoints {
-        match client.only(&endpoint)?.call(&STATUS, &pb::StatusRequest {}).await {
+        match client.for_endpoint(&endpoint)?.call(&STATUS, &pb::StatusRequest {}).await {
             Ok(status) => statuses.push(EndpointStatus::new(endpoint, status, shows_history)),
             Err(failure) => {
                 has_failed = true;
@@ -136,10 +149,11 @@ async fn status(
             }
         }
     }
-    global.printer()?.statuses(&statuses)?;
-    if has_failed { Err(Failure::silent(1)) } else { Ok(()) }
+    global.printer()?.print_statuses(&statuses)?;
+    if has_failed { Err(Failure::silent_exit(1)) } else { Ok(()) }
 }
 
+/// `endpoint hashkv`: prints the hash up to `revision` of each endpoint that responds. Fails if one does not.
 async fn hash(
     global: &Global,
     client: &Client,
@@ -147,16 +161,17 @@ async fn hash(
     revision: i64,
 ) -> Result<(), Failure> {
     let mut hashes = Vec::new();
-    let mut failed = None;
+    let mut last_failure = None;
     for endpoint in endpoints {
-        match client.only(&endpoint)?.call(&HASH_KV, &pb::HashKvRequest { revision }).await {
+        match client.for_endpoint(&endpoint)?.call(&HASH_KV, &pb::HashKvRequest { revision }).await
+        {
             Ok(hash) => hashes.push(EndpointHash { endpoint, hash }),
             Err(failure) => {
                 eprintln!("Failed to get the hash of endpoint {endpoint} ({failure})");
-                failed = Some(failure);
+                last_failure = Some(failure);
             }
         }
     }
-    global.printer()?.hashes(&hashes)?;
-    failed.map_or(Ok(()), Err)
+    global.printer()?.print_hashes(&hashes)?;
+    last_failure.map_or(Ok(()), Err)
 }

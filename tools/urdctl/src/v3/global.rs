@@ -93,6 +93,7 @@ impl Global {
         self.command_timeout.unwrap_or(Duration::from_secs(5))
     }
 
+    /// The settings for finding endpoints in DNS. `None` without `--discovery-srv`.
     fn discovery(&self) -> Option<Discovery> {
         let domain = self.discovery_srv.clone().filter(|domain| !domain.is_empty())?;
         let name = self.discovery_srv_name.clone().unwrap_or_default();
@@ -110,9 +111,9 @@ impl Global {
     /// The TLS settings from the flags. `protocol` is the ALPN name to offer.
     pub(crate) fn tls(&self, protocol: &'static [u8]) -> Result<ClientTls, Failure> {
         let settings = tls::Settings {
-            trusted_ca_file: file("cacert", self.cacert.as_deref())?,
-            client_cert_file: file("cert", self.cert.as_deref())?,
-            client_key_file: file("key", self.key.as_deref())?,
+            trusted_ca_file: path_flag("cacert", self.cacert.as_deref())?,
+            client_cert_file: path_flag("cert", self.cert.as_deref())?,
+            client_key_file: path_flag("key", self.key.as_deref())?,
             skip_server_verification: self.insecure_skip_tls_verify,
             server_domain: self.discovery().and_then(|discovery| discovery.server_domain()),
             ..tls::Settings::default()
@@ -120,13 +121,15 @@ impl Global {
         load_tls(&settings, self.insecure_transport, protocol)
     }
 
+    /// The token of `--auth-jwt-token`, or else `--user` and its password. Prompts for the password if no flag has it.
     pub(crate) fn credentials(&self) -> Result<ClientCredentials, Failure> {
         if let Some(token) = self.auth_jwt_token.as_ref().filter(|token| !token.is_empty()) {
             return Ok(ClientCredentials::Token(token.clone()));
         }
-        credentials(self.user.as_ref(), self.password.as_ref(), "Password: ")
+        password_credentials(self.user.as_ref(), self.password.as_ref(), "Password: ")
     }
 
+    /// The printer for `--write-out` and `--hex`. Fails for an unknown format.
     pub(crate) fn printer(&self) -> Result<Printer, Failure> {
         let format = match &self.write_out[..] {
             "simple" => Format::Simple,
@@ -135,7 +138,7 @@ impl Global {
             "protobuf" => Format::Protobuf,
             "table" => Format::Table,
             other => {
-                return Err(Failure::bad_feature(format!(
+                return Err(Failure::bad_flag_value(format!(
                     "unsupported output format {}; there are fields, json, protobuf, simple and table",
                     go::quote(other.as_bytes())
                 )));
@@ -145,7 +148,8 @@ impl Global {
     }
 }
 
-/// Reads the files of `settings`. With `insecure_transport`, endpoints without a scheme need no TLS.
+/// Reads the certificate and key files of `settings`. With `insecure_transport`, endpoints without a scheme need no TLS.
+/// `protocol` is the ALPN name to offer.
 pub(crate) fn load_tls(
     settings: &tls::Settings,
     insecure_transport: bool,
@@ -159,7 +163,7 @@ pub(crate) fn load_tls(
 }
 
 /// The path that a flag names, `None` if the flag is not given. Fails if the flag's value is empty.
-pub(crate) fn file(flag: &str, value: Option<&str>) -> Result<Option<PathBuf>, Failure> {
+pub(crate) fn path_flag(flag: &str, value: Option<&str>) -> Result<Option<PathBuf>, Failure> {
     match value {
         Some("") => {
             Err(Failure::bad_arguments(format!("empty string is passed to --{flag} option")))
@@ -168,14 +172,16 @@ pub(crate) fn file(flag: &str, value: Option<&str>) -> Result<Option<PathBuf>, F
     }
 }
 
-/// The credentials from the flags for a user and a password. `user` may contain the password after a colon.
-pub(crate) fn credentials(
+/// The credentials from the flags for a user and a password. `user` may contain the password after a colon. Without a password,
+/// prompts with `question`. An empty name or password means no login.
+pub(crate) fn password_credentials(
     user: Option<&Secret>,
     password: Option<&Secret>,
     question: &str,
 ) -> Result<ClientCredentials, Failure> {
     let user = user.cloned().unwrap_or_default();
     let password = password.cloned();
-    let ask = || prompt::password(question);
-    Ok(ClientCredentials::of_user(&user, &password.unwrap_or_default(), ask)?.if_complete())
+    let ask_password = || prompt::password(question);
+    Ok(ClientCredentials::of_user(&user, &password.unwrap_or_default(), ask_password)?
+        .if_complete())
 }

@@ -44,77 +44,90 @@ pub(crate) struct HistoryArgs {
     values: bool,
 }
 
+/// `history`: prints past changes of keys. It watches from an old revision, and stops after the one that was the newest at its
+/// start, or after `--to-revision`.
 pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failure> {
     let printer = global.printer()?;
     if printer.format == Format::Table {
-        return Err(Failure::bad_feature("history has no table: use simple, fields or json"));
+        return Err(Failure::bad_flag_value("history has no table: use simple, fields or json"));
     }
-    if let Some((first, last)) = args.from_revision.zip(args.to_revision).filter(|it| it.0 > it.1) {
-        let text = format!("--from-revision={first} is after --to-revision={last}");
-        return Err(Failure::bad_feature(text));
+    if let Some((from, to)) =
+        args.from_revision.zip(args.to_revision).filter(|(from, to)| from > to)
+    {
+        let text = format!("--from-revision={from} is after --to-revision={to}");
+        return Err(Failure::bad_flag_value(text));
     }
     let span = Span::of_key(args.word, args.prefix)?;
     let client = Rc::new(Client::new(global)?);
-    let last = span.revision(&client).await?.min(args.to_revision.unwrap_or(i64::MAX));
-    let mut first = args.from_revision.unwrap_or(1);
-    let mut may_skip = args.from_revision.is_none();
-    let watch = |revision| ResumingWatch::new(Rc::clone(&client), span.watch(revision));
-    let mut watching = watch(first);
-    while first <= last {
-        let mut response = next(&mut watching).await?;
-        let compacted = response.compact_revision;
-        if compacted > first && compacted <= last && may_skip {
-            eprintln!("The changes before revision {compacted} are compacted.");
-            first = compacted;
-            watching = watch(compacted);
-        } else if compacted != 0 {
+    let last_revision =
+        span.newest_revision(&client).await?.min(args.to_revision.unwrap_or(i64::MAX));
+    let mut next_revision = args.from_revision.unwrap_or(1);
+    // Without `--from-revision`, the list begins after the compaction. Once events are printed, skipping would leave a gap.
+    let mut may_skip_compacted = args.from_revision.is_none();
+    let watch_from = |revision| ResumingWatch::new(Rc::clone(&client), span.watch(revision));
+    let mut watch_stream = watch_from(next_revision);
+    while next_revision <= last_revision {
+        let mut response = next_with_progress_requests(&mut watch_stream).await?;
+        let oldest_kept = response.compact_revision;
+        if oldest_kept > next_revision && oldest_kept <= last_revision && may_skip_compacted {
+            eprintln!("The changes before revision {oldest_kept} are compacted.");
+            next_revision = oldest_kept;
+            watch_stream = watch_from(oldest_kept);
+        } else if oldest_kept != 0 {
             return Err(Failure::error(format!(
-                "revision {first} is compacted: the history begins at revision {compacted}. An archive has older changes: \
-                 see `urdutl archive log`"
+                "revision {next_revision} is compacted: the history begins at revision {oldest_kept}. An archive has older \
+                 changes: see `urdutl archive log`"
             )));
         } else if response.canceled {
             return Err(Failure::error(why_canceled(&response)));
         } else if is_progress(&response) {
-            first = first.max(response.header.unwrap_or_default().revision + 1);
+            // The server has sent all events up to the revision of a progress notification.
+            next_revision = next_revision.max(response.header.unwrap_or_default().revision + 1);
         } else {
-            first = response.events.last().map_or(first, |event| revision(event) + 1);
-            may_skip = false;
-            response.events.retain(|event| revision(event) <= last);
+            next_revision =
+                response.events.last().map_or(next_revision, |event| event_revision(event) + 1);
+            may_skip_compacted = false;
+            response.events.retain(|event| event_revision(event) <= last_revision);
             print_events(printer, &response, args.values)?;
         }
     }
     Ok(())
 }
 
-/// Waits for the watch's next response, and sends progress requests meanwhile.
-async fn next(watching: &mut ResumingWatch) -> Result<pb::WatchResponse, Failure> {
-    let requests = watching.requests();
-    let ask = async {
+/// Waits for the watch's next response, and sends progress requests meanwhile. They are repeated because a server ignores them
+/// until it has sent all events.
+async fn next_with_progress_requests(
+    watch_stream: &mut ResumingWatch,
+) -> Result<pb::WatchResponse, Failure> {
+    let requester = watch_stream.progress_requester();
+    let keep_requesting = async {
         loop {
             tokio::time::sleep(PROGRESS_INTERVAL).await;
-            requests.progress();
+            requester.request_progress();
         }
     };
-    futures_lite::future::or(watching.next(), ask).await
+    futures_lite::future::or(watch_stream.next(), keep_requesting).await
 }
 
-fn revision(event: &Event) -> i64 {
+fn event_revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
+/// Prints the events of `history`. Simple output has one line each: revision, type, key, and the value or its size. Other formats
+/// are those of `watch`.
 fn print_events(
     printer: Printer,
     response: &pb::WatchResponse,
-    values: bool,
+    shows_values: bool,
 ) -> Result<(), Failure> {
     if printer.format != Format::Simple && !response.events.is_empty() {
-        return printer.watch(response);
+        return printer.print_watch(response);
     }
     let line = |event: &Event| {
         let kv = event.kv.clone().unwrap_or_default();
         let value = match event.r#type() {
             EventType::Delete => String::new(),
-            EventType::Put if values => format!(" {}", quote(printer, &kv.value)),
+            EventType::Put if shows_values => format!(" {}", quote(printer, &kv.value)),
             EventType::Put => format!(" ({} bytes)", kv.value.len()),
         };
         let kind = event.r#type().as_str_name();

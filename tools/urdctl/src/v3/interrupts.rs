@@ -15,6 +15,7 @@ pub(crate) struct Interrupts {
 }
 
 impl Interrupts {
+    /// Installs handlers for SIGINT and SIGTERM. From now on these signals do not end the process: `unless` reports them.
     pub(crate) fn new() -> Result<Interrupts, Failure> {
         let listen = |kind| {
             signal(kind)

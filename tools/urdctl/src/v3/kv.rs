@@ -120,6 +120,7 @@ pub(crate) struct DelArgs {
     range: bool,
 }
 
+/// `get`: reads a key or a range, and prints it.
 pub(crate) async fn get(global: &Global, args: GetArgs) -> Result<(), Failure> {
     let mut printer = global.printer()?;
 
@@ -137,7 +138,7 @@ pub(crate) async fn get(global: &Global, args: GetArgs) -> Result<(), Failure> {
         return Err(Failure::bad_arguments("print-value-only is only for `--write-out=simple`"));
     }
     printer.value_only = args.print_value_only;
-    printer.get(&response)
+    printer.print_range(&response)
 }
 
 /// Calls `RangeStream`, and joins its chunks into one response.
@@ -148,32 +149,34 @@ async fn read_stream(
 ) -> Result<pb::RangeResponse, Failure> {
     let read = async {
         let mut stream = client.stream(&RANGE_STREAM, tokio_stream::once(request), false).await?;
-        let mut whole = pb::RangeResponse::default();
-        let failed = |status| Failure::error(super::client::error_text(&status));
-        while let Some(chunk) = stream.message().await.map_err(failed)? {
+        let mut joined = pb::RangeResponse::default();
+        let to_failure = |status| Failure::error(super::client::error_text(&status));
+        while let Some(chunk) = stream.message().await.map_err(to_failure)? {
             let Some(chunk) = chunk.range_response else { continue };
-            whole.header = chunk.header.or(whole.header);
-            whole.more |= chunk.more;
-            whole.count += chunk.count;
-            whole.kvs.extend(chunk.kvs);
+            joined.header = chunk.header.or(joined.header);
+            joined.more |= chunk.more;
+            joined.count += chunk.count;
+            joined.kvs.extend(chunk.kvs);
         }
-        Ok(whole)
+        Ok(joined)
     };
     let timed_out =
         |_| Failure::error("context deadline exceeded; --command-timeout gives it longer");
     tokio::time::timeout(timeout, read).await.map_err(timed_out)?
 }
 
+/// `put`: writes a key, and prints the response.
 pub(crate) async fn put(global: &Global, args: PutArgs) -> Result<(), Failure> {
     let printer = global.printer()?;
     let request = args.request()?;
-    printer.put(&Client::new(global)?.call(&PUT, &request).await?)
+    printer.print_put(&Client::new(global)?.call(&PUT, &request).await?)
 }
 
+/// `del`: deletes a key or a range, and prints the response.
 pub(crate) async fn delete(global: &Global, args: DelArgs) -> Result<(), Failure> {
     let printer = global.printer()?;
     let request = args.request().await?;
-    printer.delete(&Client::new(global)?.call(&DELETE_RANGE, &request).await?)
+    printer.print_delete(&Client::new(global)?.call(&DELETE_RANGE, &request).await?)
 }
 
 /// A range of keys as in etcd's API: `end` is excluded. An empty `end` means only `key`, and `\0` all keys from `key` on.
@@ -194,7 +197,7 @@ impl Span {
         if key.is_empty() && !is_prefix {
             return Err(Failure::bad_arguments("the key is empty: add --prefix for all keys"));
         }
-        span(vec![key], is_prefix, false)
+        parse_span(vec![key], is_prefix, false)
     }
 
     /// A request that reads all keys of the span.
@@ -213,8 +216,9 @@ impl Span {
         pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() }
     }
 
-    /// Requests the cluster's newest revision. The user needs only the permission to read the range's first key.
-    pub(super) async fn revision(&self, client: &Client) -> Result<i64, Failure> {
+    /// Requests the cluster's newest revision, from the header of a count of the span's first key. So the user needs only the
+    /// permission to read that key.
+    pub(super) async fn newest_revision(&self, client: &Client) -> Result<i64, Failure> {
         let key = self.key.clone();
         let request = pb::RangeRequest { key, count_only: true, ..Default::default() };
         Ok(client.call(&RANGE, &request).await?.header.unwrap_or_default().revision)
@@ -222,10 +226,14 @@ impl Span {
 }
 
 /// The span of the arguments `KEY [RANGE_END]` with the flags `--prefix` and `--from-key`.
-pub(super) fn span(words: Vec<OsString>, prefix: bool, from_key: bool) -> Result<Span, Failure> {
-    let mut words = words.into_iter().map(bytes_of);
-    let key = words.next().unwrap_or_default();
-    let end = words.next();
+pub(super) fn parse_span(
+    arguments: Vec<OsString>,
+    prefix: bool,
+    from_key: bool,
+) -> Result<Span, Failure> {
+    let mut arguments = arguments.into_iter().map(bytes_of);
+    let key = arguments.next().unwrap_or_default();
+    let end = arguments.next();
     if end.is_some() && (prefix || from_key) {
         return Err(Failure::bad_arguments(
             "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
@@ -233,13 +241,15 @@ pub(super) fn span(words: Vec<OsString>, prefix: bool, from_key: bool) -> Result
     }
     Ok(match end {
         Some(end) => Span { key, end },
+        // An empty key is invalid in a request. With `--from-key` it means all keys, as the empty prefix does.
         None if prefix || (from_key && key.is_empty()) => Span::of_prefix(key),
+        // A range end of `\0` means that there is no upper bound.
         None if from_key => Span { key, end: Bytes::from_static(b"\0") },
         None => Span { key, end: Bytes::new() },
     })
 }
 
-fn one_of_two(prefix: bool, from_key: bool) -> Result<(), Failure> {
+fn refuse_prefix_with_from_key(prefix: bool, from_key: bool) -> Result<(), Failure> {
     if prefix && from_key {
         return Err(Failure::bad_arguments(
             "`--prefix` and `--from-key` cannot be set at the same time, choose one",
@@ -253,7 +263,7 @@ pub(crate) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
     match consistency {
         "s" => Ok(true),
         "l" => Ok(false),
-        other => Err(Failure::bad_feature(format!(
+        other => Err(Failure::bad_flag_value(format!(
             "unknown consistency flag {}; it is l or s",
             go::quote(other.as_bytes())
         ))),
@@ -261,13 +271,15 @@ pub(crate) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
 }
 
 impl GetArgs {
+    /// Checks the arguments and flags of `get`, and builds its request. A negative revision counts as 0, which means that it is
+    /// not set.
     pub(crate) fn request(&self) -> Result<pb::RangeRequest, Failure> {
         if self.words.is_empty() {
             return Err(Failure::bad_arguments(
                 "get command needs one argument as key and an optional argument as range_end",
             ));
         }
-        one_of_two(self.prefix, self.from_key)?;
+        refuse_prefix_with_from_key(self.prefix, self.from_key)?;
         if self.keys_only && self.count_only {
             return Err(Failure::bad_arguments(
                 "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
@@ -275,17 +287,17 @@ impl GetArgs {
         }
         let serializable = is_serializable(&self.consistency)?;
         let (sort_target, sort_order) = self.sorting()?;
-        for (name, least, most) in [
+        for (name, min_revision, max_revision) in [
             ("create", self.min_create_rev, self.max_create_rev),
             ("mod", self.min_mod_rev, self.max_mod_rev),
         ] {
-            if most > 0 && least > most {
-                return Err(Failure::bad_feature(format!(
-                    "--min-{name}-rev={least} is greater than --max-{name}-rev={most}"
+            if max_revision > 0 && min_revision > max_revision {
+                return Err(Failure::bad_flag_value(format!(
+                    "--min-{name}-rev={min_revision} is greater than --max-{name}-rev={max_revision}"
                 )));
             }
         }
-        let span = span(self.words.clone(), self.prefix, self.from_key)?;
+        let span = parse_span(self.words.clone(), self.prefix, self.from_key)?;
         Ok(pb::RangeRequest {
             key: span.key,
             range_end: span.end,
@@ -303,12 +315,13 @@ impl GetArgs {
         })
     }
 
+    /// Parses `--sort-by` and `--order`.
     fn sorting(&self) -> Result<(SortTarget, SortOrder), Failure> {
         let order = match &self.order.to_uppercase()[..] {
             "ASCEND" => SortOrder::Ascend,
             "DESCEND" => SortOrder::Descend,
             "" => SortOrder::None,
-            _ => return Err(Failure::bad_feature(format!("bad sort order {}", self.order))),
+            _ => return Err(Failure::bad_flag_value(format!("bad sort order {}", self.order))),
         };
         let target = match &self.sort_by.to_uppercase()[..] {
             "CREATE" => SortTarget::Create,
@@ -316,7 +329,7 @@ impl GetArgs {
             "MODIFY" => SortTarget::Mod,
             "VALUE" => SortTarget::Value,
             "VERSION" => SortTarget::Version,
-            _ => return Err(Failure::bad_feature(format!("bad sort target {}", self.sort_by))),
+            _ => return Err(Failure::bad_flag_value(format!("bad sort target {}", self.sort_by))),
         };
         // Keys ascend anyway, so request no sorting: to sort, a server reads all keys before it applies the limit.
         match (target, order) {
@@ -327,11 +340,13 @@ impl GetArgs {
 }
 
 impl PutArgs {
+    /// Builds the request of `put KEY [VALUE]`. Without VALUE and `--ignore-value`, reads the value from standard input.
     pub(crate) fn request(self) -> Result<pb::PutRequest, Failure> {
-        const NUMBER: &str = "put command needs 1 argument and input from stdin or 2 arguments";
-        let mut words = self.words.into_iter().map(bytes_of);
-        let Some(key) = words.next() else { return Err(Failure::bad_arguments(NUMBER)) };
-        let value = match words.next() {
+        const USAGE_ERROR: &str =
+            "put command needs 1 argument and input from stdin or 2 arguments";
+        let mut arguments = self.words.into_iter().map(bytes_of);
+        let Some(key) = arguments.next() else { return Err(Failure::bad_arguments(USAGE_ERROR)) };
+        let value = match arguments.next() {
             Some(_) if self.ignore_value => {
                 return Err(Failure::bad_arguments(
                     "put command needs only 1 argument when 'ignore-value' is set",
@@ -342,7 +357,7 @@ impl PutArgs {
             None => {
                 let mut value = Vec::new();
                 let read = std::io::stdin().read_to_end(&mut value);
-                read.map_err(|_| Failure::bad_arguments(NUMBER))?;
+                read.map_err(|_| Failure::bad_arguments(USAGE_ERROR))?;
                 value.into()
             }
         };
@@ -361,15 +376,17 @@ impl PutArgs {
 }
 
 impl DelArgs {
+    /// Builds the request of `del KEY [RANGE_END]`. With RANGE_END but without `--range`, warns and waits, so that the user can
+    /// interrupt it.
     pub(crate) async fn request(self) -> Result<pb::DeleteRangeRequest, Failure> {
         if self.words.is_empty() || self.words.len() > 2 {
             return Err(Failure::bad_arguments(
                 "del command needs one argument as key and an optional argument as range_end",
             ));
         }
-        one_of_two(self.prefix, self.from_key)?;
+        refuse_prefix_with_from_key(self.prefix, self.from_key)?;
         let has_end = self.words.len() == 2;
-        let span = span(self.words, self.prefix, self.from_key)?;
+        let span = parse_span(self.words, self.prefix, self.from_key)?;
         if has_end && !self.range {
             eprintln!(
                 "Warning: Keys between {} and {} will be deleted. Please interrupt the command within next 2 seconds to \

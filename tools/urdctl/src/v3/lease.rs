@@ -12,7 +12,7 @@ use super::print::Format;
 use super::session::renew;
 use crate::failure::Failure;
 use crate::go;
-use crate::options::{NoArguments, one};
+use crate::options::{NoArguments, single_argument};
 use crate::output::print;
 
 #[derive(Debug, Subcommand)]
@@ -64,60 +64,73 @@ pub(crate) async fn run(global: &Global, command: LeaseCommand) -> Result<(), Fa
             let printer = global.printer()?;
             let client = Client::new(global)?;
             let response = client.call(&LEASE_LEASES, &pb::LeaseLeasesRequest {}).await;
-            printer.leases(&response.map_err(|failure| failure.code(2))?)
+            // A failed request ends with exit code 2, as in etcdctl.
+            printer.print_leases(&response.map_err(|failure| failure.set_exit_code(2))?)
         }
         LeaseCommand::KeepAlive { words, once } => keep_alive(global, &words, once).await,
     }
 }
 
-fn lease_of(words: &[String], number: &str) -> Result<i64, Failure> {
-    let lease = one(words, || Failure::bad_arguments(number))?;
+/// Parses the only argument as a lease's id, in hexadecimal. Fails with `usage_error` unless there is exactly one.
+fn parse_lease_id(arguments: &[String], usage_error: &str) -> Result<i64, Failure> {
+    let lease = single_argument(arguments, || Failure::bad_arguments(usage_error))?;
     go::parse_i64(lease, 16).map_err(|error| {
         Failure::bad_arguments(format!("bad lease ID arg ({error}), expecting ID in Hex"))
     })
 }
 
-async fn grant(global: &Global, words: &[String]) -> Result<(), Failure> {
-    let ttl = one(words, || Failure::bad_arguments("lease grant command needs TTL argument"))?;
+/// `lease grant TTL`, with TTL in seconds. The server chooses the lease's id.
+async fn grant(global: &Global, arguments: &[String]) -> Result<(), Failure> {
+    let ttl = single_argument(arguments, || {
+        Failure::bad_arguments("lease grant command needs TTL argument")
+    })?;
     let ttl = go::parse_i64(ttl, 10)
         .map_err(|error| Failure::bad_arguments(format!("bad TTL ({error})")))?;
     let printer = global.printer()?;
     let client = Client::new(global)?;
     let granted = client.call(&LEASE_GRANT, &pb::LeaseGrantRequest { ttl, id: 0 }).await;
-    printer.lease_grant(&granted.map_err(|failure| failure.context("failed to grant lease"))?)
+    printer.print_lease_grant(&granted.map_err(|failure| failure.context("failed to grant lease"))?)
 }
 
-async fn revoke(global: &Global, words: &[String]) -> Result<(), Failure> {
-    let id = lease_of(words, "lease revoke command needs 1 argument")?;
+async fn revoke(global: &Global, arguments: &[String]) -> Result<(), Failure> {
+    let id = parse_lease_id(arguments, "lease revoke command needs 1 argument")?;
     let printer = global.printer()?;
     let revoked = Client::new(global)?.call(&LEASE_REVOKE, &pb::LeaseRevokeRequest { id }).await;
     let revoked = revoked.map_err(|failure| failure.context("failed to revoke lease"))?;
-    printer.with_header(format!("lease {id:016x} revoked\n"), &revoked)
+    printer.print_confirmation(format!("lease {id:016x} revoked\n"), &revoked)
 }
 
-async fn time_to_live(global: &Global, words: &[String], keys: bool) -> Result<(), Failure> {
-    let id = lease_of(words, "lease timetolive command needs lease ID as argument")?;
+/// `lease timetolive ID`. A failed request ends with exit code 2, as in etcdctl.
+async fn time_to_live(
+    global: &Global,
+    arguments: &[String],
+    shows_keys: bool,
+) -> Result<(), Failure> {
+    let id = parse_lease_id(arguments, "lease timetolive command needs lease ID as argument")?;
     let printer = global.printer()?;
-    let request = pb::LeaseTimeToLiveRequest { id, keys };
+    let request = pb::LeaseTimeToLiveRequest { id, keys: shows_keys };
     let response = Client::new(global)?.call(&LEASE_TIME_TO_LIVE, &request).await;
-    printer.time_to_live(&response.map_err(|failure| failure.code(2))?, keys)
+    printer.print_time_to_live(&response.map_err(|failure| failure.set_exit_code(2))?, shows_keys)
 }
 
-async fn keep_alive(global: &Global, words: &[String], once: bool) -> Result<(), Failure> {
-    let id = lease_of(words, "lease keep-alive command needs lease ID as argument")?;
+/// `lease keep-alive ID`: renews a lease after each third of its TTL until it is gone, or only `once`. A failed renewal ends with
+/// exit code 2, as in etcdctl.
+async fn keep_alive(global: &Global, arguments: &[String], once: bool) -> Result<(), Failure> {
+    let id = parse_lease_id(arguments, "lease keep-alive command needs lease ID as argument")?;
     let printer = global.printer()?;
     let client = Client::new(global)?;
     loop {
-        let renewed = renew(&client, id).await.map_err(|failure| failure.code(2))?;
+        let renewed = renew(&client, id).await.map_err(|failure| failure.set_exit_code(2))?;
+        // The lease has expired or was revoked.
         if renewed.ttl <= 0 {
             break;
         }
-        printer.keep_alive(&renewed)?;
+        printer.print_keep_alive(&renewed)?;
         if once {
             return Ok(());
         }
-        let seconds = u64::try_from(renewed.ttl).unwrap_or(1);
-        tokio::time::sleep((Duration::from_secs(seconds) / 3).max(Duration::from_millis(500)))
+        let ttl_seconds = u64::try_from(renewed.ttl).unwrap_or(1);
+        tokio::time::sleep((Duration::from_secs(ttl_seconds) / 3).max(Duration::from_millis(500)))
             .await;
     }
     if once {

@@ -21,7 +21,7 @@ use super::interrupts::Interrupts;
 use super::methods::{COMPACT, DEFRAGMENT, DELETE_RANGE, PUT, RANGE};
 use crate::failure::Failure;
 use crate::go;
-use crate::output::report;
+use crate::output::print_report;
 
 /// The puts that a `check` command sends, limited by duration or by count.
 #[derive(Debug, Clone)]
@@ -33,17 +33,18 @@ pub(crate) struct PutLoad {
     /// Puts per second of all clients together. `None`: no limit.
     pub rate: Option<u32>,
     pub duration: Option<Duration>,
-    pub count: u64,
+    pub puts_max: u64,
 }
 
 /// The latencies and errors of the puts of `check perf` or `check datascale`.
 #[derive(Debug, Default)]
 pub(crate) struct PutResults {
-    seconds: Vec<f64>,
-    errors: BTreeMap<String, u64>,
-    took: Duration,
+    /// The latency of each successful put.
+    latency_seconds: Vec<f64>,
+    error_counts: BTreeMap<String, u64>,
+    elapsed: Duration,
     /// When the next put is due, as the time since the load began.
-    next: Duration,
+    next_put_due: Duration,
 }
 
 impl PutLoad {
@@ -53,88 +54,97 @@ impl PutLoad {
         global: &Global,
         mut interrupts: Interrupts,
     ) -> Result<PutResults, Failure> {
-        let outcome = interrupts.unless(self.run_clients(global)).await;
-        outcome.unwrap_or_else(|| {
+        let results = interrupts.unless(self.run_clients(global)).await;
+        results.unwrap_or_else(|| {
             Err(Failure::interrupted("interrupted; the keys of the check are deleted"))
         })
     }
 
+    /// Runs `clients` tasks that put keys, each on a separate connection, and shows a progress bar. Returns the results of all.
     async fn run_clients(&self, global: &Global) -> Result<PutResults, Failure> {
-        let begin = Instant::now();
-        let outcome = Rc::new(RefCell::new(PutResults::default()));
-        let begun = Arc::new(AtomicU64::new(0));
+        let started_at = Instant::now();
+        let results = Rc::new(RefCell::new(PutResults::default()));
+        let started_puts = Arc::new(AtomicU64::new(0));
         // A `JoinSet` aborts its tasks when it is dropped, so an interrupted `check` command stops all its clients.
         let mut tasks = JoinSet::new();
         for _ in 0..self.clients {
             let load = self.clone();
             let client = Client::new(global)?;
-            let outcome = Rc::clone(&outcome);
-            let begun = Arc::clone(&begun);
+            let results = Rc::clone(&results);
+            let started_puts = Arc::clone(&started_puts);
             tasks.spawn_local(async move {
-                load.put_until_the_end(&client, begin, &begun, &outcome).await;
+                load.put_until_the_end(&client, started_at, &started_puts, &results).await;
             });
         }
         let load = self.clone();
         let _progress = ProgressLine::start(move || {
-            let begun = begun.load(Ordering::Relaxed);
-            let done = match load.duration {
-                Some(duration) => begin.elapsed().as_secs_f64() / duration.as_secs_f64(),
-                None => begun as f64 / load.count as f64,
+            let started_puts = started_puts.load(Ordering::Relaxed);
+            let done_fraction = match load.duration {
+                Some(duration) => started_at.elapsed().as_secs_f64() / duration.as_secs_f64(),
+                None => started_puts as f64 / load.puts_max as f64,
             };
-            (done.min(1.0), begun)
+            (done_fraction.min(1.0), started_puts)
         });
-        while let Some(ended) = tasks.join_next().await {
-            ended.map_err(|error| Failure::error(format!("a client ended: {error}")))?;
+        while let Some(joined) = tasks.join_next().await {
+            joined.map_err(|error| Failure::error(format!("a client ended: {error}")))?;
         }
-        let mut outcome = outcome.take();
-        outcome.took = begin.elapsed();
-        Ok(outcome)
+        let mut results = results.take();
+        results.elapsed = started_at.elapsed();
+        Ok(results)
     }
 
+    /// One client's loop: puts random keys until the load's duration is over or all its puts have started. All clients share
+    /// `started_puts` and `results`. Each reserves the next time slot in `results`, so that together they keep the target rate.
     async fn put_until_the_end(
         &self,
         client: &Client,
-        begin: Instant,
-        begun: &AtomicU64,
-        outcome: &RefCell<PutResults>,
+        started_at: Instant,
+        started_puts: &AtomicU64,
+        results: &RefCell<PutResults>,
     ) {
         let value: Bytes = vec![0; self.value_bytes].into();
         loop {
-            let due = self.due(outcome.borrow().next, begin.elapsed());
-            let over = self.duration.is_some_and(|end| due.max(begin.elapsed()) >= end);
-            if begun.load(Ordering::Relaxed) >= self.count || over {
+            let due_after_start =
+                self.due_time(results.borrow().next_put_due, started_at.elapsed());
+            let is_time_over = self
+                .duration
+                .is_some_and(|duration| due_after_start.max(started_at.elapsed()) >= duration);
+            if started_puts.load(Ordering::Relaxed) >= self.puts_max || is_time_over {
                 return;
             }
-            begun.fetch_add(1, Ordering::Relaxed);
-            outcome.borrow_mut().next = due + self.interval();
-            tokio::time::sleep_until((begin + due).into()).await;
+            started_puts.fetch_add(1, Ordering::Relaxed);
+            results.borrow_mut().next_put_due = due_after_start + self.put_interval();
+            tokio::time::sleep_until((started_at + due_after_start).into()).await;
             let request = pb::PutRequest {
                 key: self.random_key(),
                 value: value.clone(),
                 ..Default::default()
             };
-            let asked = Instant::now();
+            let sent_at = Instant::now();
             let put = client.call_within(None, &PUT, &request).await;
-            let mut outcome = outcome.borrow_mut();
+            let mut results = results.borrow_mut();
             match put {
-                Ok(_) => outcome.seconds.push(asked.elapsed().as_secs_f64()),
-                Err(failure) => *outcome.errors.entry(failure.to_string()).or_default() += 1,
+                Ok(_) => results.latency_seconds.push(sent_at.elapsed().as_secs_f64()),
+                Err(failure) => *results.error_counts.entry(failure.to_string()).or_default() += 1,
             }
         }
     }
 
     /// Time between two puts of all clients together. Zero without a rate limit.
-    fn interval(&self) -> Duration {
+    fn put_interval(&self) -> Duration {
         self.rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate)
     }
 
-    /// When the next put is due: at `next`, or later if the puts lag their target rate. As in etcdctl, the backlog is limited to
-    /// one put for each client, so that a burst after a server's stall cannot hide the stall in the measured throughput.
-    fn due(&self, next: Duration, now: Duration) -> Duration {
-        let late_max = self.interval().saturating_mul(self.clients.try_into().unwrap_or(u32::MAX));
-        next.max(now.saturating_sub(late_max))
+    /// When the next put is due, as the time since the load began: at `scheduled`, or later if the puts lag their target rate. As
+    /// in etcdctl, the backlog is limited to one put for each client, so that a burst after a server's stall cannot hide the
+    /// stall in the measured throughput.
+    fn due_time(&self, scheduled: Duration, now: Duration) -> Duration {
+        let lag_max =
+            self.put_interval().saturating_mul(self.clients.try_into().unwrap_or(u32::MAX));
+        scheduled.max(now.saturating_sub(lag_max))
     }
 
+    /// The load's prefix, followed by a random number that is padded with zeros to `key_bytes` digits, and to at least 20.
     fn random_key(&self) -> Bytes {
         let random = format!("{:020}", fastrand::u64(..));
         let key = format!("{}{random:0>width$}", self.prefix, width = self.key_bytes);
@@ -144,28 +154,30 @@ impl PutLoad {
 
 impl PutResults {
     /// Successful puts per second.
-    pub(crate) fn rate(&self) -> f64 {
-        self.seconds.len() as f64 / self.took.as_secs_f64().max(f64::EPSILON)
+    pub(crate) fn puts_per_second(&self) -> f64 {
+        self.latency_seconds.len() as f64 / self.elapsed.as_secs_f64().max(f64::EPSILON)
     }
 
-    pub(crate) fn slowest(&self) -> f64 {
-        self.seconds.iter().copied().fold(0.0, f64::max)
+    pub(crate) fn slowest_seconds(&self) -> f64 {
+        self.latency_seconds.iter().copied().fold(0.0, f64::max)
     }
 
+    /// The standard deviation of the latencies of the successful puts, in seconds.
     pub(crate) fn standard_deviation(&self) -> f64 {
-        let count = self.seconds.len().max(1) as f64;
-        let mean = self.seconds.iter().sum::<f64>() / count;
-        (self.seconds.iter().map(|seconds| (seconds - mean).powi(2)).sum::<f64>() / count).sqrt()
+        let count = self.latency_seconds.len().max(1) as f64;
+        let mean = self.latency_seconds.iter().sum::<f64>() / count;
+        (self.latency_seconds.iter().map(|latency| (latency - mean).powi(2)).sum::<f64>() / count)
+            .sqrt()
     }
 
     /// Prints each error of a `check` command's puts, with its count. Returns true if no put has failed.
     pub(crate) fn print_errors(&self) -> Result<bool, Failure> {
-        if self.errors.is_empty() {
+        if self.error_counts.is_empty() {
             return Ok(true);
         }
-        report("FAIL: too many errors\n")?;
-        for (error, count) in &self.errors {
-            report(format!("FAIL: ERROR({error}) -> {count}\n"))?;
+        print_report("FAIL: too many errors\n")?;
+        for (error, count) in &self.error_counts {
+            print_report(format!("FAIL: ERROR({error}) -> {count}\n"))?;
         }
         Ok(false)
     }
@@ -186,7 +198,7 @@ pub(crate) struct CleanupArgs {
 }
 
 /// Picks one of four workloads by the value of `--load`: `s`, `m`, `l` or `xl`.
-pub(crate) fn size_of<T>(
+pub(crate) fn choose_workload<T>(
     name: &str,
     [small, medium, large, largest]: [T; 4],
 ) -> Result<T, Failure> {
@@ -195,14 +207,14 @@ pub(crate) fn size_of<T>(
         "m" | "medium" => Ok(medium),
         "l" | "large" => Ok(large),
         "xl" | "xLarge" => Ok(largest),
-        _ => Err(Failure::bad_feature(format!(
+        _ => Err(Failure::bad_flag_value(format!(
             "unknown load option {name}; there are s, m, l and xl"
         ))),
     }
 }
 
 /// Fails if there are keys with `prefix`, because a `check` command deletes all such keys when it ends.
-pub(crate) async fn expect_empty(client: &Client, prefix: &str) -> Result<(), Failure> {
+pub(crate) async fn ensure_no_keys(client: &Client, prefix: &str) -> Result<(), Failure> {
     let request = pb::RangeRequest {
         key: prefix.to_owned().into(),
         range_end: prefix_end(prefix.as_bytes()),
@@ -222,7 +234,7 @@ pub(crate) async fn expect_empty(client: &Client, prefix: &str) -> Result<(), Fa
 pub(crate) async fn clean_up(
     client: &Client,
     prefix: &str,
-    after: &CleanupArgs,
+    flags: &CleanupArgs,
 ) -> Result<(), Failure> {
     let request = pb::DeleteRangeRequest {
         key: prefix.to_owned().into(),
@@ -233,20 +245,20 @@ pub(crate) async fn clean_up(
     let deleted = client.call_within(timeout, &DELETE_RANGE, &request).await;
     let deleted =
         deleted.map_err(|failure| failure.context("Cleanup failed during key deletion"))?;
-    if after.auto_compact {
+    if flags.auto_compact {
         let revision = deleted.header.unwrap_or_default().revision;
-        report(format!("Compacting with revision {revision}\n"))?;
+        print_report(format!("Compacting with revision {revision}\n"))?;
         let request = pb::CompactionRequest { revision, physical: true };
         client.call_within(timeout, &COMPACT, &request).await?;
-        report(format!("Compacted with revision {revision}\n"))?;
+        print_report(format!("Compacted with revision {revision}\n"))?;
     }
-    if after.auto_defrag {
+    if flags.auto_defrag {
         for endpoint in client.endpoints() {
             let quoted = go::quote(endpoint.as_bytes());
-            report(format!("Defragmenting {quoted}\n"))?;
-            let client = client.only(endpoint)?;
+            print_report(format!("Defragmenting {quoted}\n"))?;
+            let client = client.for_endpoint(endpoint)?;
             client.call_within(timeout, &DEFRAGMENT, &pb::DefragmentRequest {}).await?;
-            report(format!("Defragmented {quoted}\n"))?;
+            print_report(format!("Defragmented {quoted}\n"))?;
         }
     }
     Ok(())
@@ -265,12 +277,12 @@ mod tests {
             value_bytes: 1,
             rate: Some(100),
             duration: None,
-            count: u64::MAX,
+            puts_max: u64::MAX,
         };
         let ms = Duration::from_millis;
-        assert_eq!(load.due(ms(1010), ms(1000)), ms(1010));
-        assert_eq!(load.due(ms(1010), ms(1400)), ms(1010));
-        assert_eq!(load.due(ms(1010), ms(9000)), ms(8500), "the server has stalled");
-        assert_eq!(PutLoad { rate: None, ..load }.due(ms(0), ms(9000)), ms(9000));
+        assert_eq!(load.due_time(ms(1010), ms(1000)), ms(1010));
+        assert_eq!(load.due_time(ms(1010), ms(1400)), ms(1010));
+        assert_eq!(load.due_time(ms(1010), ms(9000)), ms(8500), "the server has stalled");
+        assert_eq!(PutLoad { rate: None, ..load }.due_time(ms(0), ms(9000)), ms(9000));
     }
 }

@@ -30,32 +30,43 @@ pub(crate) struct LockArgs {
     ttl: i64,
 }
 
+/// `lock`: waits for the lock. Then runs the program, or else prints the lock's key and holds the lock until interrupted.
 pub(crate) async fn run(global: &Global, args: LockArgs) -> Result<(), Failure> {
-    let mut words = args.words.into_iter();
-    let Some(name) = words.next().map(bytes_of) else {
+    let mut arguments = args.words.into_iter();
+    let Some(name) = arguments.next().map(bytes_of) else {
         return Err(Failure::bad_arguments(
             "lock takes a lock name argument and an optional command to execute",
         ));
     };
-    let program: Vec<OsString> = words.collect();
+    let program: Vec<OsString> = arguments.collect();
     let printer = global.printer()?;
     let client = Rc::new(Client::new(global)?);
-    hold_first_place(client, args.ttl, &name, Bytes::new(), async |own, session, interrupts| {
-        if !program.is_empty() {
-            return run_program(&program, &own).await;
-        }
-        printer.get(&own)?;
-        session.hold(interrupts, "session expired").await
-    })
+    // Adds a key with a lease under `NAME/`, runs the closure once that key is the oldest there, and then deletes the key.
+    hold_first_place(
+        client,
+        args.ttl,
+        &name,
+        Bytes::new(),
+        async |lock_key_response, session, interrupts| {
+            if !program.is_empty() {
+                return run_program(&program, &lock_key_response).await;
+            }
+            printer.print_range(&lock_key_response)?;
+            session.hold(interrupts, "session expired").await
+        },
+    )
     .await
 }
 
-/// Runs `program` with `ETCD_LOCK_KEY` and `ETCD_LOCK_REV` set from `own`, the result of reading this client's lock key.
-async fn run_program(program: &[OsString], own: &RangeResponse) -> Result<(), Failure> {
-    let key = own.kvs.first().map(|kv| kv.key.to_vec()).unwrap_or_default();
+/// Runs `program` with `ETCD_LOCK_KEY` and `ETCD_LOCK_REV` set from the response to a read of this client's lock key.
+async fn run_program(
+    program: &[OsString],
+    lock_key_response: &RangeResponse,
+) -> Result<(), Failure> {
+    let key = lock_key_response.kvs.first().map(|kv| kv.key.to_vec()).unwrap_or_default();
     let variables = vec![
         ("ETCD_LOCK_KEY", OsString::from_vec(key)),
-        ("ETCD_LOCK_REV", own.header.unwrap_or_default().revision.to_string().into()),
+        ("ETCD_LOCK_REV", lock_key_response.header.unwrap_or_default().revision.to_string().into()),
     ];
     process::run_in_thread(program, variables).await
 }

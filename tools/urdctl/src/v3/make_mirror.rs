@@ -14,13 +14,13 @@ use urd_tools::login::Secret;
 use urd_tools::tls::{ClientTls, HTTP_2};
 
 use super::client::Client;
-use super::global::{Global, credentials, file, load_tls};
+use super::global::{Global, load_tls, password_credentials, path_flag};
 use super::kv::Span;
 use super::methods::{PUT, RANGE, TXN};
 use super::watching::ResumingWatch;
 use crate::failure::Failure;
 use crate::go;
-use crate::options::one;
+use crate::options::single_argument;
 use crate::output::print;
 
 /// Keys per range request during the initial copy.
@@ -78,23 +78,27 @@ struct Mirror {
     destination: Client,
     prefix: Bytes,
     destination_prefix: Bytes,
-    operations_max: usize,
-    copied: Rc<Cell<u64>>,
+    txn_operations_max: usize,
+    copied_count: Rc<Cell<u64>>,
 }
 
+/// `make-mirror`: copies the keys with `--prefix`, and then all their changes, to another cluster. Ends only with an error.
 pub(crate) async fn run(global: &Global, args: MakeMirrorArgs) -> Result<(), Failure> {
-    let destination =
-        one(&args.words, || Failure::bad_arguments("make-mirror takes one destination argument"))?;
+    let destination = single_argument(&args.words, || {
+        Failure::bad_arguments("make-mirror takes one destination argument")
+    })?;
     if args.no_dest_prefix && !args.dest_prefix.is_empty() {
         return Err(Failure::bad_arguments(
             "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one",
         ));
     }
+    // Called only to fail for an unknown output format.
     global.printer()?;
     let tls = destination_tls(&args)?;
     let user = args.dest_user.as_ref();
     let password = args.dest_password.as_ref();
-    let identity = credentials(user, password, "Destination Password: ")?;
+    let destination_credentials = password_credentials(user, password, "Destination Password: ")?;
+    // With `--no-dest-prefix`, `dest_prefix` is empty, which strips the prefix.
     let destination_prefix = if args.no_dest_prefix || !args.dest_prefix.is_empty() {
         args.dest_prefix
     } else {
@@ -102,34 +106,42 @@ pub(crate) async fn run(global: &Global, args: MakeMirrorArgs) -> Result<(), Fai
     };
     let mirror = Mirror {
         source: Rc::new(Client::new(global)?),
-        destination: Client::to(global, vec![destination.to_owned()], tls, identity)?,
+        destination: Client::with_endpoints(
+            global,
+            vec![destination.to_owned()],
+            tls,
+            destination_credentials,
+        )?,
         prefix: args.prefix.into(),
         destination_prefix: destination_prefix.into(),
-        operations_max: args.max_txn_ops.max(1),
-        copied: Rc::default(),
+        txn_operations_max: args.max_txn_ops.max(1),
+        copied_count: Rc::default(),
     };
-    tokio::task::spawn_local(report(Rc::clone(&mirror.copied)));
-    let from = match args.rev {
+    tokio::task::spawn_local(print_count_periodically(Rc::clone(&mirror.copied_count)));
+    // Without `--rev`, or with 1, copy the current keys first, and then the changes after that copy.
+    let start_revision = match args.rev {
         ..=1 => mirror.copy_all().await? + 1,
         revision => revision,
     };
-    mirror.copy_changes(from).await
+    mirror.copy_changes(start_revision).await
 }
 
-async fn report(copied: Rc<Cell<u64>>) {
+/// Prints the number of changes that `make-mirror` has copied, every `REPORT_INTERVAL`, until standard output fails.
+async fn print_count_periodically(copied_count: Rc<Cell<u64>>) {
     loop {
         tokio::time::sleep(REPORT_INTERVAL).await;
-        if print(format!("{}\n", copied.get())).is_err() {
+        if print(format!("{}\n", copied_count.get())).is_err() {
             return;
         }
     }
 }
 
+/// The TLS settings for the destination of `make-mirror`, from the `--dest-*` flags.
 fn destination_tls(args: &MakeMirrorArgs) -> Result<ClientTls, Failure> {
     let settings = tls::Settings {
-        trusted_ca_file: file("dest-cacert", args.dest_cacert.as_deref())?,
-        client_cert_file: file("dest-cert", args.dest_cert.as_deref())?,
-        client_key_file: file("dest-key", args.dest_key.as_deref())?,
+        trusted_ca_file: path_flag("dest-cacert", args.dest_cacert.as_deref())?,
+        client_cert_file: path_flag("dest-cert", args.dest_cert.as_deref())?,
+        client_key_file: path_flag("dest-key", args.dest_key.as_deref())?,
         ..tls::Settings::default()
     };
     load_tls(&settings, args.dest_insecure_transport, HTTP_2)
@@ -138,23 +150,25 @@ fn destination_tls(args: &MakeMirrorArgs) -> Result<ClientTls, Failure> {
 impl Mirror {
     /// Copies the source's current keys to the destination. Returns the source's revision at which they were read.
     async fn copy_all(&self) -> Result<i64, Failure> {
-        let all = Span::of_prefix(self.prefix.clone()).range();
-        let mut request = pb::RangeRequest { limit: PAGE_KEYS, ..all };
+        let all_keys = Span::of_prefix(self.prefix.clone()).range();
+        let mut request = pb::RangeRequest { limit: PAGE_KEYS, ..all_keys };
         loop {
             let page = self.source.call(&RANGE, &request).await?;
+            // Read all further pages at the revision of the first, so that the copy is consistent.
             if request.revision == 0 {
                 request.revision = page.header.unwrap_or_default().revision;
             }
             for kv in &page.kvs {
                 let put = pb::PutRequest {
-                    key: self.renamed(&kv.key),
+                    key: self.destination_key(&kv.key),
                     value: kv.value.clone(),
                     ..Default::default()
                 };
                 self.destination.call(&PUT, &put).await?;
-                self.copied.set(self.copied.get() + 1);
+                self.copied_count.set(self.copied_count.get() + 1);
             }
             match page.kvs.last() {
+                // Appending a zero byte gives the smallest key after `last`.
                 Some(last) if page.more => request.key = [&last.key[..], b"\0"].concat().into(),
                 _ => return Ok(request.revision),
             }
@@ -164,19 +178,20 @@ impl Mirror {
     /// Copies the source's changes from `revision` on to the destination: one transaction per revision, split at `--max-txn-ops`.
     async fn copy_changes(&self, revision: i64) -> Result<(), Failure> {
         let request = Span::of_prefix(self.prefix.clone()).watch(revision);
-        let mut watching = ResumingWatch::new(Rc::clone(&self.source), request);
+        let mut watch_stream = ResumingWatch::new(Rc::clone(&self.source), request);
         loop {
-            let response = watching.next_events().await?;
+            let response = watch_stream.next_events().await?;
             let mut operations = Vec::new();
-            let mut last = 0;
+            let mut previous_revision = 0;
             for event in &response.events {
                 let kv = event.kv.clone().unwrap_or_default();
-                if (last != 0 && kv.mod_revision > last) || operations.len() == self.operations_max
+                if (previous_revision != 0 && kv.mod_revision > previous_revision)
+                    || operations.len() == self.txn_operations_max
                 {
-                    self.apply(std::mem::take(&mut operations)).await?;
+                    self.write_to_destination(std::mem::take(&mut operations)).await?;
                 }
-                last = kv.mod_revision;
-                let key = self.renamed(&kv.key);
+                previous_revision = kv.mod_revision;
+                let key = self.destination_key(&kv.key);
                 let request = match event.r#type() {
                     EventType::Put => Request::RequestPut(pb::PutRequest {
                         key,
@@ -190,21 +205,25 @@ impl Mirror {
                 };
                 operations.push(pb::RequestOp { request: Some(request) });
             }
-            self.apply(operations).await?;
+            self.write_to_destination(operations).await?;
         }
     }
 
-    async fn apply(&self, success: Vec<pb::RequestOp>) -> Result<(), Failure> {
-        if success.is_empty() {
+    /// Sends `operations` to the destination in one transaction without comparisons, and counts them as copied.
+    async fn write_to_destination(&self, operations: Vec<pb::RequestOp>) -> Result<(), Failure> {
+        if operations.is_empty() {
             return Ok(());
         }
-        let count = success.len() as u64;
-        self.destination.call(&TXN, &pb::TxnRequest { success, ..Default::default() }).await?;
-        self.copied.set(self.copied.get() + count);
+        let count = operations.len() as u64;
+        self.destination
+            .call(&TXN, &pb::TxnRequest { success: operations, ..Default::default() })
+            .await?;
+        self.copied_count.set(self.copied_count.get() + count);
         Ok(())
     }
 
-    fn renamed(&self, key: &[u8]) -> Bytes {
+    /// `key` with the source's prefix replaced by the destination's.
+    fn destination_key(&self, key: &[u8]) -> Bytes {
         let rest = key.strip_prefix(&self.prefix[..]).unwrap_or(key);
         [&self.destination_prefix[..], rest].concat().into()
     }

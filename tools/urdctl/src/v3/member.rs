@@ -10,11 +10,11 @@ use super::kv::is_serializable;
 use super::methods::{
     MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE, MEMBER_UPDATE, Method,
 };
-use super::print::{Format, Named};
+use super::print::{Format, NamedResponse};
 use super::scale;
 use crate::failure::Failure;
 use crate::go;
-use crate::options::one;
+use crate::options::single_argument;
 use crate::output::print;
 
 #[derive(Debug, Subcommand)]
@@ -85,35 +85,38 @@ pub(crate) async fn run(global: &Global, command: MemberCommand) -> Result<(), F
             let printer = global.printer()?;
             let linearizable = !is_serializable(&consistency)?;
             let request = pb::MemberListRequest { linearizable };
-            printer.member_list(&Client::new(global)?.call(&MEMBER_LIST, &request).await?)
+            printer.print_member_list(&Client::new(global)?.call(&MEMBER_LIST, &request).await?)
         }
         MemberCommand::Promote { words } => promote(global, &words).await,
         MemberCommand::Scale(args) => scale::run(global, &args).await,
     }
 }
 
-fn member_of(words: &[String]) -> Result<u64, Failure> {
-    let member = one(words, || Failure::bad_arguments("member ID is not provided"))?;
+/// Parses the only argument as a member's id, in hexadecimal.
+fn parse_member_id(arguments: &[String]) -> Result<u64, Failure> {
+    let member =
+        single_argument(arguments, || Failure::bad_arguments("member ID is not provided"))?;
     go::parse_u64(member, 16).map_err(|error| {
         Failure::bad_arguments(format!("bad member ID arg ({error}), expecting ID in Hex"))
     })
 }
 
-fn urls_of(urls: &str) -> Result<Vec<String>, Failure> {
+fn parse_peer_urls(urls: &str) -> Result<Vec<String>, Failure> {
     if urls.is_empty() {
         return Err(Failure::bad_arguments("member peer urls not provided"));
     }
     Ok(urls.split(',').map(str::to_owned).collect())
 }
 
+/// `member add NAME`: adds a member. Simple output also has the environment variables to start it with.
 async fn add(
     global: &Global,
-    words: &[String],
+    arguments: &[String],
     peer_urls: &str,
     is_learner: bool,
     urd_auto_promote: bool,
 ) -> Result<(), Failure> {
-    let name = match words {
+    let name = match arguments {
         [] => return Err(Failure::bad_arguments("member name not provided")),
         [name] => name,
         many => {
@@ -123,66 +126,77 @@ async fn add(
             return Err(Failure::bad_arguments(format!("too many arguments{hints}")));
         }
     };
-    let peer_ur_ls = urls_of(peer_urls)?;
+    let peer_ur_ls = parse_peer_urls(peer_urls)?;
     let printer = global.printer()?;
     let request = pb::MemberAddRequest { peer_ur_ls, is_learner, urd_auto_promote };
     let response = Client::new(global)?.call(&MEMBER_ADD, &request).await?;
-    let member = response.member.clone().unwrap_or_default();
-    if urd_auto_promote && !member.urd_auto_promote {
+    let added = response.member.clone().unwrap_or_default();
+    if urd_auto_promote && !added.urd_auto_promote {
         eprintln!(
             "the server does not know --auto-promote: promote the learner with `member promote`"
         );
     }
-    let learner = if member.is_learner { " as learner " } else { " " };
-    let cluster = response.header.unwrap_or_default().cluster_id;
-    let text = format!("Member {:16x} added{learner}to cluster {cluster:16x}\n", member.id);
-    printer.membership(text, &response, response.member.as_ref(), &response.members)?;
+    let as_learner = if added.is_learner { " as learner " } else { " " };
+    let cluster_id = response.header.unwrap_or_default().cluster_id;
+    let text = format!("Member {:16x} added{as_learner}to cluster {cluster_id:16x}\n", added.id);
+    printer.print_member_change(text, &response, response.member.as_ref(), &response.members)?;
     if printer.format != Format::Simple {
         return Ok(());
     }
-    let peers = response.members.iter().flat_map(|one| {
-        let name = if one.id == member.id { name } else { &one.name };
-        one.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
+    let initial_cluster = response.members.iter().flat_map(|listed| {
+        // The cluster does not know the new member's name until that member starts.
+        let name = if listed.id == added.id { name } else { &listed.name };
+        listed.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
     });
     print(format!(
         "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
          ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
         go::quote(name.as_bytes()),
-        go::quote(peers.collect::<Vec<_>>().join(",").as_bytes()),
+        go::quote(initial_cluster.collect::<Vec<_>>().join(",").as_bytes()),
         go::quote(peer_urls.as_bytes())
     ))
 }
 
-async fn remove(global: &Global, words: &[String]) -> Result<(), Failure> {
-    let id = member_of(words)?;
+async fn remove(global: &Global, arguments: &[String]) -> Result<(), Failure> {
+    let id = parse_member_id(arguments)?;
     let request = pb::MemberRemoveRequest { id };
-    change(global, &MEMBER_REMOVE, &request, id, "removed from", |response| &response.members).await
+    change_and_print(global, &MEMBER_REMOVE, &request, id, "removed from", |response| {
+        &response.members
+    })
+    .await
 }
 
-async fn update(global: &Global, words: &[String], peer_urls: &str) -> Result<(), Failure> {
-    let id = member_of(words)?;
-    let request = pb::MemberUpdateRequest { id, peer_ur_ls: urls_of(peer_urls)? };
-    change(global, &MEMBER_UPDATE, &request, id, "updated in", |response| &response.members).await
+async fn update(global: &Global, arguments: &[String], peer_urls: &str) -> Result<(), Failure> {
+    let id = parse_member_id(arguments)?;
+    let request = pb::MemberUpdateRequest { id, peer_ur_ls: parse_peer_urls(peer_urls)? };
+    change_and_print(global, &MEMBER_UPDATE, &request, id, "updated in", |response| {
+        &response.members
+    })
+    .await
 }
 
-async fn promote(global: &Global, words: &[String]) -> Result<(), Failure> {
-    let id = member_of(words)?;
+async fn promote(global: &Global, arguments: &[String]) -> Result<(), Failure> {
+    let id = parse_member_id(arguments)?;
     let request = pb::MemberPromoteRequest { id };
-    change(global, &MEMBER_PROMOTE, &request, id, "promoted in", |response| &response.members).await
+    change_and_print(global, &MEMBER_PROMOTE, &request, id, "promoted in", |response| {
+        &response.members
+    })
+    .await
 }
 
-/// Calls a method that changes the member `id`. Simple output is `Member ID VERB cluster ID`. `members` reads the new list.
-async fn change<Q, A>(
+/// Calls a method that changes the member `id`, and prints the response. Simple output is `Member ID VERB cluster ID`.
+/// `members_of` returns the member list in the response.
+async fn change_and_print<Q, A>(
     global: &Global,
     method: &Method<Q, A>,
     request: &Q,
     id: u64,
     verb: &str,
-    members: fn(&A) -> &[pb::Member],
+    members_of: fn(&A) -> &[pb::Member],
 ) -> Result<(), Failure>
 where
     Q: Message + Clone + Default + 'static,
-    A: Named + Default + 'static,
+    A: NamedResponse + Default + 'static,
 {
     let printer = global.printer()?;
     let response = Client::new(global)?.call(method, request).await?;
@@ -190,5 +204,5 @@ where
         "Member {id:16x} {verb} cluster {:16x}\n",
         response.header().unwrap_or_default().cluster_id
     );
-    printer.membership(text, &response, None, members(&response))
+    printer.print_member_change(text, &response, None, members_of(&response))
 }

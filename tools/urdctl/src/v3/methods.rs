@@ -20,22 +20,22 @@ pub(crate) struct Method<Q, A> {
     types: PhantomData<fn(Q) -> A>,
 }
 
-const fn of_urd<Q, A>(path: &'static str, effect: Effect) -> Method<Q, A> {
+const fn urd_method<Q, A>(path: &'static str, effect: Effect) -> Method<Q, A> {
     Method { path, effect, types: PhantomData }
 }
 
 pub(crate) const MIGRATION_STATUS: Method<urdpb::StatusRequest, urdpb::StatusResponse> =
-    of_urd("/urdpb.Migration/Status", Effect::Read);
+    urd_method("/urdpb.Migration/Status", Effect::Read);
 pub(crate) const MIGRATION_FINISH: Method<urdpb::FinishRequest, urdpb::FinishResponse> =
-    of_urd("/urdpb.Migration/Finish", Effect::Change);
+    urd_method("/urdpb.Migration/Finish", Effect::Change);
 pub(crate) const MIGRATION_ABORT: Method<urdpb::AbortRequest, urdpb::AbortResponse> =
-    of_urd("/urdpb.Migration/Abort", Effect::Change);
+    urd_method("/urdpb.Migration/Abort", Effect::Change);
 pub(crate) const MIGRATION_RELEASE: Method<urdpb::ReleaseRequest, urdpb::ReleaseResponse> =
-    of_urd("/urdpb.Migration/Release", Effect::Change);
+    urd_method("/urdpb.Migration/Release", Effect::Change);
 pub(crate) const SCRUB: Method<urdpb::ScrubRequest, urdpb::ScrubResponse> =
-    of_urd("/urdpb.Repair/Scrub", Effect::Change);
+    urd_method("/urdpb.Repair/Scrub", Effect::Change);
 pub(crate) const REPAIR_HASH_KV: Method<pb::HashKvRequest, pb::HashKvResponse> =
-    of_urd("/urdpb.Repair/HashKV", Effect::Read);
+    urd_method("/urdpb.Repair/HashKV", Effect::Read);
 
 macro_rules! methods {
     ($($name:ident: $service:literal / $method:literal, $request:ident -> $response:ident, $effect:ident;)*) => {

@@ -13,7 +13,7 @@ use crate::failure::Failure;
 /// Timeout of `migrate finish`, whose checks hash the data of both clusters.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a member waits for an unreachable etcd. `migrate status`, `release` and `abort` add this to `--command-timeout`.
-const ETCD_WAIT: Duration = Duration::from_secs(4);
+const UNREACHABLE_ETCD_WAIT: Duration = Duration::from_secs(4);
 /// Maximum number of lease ids that are printed in a line.
 const LEASES_SHOWN: usize = 10;
 const NEXT_STEPS: &str =
@@ -42,25 +42,27 @@ pub(crate) enum MigrateCommand {
     Abort,
 }
 
+/// `migrate status`, `finish`, `release` and `abort`, for a cluster that copies a running etcd (`--migrate-from`).
 pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), Failure> {
     let printer = global.printer()?;
     let client = Client::new(global)?;
-    let timeout = Some(global.short_timeout().saturating_add(ETCD_WAIT));
+    // The member may first wait for an unreachable etcd, so allow for that too.
+    let timeout = Some(global.short_timeout().saturating_add(UNREACHABLE_ETCD_WAIT));
     match command {
         MigrateCommand::Status => {
             let response =
                 client.call_within(timeout, &MIGRATION_STATUS, &urdpb::StatusRequest {}).await?;
-            printer.show(&response, describe(&response), None)
+            printer.print_response(&response, describe_status(&response), None)
         }
         MigrateCommand::Finish { dry_run, source_lost, bump_revision } => {
             let request = urdpb::FinishRequest { dry_run, source_lost, bump_revision };
             let finished = client.call_within(Some(FINISH_TIMEOUT), &MIGRATION_FINISH, &request);
             let response = finished.await?;
-            let failed = response.checks.iter().filter(|check| !check.passed).count();
-            printer.show(&response, outcome(&response, dry_run), None)?;
-            match failed {
+            let failed_count = response.checks.iter().filter(|check| !check.passed).count();
+            printer.print_response(&response, describe_finish(&response, dry_run), None)?;
+            match failed_count {
                 0 => Ok(()),
-                _ => Err(Failure::error(format!("{failed} of the checks failed"))),
+                _ => Err(Failure::error(format!("{failed_count} of the checks failed"))),
             }
         }
         MigrateCommand::Release => {
@@ -70,7 +72,7 @@ pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), 
                 "Released. Leases that were still held, and have their whole TTL now: {}. Remove --migrate-from\n",
                 response.leases
             );
-            printer.show(&response, text, None)
+            printer.print_response(&response, text, None)
         }
         MigrateCommand::Abort => {
             let response =
@@ -84,14 +86,15 @@ pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), 
                     response.problem
                 );
             }
-            printer.show(&response, text, None)
+            printer.print_response(&response, text, None)
         }
     }
 }
 
-fn describe(response: &urdpb::StatusResponse) -> String {
+/// The simple output of `migrate status`. `problem` is why etcd has not responded, and empty if it has.
+fn describe_status(response: &urdpb::StatusResponse) -> String {
     let urdpb::StatusResponse { revision, etcd_revision, etcd_version, problem, .. } = response;
-    let etcd = match problem.is_empty() {
+    let etcd_state = match problem.is_empty() {
         true => format!("etcd {etcd_version} is at revision {etcd_revision}"),
         false => format!("etcd cannot be asked: {problem}"),
     };
@@ -104,16 +107,17 @@ fn describe(response: &urdpb::StatusResponse) -> String {
         urdpb::Phase::Aborted => {
             format!("The migration was aborted at revision {revision}. Start a new cluster\n")
         }
-        urdpb::Phase::Copying => format!("Copying, at revision {revision}; {etcd}\n"),
-        urdpb::Phase::Switching => format!("Switching, at revision {revision}; {etcd}\n"),
+        urdpb::Phase::Copying => format!("Copying, at revision {revision}; {etcd_state}\n"),
+        urdpb::Phase::Switching => format!("Switching, at revision {revision}; {etcd_state}\n"),
         urdpb::Phase::Following => {
             let lag = (etcd_revision - revision).max(0);
             let lag = if problem.is_empty() { format!(", {lag} behind") } else { String::new() };
-            format!("Following, at revision {revision}{lag}; {etcd}\n")
+            format!("Following, at revision {revision}{lag}; {etcd_state}\n")
         }
     };
+    // Between `migrate finish` and `migrate release`, the response lists the clients and leases that remain at etcd.
     if let Some(remains) = &response.remains {
-        for line in [etcd].into_iter().chain(describe_remains(remains, problem.is_empty())) {
+        for line in [etcd_state].into_iter().chain(describe_remains(remains, problem.is_empty())) {
             text += &(line + "\n");
         }
     }
@@ -123,22 +127,29 @@ fn describe(response: &urdpb::StatusResponse) -> String {
     text
 }
 
-/// Output lines about the clients and leases that remain at etcd after a migration. `is_reached`: whether etcd has responded.
-fn describe_remains(remains: &urdpb::Remains, is_reached: bool) -> Vec<String> {
+/// Output lines about the clients and leases that remain at etcd after a migration. A held lease does not expire in this cluster,
+/// because its client may still renew it at etcd.
+fn describe_remains(remains: &urdpb::Remains, has_etcd_responded: bool) -> Vec<String> {
     let mut lines = Vec::new();
     if remains.takes_writes {
         lines.push(
             "WARNING: etcd takes writes again, and this cluster does not get them".to_owned(),
         );
     }
-    let until =
-        if is_reached { "they expire at etcd" } else { "etcd responds or is declared stopped" };
+    let until = if has_etcd_responded {
+        "they expire at etcd"
+    } else {
+        "etcd responds or is declared stopped"
+    };
     lines.push(format!("Leases that are held until {until}: {}", remains.held_leases));
-    if is_reached {
-        lines.push(format!("Leases that are renewed at etcd: {}", ids(&remains.renewed_leases)));
+    if has_etcd_responded {
+        lines.push(format!(
+            "Leases that are renewed at etcd: {}",
+            count_and_ids(&remains.renewed_leases)
+        ));
     }
     if !remains.ended_leases.is_empty() {
-        let ids = ids(&remains.ended_leases);
+        let ids = count_and_ids(&remains.ended_leases);
         lines.push(format!(
             "WARNING: leases that have ended here, and that etcd can still renew: {ids}"
         ));
@@ -159,7 +170,7 @@ fn describe_remains(remains: &urdpb::Remains, is_reached: bool) -> Vec<String> {
 }
 
 /// Formats the number of `leases`, followed by up to `LEASES_SHOWN` of their ids.
-fn ids(leases: &[i64]) -> String {
+fn count_and_ids(leases: &[i64]) -> String {
     let shown: Vec<String> =
         leases.iter().take(LEASES_SHOWN).map(|id| format!("{id:016x}")).collect();
     match leases.len() {
@@ -169,14 +180,17 @@ fn ids(leases: &[i64]) -> String {
     }
 }
 
-fn outcome(response: &urdpb::FinishResponse, is_dry_run: bool) -> String {
+/// The simple output of `migrate finish`: the checks, and the result. A held lease does not expire in this cluster, because its
+/// client may still renew it at etcd.
+fn describe_finish(response: &urdpb::FinishResponse, is_dry_run: bool) -> String {
     let mut text = String::new();
-    for urdpb::Check { name, passed, text: found } in &response.checks {
+    for urdpb::Check { name, passed, text: finding } in &response.checks {
         let verdict = if *passed { "ok" } else { "FAILED" };
-        text += &format!("{verdict}: {name}: {found}\n");
+        text += &format!("{verdict}: {name}: {finding}\n");
     }
+    // Only `--source-lost` raises the revision.
     if response.raised_revision > 0 {
-        return text + &outcome_without_source(response, is_dry_run);
+        return text + &describe_finish_without_source(response, is_dry_run);
     }
     if !is_dry_run {
         text += &format!(
@@ -185,13 +199,16 @@ fn outcome(response: &urdpb::FinishResponse, is_dry_run: bool) -> String {
         );
     }
     if response.held_leases > 0 {
-        let held = response.held_leases;
-        text += &format!("Leases that are held until they expire at etcd: {held}\n{NEXT_STEPS}\n");
+        let held_count = response.held_leases;
+        text += &format!(
+            "Leases that are held until they expire at etcd: {held_count}\n{NEXT_STEPS}\n"
+        );
     }
     text
 }
 
-fn outcome_without_source(response: &urdpb::FinishResponse, is_dry_run: bool) -> String {
+/// The result of `migrate finish --source-lost`, which allows writes at this cluster without the source's last changes.
+fn describe_finish_without_source(response: &urdpb::FinishResponse, is_dry_run: bool) -> String {
     let urdpb::FinishResponse { revision, raised_revision, endless_leases, .. } = response;
     let mut text = format!("The last revision that was copied is {revision}. ");
     text += &match is_dry_run {
@@ -202,7 +219,7 @@ fn outcome_without_source(response: &urdpb::FinishResponse, is_dry_run: bool) ->
         ),
     };
     if !endless_leases.is_empty() {
-        let ids = ids(endless_leases);
+        let ids = count_and_ids(endless_leases);
         text += &format!(
             "WARNING: leases whose TTL may not have been copied, and that last until they are revoked: {ids}\n"
         );

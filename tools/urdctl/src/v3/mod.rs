@@ -130,10 +130,12 @@ enum Commands {
     Version,
 }
 
+/// Parses a command line of the v3 API, and runs its command on this thread. `arguments` begins with the program's name.
 pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     let variables = options::environment();
     let command = options::with_environment(command(), &variables);
-    offline::pass_on(&command, &arguments)?;
+    offline::exec_urdutl_if_needed(&command, &arguments)?;
+    // Move the subcommands' names before all flags: etcdctl accepts a command's flags before its name, and clap does not.
     let mut arguments = commands_first(&command, arguments);
     // `h` means `help`, although `history` begins with it too. clap's `help` takes no alias.
     if let Some(word) = arguments.get_mut(1).filter(|word| *word == "h") {
@@ -141,19 +143,20 @@ pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     }
     let matches = match command.clone().try_get_matches_from(arguments) {
         Ok(matches) => matches,
-        Err(error) => return options::parse_failure(&error, 1),
+        Err(error) => return options::help_or_failure(&error, 1),
     };
     options::check_environment(&command, &matches, &variables)?;
     let cli = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli,
-        Err(error) => return options::parse_failure(&error, 1),
+        Err(error) => return options::help_or_failure(&error, 1),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::error(format!("cannot start: {error}")))?;
-    let ran = tokio::task::LocalSet::new().block_on(&runtime, dispatch(&cli.global, cli.command));
+    let result =
+        tokio::task::LocalSet::new().block_on(&runtime, dispatch(&cli.global, cli.command));
     // Shut down without waiting, since a thread may still be blocked on standard input.
     runtime.shutdown_background();
-    ran
+    result
 }
 
 /// clap's definition of all v3 commands and flags.
@@ -195,12 +198,14 @@ async fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
     }
 }
 
+/// `options`: prints the help of the global flags.
 fn print_options() -> Result<(), Failure> {
     let globals = Global::augment_args(Command::new("urdctl").disable_help_flag(true));
     let mut command = options::accept_go_flags(globals).help_template("{all-args}\n");
     print(command.render_help().to_string())
 }
 
+/// `version`. If this binary was started under the name `etcdctl`, prints etcd's version in place of Urd's.
 fn print_version() -> Result<(), Failure> {
     let (name, version) = match is_called("etcdctl") {
         true => ("etcdctl", ETCD_VERSION),

@@ -8,7 +8,7 @@ use super::global::Global;
 use super::methods::{MOVE_LEADER, STATUS};
 use crate::failure::Failure;
 use crate::go;
-use crate::options::one;
+use crate::options::single_argument;
 
 /// Transfer the leadership to another member. --endpoints must include the leader
 #[derive(Debug, Args)]
@@ -19,32 +19,34 @@ pub(crate) struct MoveLeaderArgs {
     words: Vec<String>,
 }
 
+/// `move-leader ID`: finds the leader among `--endpoints`, and requests it to transfer its leadership to that member.
 pub(crate) async fn run(global: &Global, args: MoveLeaderArgs) -> Result<(), Failure> {
-    let target =
-        one(&args.words, || Failure::bad_arguments("move-leader command needs 1 argument"))?;
+    let target = single_argument(&args.words, || {
+        Failure::bad_arguments("move-leader command needs 1 argument")
+    })?;
     let target_id = go::parse_u64(target, 16).map_err(Failure::bad_arguments)?;
     let printer = global.printer()?;
     let client = Client::new(global)?;
     // Skips members that do not respond. Their error is shown only if no leader is found.
-    let mut failure = None;
+    let mut last_failure = None;
     for endpoint in client.endpoints() {
-        let client = client.only(endpoint)?;
+        let client = client.for_endpoint(endpoint)?;
         let status = match client.call(&STATUS, &pb::StatusRequest {}).await {
             Ok(status) => status,
             Err(error) => {
-                failure = Some(error);
+                last_failure = Some(error);
                 continue;
             }
         };
-        let leader = status.leader;
-        if status.header.unwrap_or_default().member_id != leader {
+        let leader_id = status.leader;
+        if status.header.unwrap_or_default().member_id != leader_id {
             continue;
         }
         let response = client.call(&MOVE_LEADER, &pb::MoveLeaderRequest { target_id }).await?;
-        let text = format!("Leadership transferred from {leader:x} to {target_id:x}\n");
-        return printer.show(&response, text, None);
+        let text = format!("Leadership transferred from {leader_id:x} to {target_id:x}\n");
+        return printer.print_response(&response, text, None);
     }
-    Err(failure.unwrap_or_else(|| {
+    Err(last_failure.unwrap_or_else(|| {
         let endpoints = client.endpoints().join(" ");
         Failure::bad_arguments(format!("no leader endpoint given at [{endpoints}]"))
     }))

@@ -12,7 +12,7 @@ use urd_base::command_line::{commands_first, is_called, takes_next_word};
 use crate::failure::Failure;
 
 /// The flags that take a value in `snapshot restore` and `defrag`, which are passed on to `urdutl`.
-const FLAGS: [&str; 7] = [
+const URDUTL_VALUE_FLAGS: [&str; 7] = [
     "data-dir",
     "wal-dir",
     "name",
@@ -22,48 +22,57 @@ const FLAGS: [&str; 7] = [
     "bump-revision",
 ];
 
-/// Replaces this process by `urdutl` if `line` has a command that works on files. `program` is `urdctl`'s clap command.
-pub(crate) fn pass_on(program: &Command, line: &[OsString]) -> Result<(), Failure> {
-    let Some(arguments) = arguments(program, line) else { return Ok(()) };
-    let own = std::env::current_exe().unwrap_or_default();
-    let beside = ["urdutl", "etcdutl"].map(|name| own.with_file_name(name));
-    let tool = beside.into_iter().find(|path| path.is_file()).unwrap_or(PathBuf::from("urdutl"));
-    let name = if is_called("etcdctl") { "etcdutl" } else { "urdutl" };
+/// Replaces this process by `urdutl` if `command_line` has a command that works on files. Prefers the binary in `urdctl`'s
+/// directory to one in `$PATH`. `cli` is `urdctl`'s clap command.
+pub(crate) fn exec_urdutl_if_needed(
+    cli: &Command,
+    command_line: &[OsString],
+) -> Result<(), Failure> {
+    let Some(arguments) = arguments_for_urdutl(cli, command_line) else { return Ok(()) };
+    let urdctl_path = std::env::current_exe().unwrap_or_default();
+    let sibling_paths = ["urdutl", "etcdutl"].map(|name| urdctl_path.with_file_name(name));
+    let tool =
+        sibling_paths.into_iter().find(|path| path.is_file()).unwrap_or(PathBuf::from("urdutl"));
+    let arg0 = if is_called("etcdctl") { "etcdutl" } else { "urdutl" };
     let mut command = process::Command::new(&tool);
     // Pass `ETCDCTL_WRITE_OUT` to `urdutl` as its first flag, so that a `--write-out` of the user overrides it.
     let format = std::env::var("ETCDCTL_WRITE_OUT").ok().filter(|format| !format.is_empty());
-    command.arg0(name).args(format.map(|format| format!("--write-out={format}")));
+    command.arg0(arg0).args(format.map(|format| format!("--write-out={format}")));
     let error = command.args(arguments).exec();
     Err(Failure::error(format!("this command needs urdutl: start {}: {error}", tool.display())))
 }
 
-/// The arguments for `urdutl`: those of `line` without the flags for connections. `None` if `urdctl` runs the command itself.
-fn arguments(program: &Command, line: &[OsString]) -> Option<Vec<OsString>> {
-    let flags = FLAGS.map(|name| Arg::new(name).long(name).action(ArgAction::Set));
-    let snapshot = |snapshot: Command| {
+/// The arguments for `urdutl`: those of `command_line` without `urdctl`'s global flags, except `--write-out`. `None` if `urdctl`
+/// runs the command itself. `cli` is `urdctl`'s clap command.
+fn arguments_for_urdutl(cli: &Command, command_line: &[OsString]) -> Option<Vec<OsString>> {
+    // Declare urdutl's subcommands and flags, so that `commands_first` can tell a flag's value from a command's name.
+    let flags = URDUTL_VALUE_FLAGS.map(|name| Arg::new(name).long(name).action(ArgAction::Set));
+    let add_file_commands = |snapshot: Command| {
         snapshot.subcommands([Command::new("status"), Command::new("restore").args(flags)])
     };
-    let program = program.clone().mut_subcommand("snapshot", snapshot);
-    let line = commands_first(&program, line.to_vec());
-    let has_data_dir = line.iter().any(|word| word.to_string_lossy().starts_with("--data-dir"));
-    let is_meant = match line.get(1..)? {
+    let cli = cli.clone().mut_subcommand("snapshot", add_file_commands);
+    let command_line = commands_first(&cli, command_line.to_vec());
+    let has_data_dir =
+        command_line.iter().any(|word| word.to_string_lossy().starts_with("--data-dir"));
+    let is_for_urdutl = match command_line.get(1..)? {
         [first, ..] if first == "defrag" => has_data_dir,
         [first, second, ..] => first == "snapshot" && (second == "status" || second == "restore"),
         _ => false,
     };
-    if !is_meant {
+    if !is_for_urdutl {
         return None;
     }
-    let mut words = line.into_iter().skip(1);
-    let mut kept = Vec::new();
+    let mut words = command_line.into_iter().skip(1);
+    let mut urdutl_arguments = Vec::new();
     while let Some(word) = words.next() {
         let text = word.to_string_lossy().into_owned();
-        let value = if takes_next_word(&program, &text) { words.next() } else { None };
-        let long = text.strip_prefix("--").and_then(|flag| flag.split('=').next());
-        let is_global = long.is_some() && program.get_arguments().any(|arg| arg.get_long() == long);
-        if !is_global || long == Some("write-out") {
-            kept.extend([word].into_iter().chain(value));
+        let value = if takes_next_word(&cli, &text) { words.next() } else { None };
+        let long_name = text.strip_prefix("--").and_then(|flag| flag.split('=').next());
+        let is_global =
+            long_name.is_some() && cli.get_arguments().any(|arg| arg.get_long() == long_name);
+        if !is_global || long_name == Some("write-out") {
+            urdutl_arguments.extend([word].into_iter().chain(value));
         }
     }
-    Some(kept)
+    Some(urdutl_arguments)
 }

@@ -8,7 +8,7 @@ use urd_proto::authpb::{Permission, permission};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::keys::prefix_end;
 
-use super::auth::{change, name_of};
+use super::auth::{change_and_print, name_argument};
 use super::client::Client;
 use super::global::Global;
 use super::methods::{
@@ -64,110 +64,135 @@ pub(crate) struct RangeFlags {
 pub(crate) async fn run(global: &Global, command: RoleCommand) -> Result<(), Failure> {
     match command {
         RoleCommand::Add(role) => {
-            let name = name_of(&role.words, "role", "add")?;
-            let done = format!("Role {name} created\n");
-            change(global, &ROLE_ADD, &pb::AuthRoleAddRequest { name }, done).await
+            let name = name_argument(&role.words, "role", "add")?;
+            let confirmation = format!("Role {name} created\n");
+            change_and_print(global, &ROLE_ADD, &pb::AuthRoleAddRequest { name }, confirmation)
+                .await
         }
         RoleCommand::Delete(role) => {
-            let role = name_of(&role.words, "role", "delete")?;
-            let done = format!("Role {role} deleted\n");
-            change(global, &ROLE_DELETE, &pb::AuthRoleDeleteRequest { role }, done).await
+            let role = name_argument(&role.words, "role", "delete")?;
+            let confirmation = format!("Role {role} deleted\n");
+            change_and_print(
+                global,
+                &ROLE_DELETE,
+                &pb::AuthRoleDeleteRequest { role },
+                confirmation,
+            )
+            .await
         }
         RoleCommand::Get(role) => {
-            let role = name_of(&role.words, "role", "get")?;
+            let role = name_argument(&role.words, "role", "get")?;
             let printer = global.printer()?;
             let request = pb::AuthRoleGetRequest { role: role.clone() };
-            printer.role(&role, &Client::new(global)?.call(&ROLE_GET, &request).await?)
+            printer.print_role(&role, &Client::new(global)?.call(&ROLE_GET, &request).await?)
         }
-        RoleCommand::List(none) => {
-            none.check(|| Failure::bad_arguments("role list command requires no arguments"))?;
+        RoleCommand::List(no_arguments) => {
+            no_arguments.ensure_empty(|| {
+                Failure::bad_arguments("role list command requires no arguments")
+            })?;
             let printer = global.printer()?;
             let request = pb::AuthRoleListRequest {};
-            printer.roles(&Client::new(global)?.call(&ROLE_LIST, &request).await?)
+            printer.print_roles(&Client::new(global)?.call(&ROLE_LIST, &request).await?)
         }
         RoleCommand::GrantPermission { words, range } => grant(global, words, &range).await,
         RoleCommand::RevokePermission { words, range } => revoke(global, words, &range).await,
     }
 }
 
-async fn grant(global: &Global, words: Vec<OsString>, range: &RangeFlags) -> Result<(), Failure> {
-    if words.len() < 3 {
+/// `role grant-permission ROLE TYPE KEY [END]`.
+async fn grant(
+    global: &Global,
+    arguments: Vec<OsString>,
+    range_flags: &RangeFlags,
+) -> Result<(), Failure> {
+    if arguments.len() < 3 {
         return Err(Failure::bad_arguments(
             "role grant command requires role name, permission type, and key [endkey] as its argument",
         ));
     }
-    let role = name_at(&words, 0);
-    let kind = name_at(&words, 1);
-    let perm_type = match &kind.to_lowercase()[..] {
+    let role = argument_text(&arguments, 0);
+    let type_name = argument_text(&arguments, 1);
+    let perm_type = match &type_name.to_lowercase()[..] {
         "read" => permission::Type::Read,
         "write" => permission::Type::Write,
         "readwrite" => permission::Type::Readwrite,
         _ => {
             return Err(Failure::bad_arguments(format!(
-                "invalid permission type: {kind}; there are read, write and readwrite"
+                "invalid permission type: {type_name}; there are read, write and readwrite"
             )));
         }
     };
-    let (key, range_end) = span(words.into_iter().skip(2), range)?;
+    let (key, range_end) = parse_key_range(arguments.into_iter().skip(2), range_flags)?;
     let perm = Some(Permission { perm_type: perm_type.into(), key, range_end });
-    let done = format!("Role {role} updated\n");
+    let confirmation = format!("Role {role} updated\n");
     let request = pb::AuthRoleGrantPermissionRequest { name: role, perm };
-    change(global, &ROLE_GRANT_PERMISSION, &request, done).await
+    change_and_print(global, &ROLE_GRANT_PERMISSION, &request, confirmation).await
 }
 
-async fn revoke(global: &Global, words: Vec<OsString>, range: &RangeFlags) -> Result<(), Failure> {
-    if words.len() < 2 {
+/// `role revoke-permission ROLE KEY [END]`.
+async fn revoke(
+    global: &Global,
+    arguments: Vec<OsString>,
+    range_flags: &RangeFlags,
+) -> Result<(), Failure> {
+    if arguments.len() < 2 {
         return Err(Failure::bad_arguments(
             "role revoke-permission command requires role name and key [endkey] as its argument",
         ));
     }
-    let role = name_at(&words, 0);
-    let given = name_at(&words, 1);
-    let (key, range_end) = span(words.into_iter().skip(1), range)?;
-    let done = match &range_end[..] {
-        b"" => format!("Permission of key {given} is revoked from role {role}\n"),
+    let role = argument_text(&arguments, 0);
+    let key_text = argument_text(&arguments, 1);
+    let (key, range_end) = parse_key_range(arguments.into_iter().skip(1), range_flags)?;
+    let confirmation = match &range_end[..] {
+        b"" => format!("Permission of key {key_text} is revoked from role {role}\n"),
         b"\0" => {
-            format!("Permission of range [{given}, <open ended> is revoked from role {role}\n")
+            format!("Permission of range [{key_text}, <open ended> is revoked from role {role}\n")
         }
         end => {
             let end = String::from_utf8_lossy(end);
-            format!("Permission of range [{given}, {end}) is revoked from role {role}\n")
+            format!("Permission of range [{key_text}, {end}) is revoked from role {role}\n")
         }
     };
     let request = pb::AuthRoleRevokePermissionRequest { role, key, range_end };
-    change(global, &ROLE_REVOKE_PERMISSION, &request, done).await
+    change_and_print(global, &ROLE_REVOKE_PERMISSION, &request, confirmation).await
 }
 
-fn name_at(words: &[OsString], at: usize) -> String {
+fn argument_text(words: &[OsString], at: usize) -> String {
     words.get(at).map(|word| word.to_string_lossy().into_owned()).unwrap_or_default()
 }
 
-fn span(
-    words: impl Iterator<Item = OsString>,
-    range: &RangeFlags,
+/// A permission's key and range end, from the arguments `KEY [END]`, `--prefix` and `--from-key`. An empty range end means only
+/// the key, and `\0` means no upper bound.
+fn parse_key_range(
+    arguments: impl Iterator<Item = OsString>,
+    range_flags: &RangeFlags,
 ) -> Result<(Bytes, Bytes), Failure> {
-    let mut words = words.map(bytes_of);
-    let key = words.next().unwrap_or_default();
-    let end = words.next();
-    if range.prefix && range.from_key {
+    let mut arguments = arguments.map(bytes_of);
+    let key = arguments.next().unwrap_or_default();
+    let end = arguments.next();
+    if range_flags.prefix && range_flags.from_key {
         return Err(Failure::bad_arguments("--from-key and --prefix flags are mutually exclusive"));
     }
-    let open = Bytes::from_static(b"\0");
+    let zero_byte = Bytes::from_static(b"\0");
     if key.is_empty() {
         // An empty key means `\0`, the first possible key. With `--prefix` or `--from-key` the range has all keys.
-        let end = if range.prefix || range.from_key { open.clone() } else { Bytes::new() };
-        return Ok((open, end));
+        let end = if range_flags.prefix || range_flags.from_key {
+            zero_byte.clone()
+        } else {
+            Bytes::new()
+        };
+        return Ok((zero_byte, end));
     }
     match end {
-        Some(_) if range.prefix => {
+        Some(_) if range_flags.prefix => {
             Err(Failure::bad_arguments("unexpected endkey argument with --prefix flag"))
         }
-        Some(_) if range.from_key => {
+        Some(_) if range_flags.from_key => {
             Err(Failure::bad_arguments("unexpected endkey argument with --from-key flag"))
         }
         Some(end) => Ok((key, end)),
-        None if range.prefix => Ok((key.clone(), prefix_end(&key))),
-        None if range.from_key => Ok((key, open)),
+        None if range_flags.prefix => Ok((key.clone(), prefix_end(&key))),
+        None if range_flags.from_key => Ok((key, zero_byte)),
         None => Ok((key, Bytes::new())),
     }
 }

@@ -10,20 +10,20 @@ use urd_proto::etcdserverpb as pb;
 use super::client::Client;
 use super::global::Global;
 use super::methods::{MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE};
-use super::turn::{self, Turn};
+use super::turn::{self, ScaleLock};
 use crate::failure::Failure;
 use crate::output::print;
 
 /// Pause after a step that has to wait.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The exit code if a later run has taken over.
-const SUPERSEDED: u8 = 6;
+const SUPERSEDED_EXIT_CODE: u8 = 6;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The voters that the cluster shall have, as in --initial-cluster
-    #[arg(value_name = "NAME=PEER_URL,...", value_delimiter = ',', required = true, value_parser = Wanted::parse)]
-    wanted: Vec<Wanted>,
+    #[arg(value_name = "NAME=PEER_URL,...", value_delimiter = ',', required = true, value_parser = WantedMember::parse)]
+    wanted: Vec<WantedMember>,
     /// Only remove members
     #[arg(long)]
     only_remove: bool,
@@ -33,22 +33,23 @@ pub(crate) struct Args {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Wanted {
+struct WantedMember {
     name: String,
-    url: String,
+    peer_url: String,
 }
 
-impl Wanted {
+impl WantedMember {
+    /// Parses one item of the list of `member scale`: `NAME=PEER_URL`.
     fn parse(text: &str) -> Result<Self, String> {
         let (name, url) = text.split_once('=').unwrap_or_default();
         if name.is_empty() {
             return Err("write NAME=PEER_URL".to_owned());
         }
-        Ok(Self { name: name.to_owned(), url: Url::parse(url)?.to_string() })
+        Ok(Self { name: name.to_owned(), peer_url: Url::parse(url)?.to_string() })
     }
 
-    fn is(&self, member: &pb::Member) -> bool {
-        member.peer_ur_ls.contains(&self.url)
+    fn matches(&self, member: &pb::Member) -> bool {
+        member.peer_ur_ls.contains(&self.peer_url)
     }
 }
 
@@ -56,26 +57,31 @@ impl Wanted {
 enum Step<'a> {
     Remove(&'a pb::Member),
     Promote(&'a pb::Member),
-    Add(&'a Wanted),
+    Add(&'a WantedMember),
     Done,
 }
 
 impl Args {
-    /// Members are added before voters are removed, so that an exchange never lowers the redundancy. The member at the
-    /// `endpoint` of this command leaves last.
-    fn next_step<'a>(&'a self, members: &'a [pb::Member], endpoint: u64) -> Step<'a> {
-        let is_wanted = |member: &pb::Member| self.wanted.iter().any(|wanted| wanted.is(member));
-        let is_among =
+    /// Chooses the next membership change toward the `wanted` list. Members are added and promoted before voters are removed, so
+    /// that an exchange never lowers the redundancy. The member that this command is connected to leaves last.
+    fn next_step<'a>(&'a self, members: &'a [pb::Member], connected_member_id: u64) -> Step<'a> {
+        let is_wanted =
+            |member: &pb::Member| self.wanted.iter().any(|wanted| wanted.matches(member));
+        // `--among` protects members whose peer URLs do not contain its text. The default is empty, and protects none.
+        let may_be_removed =
             |member: &pb::Member| member.peer_ur_ls.iter().any(|url| url.contains(&self.among));
-        let surplus = members.iter().filter(|member| !is_wanted(member) && is_among(member));
-        let last = surplus
-            .max_by_key(|member| (member.id != endpoint, member.is_learner, &member.peer_ur_ls));
-        let learner = members.iter().find(|member| member.is_learner && is_wanted(member));
-        let missing =
-            self.wanted.iter().find(|wanted| !members.iter().any(|member| wanted.is(member)));
-        match (last, learner, missing) {
+        let surplus = members.iter().filter(|member| !is_wanted(member) && may_be_removed(member));
+        // Order of removal: the connected member last, learners before voters, and then the highest peer URL first.
+        let next_to_remove = surplus.max_by_key(|member| {
+            (member.id != connected_member_id, member.is_learner, &member.peer_ur_ls)
+        });
+        let to_promote = members.iter().find(|member| member.is_learner && is_wanted(member));
+        let to_add =
+            self.wanted.iter().find(|wanted| !members.iter().any(|member| wanted.matches(member)));
+        // A surplus learner has no vote, so it can go at once. A surplus voter goes last, unless `--only-remove` is set.
+        match (next_to_remove, to_promote, to_add) {
             (Some(member), ..)
-                if member.is_learner && member.id != endpoint || self.only_remove =>
+                if member.is_learner && member.id != connected_member_id || self.only_remove =>
             {
                 Step::Remove(member)
             }
@@ -87,16 +93,17 @@ impl Args {
         }
     }
 
-    fn check_list(&self) -> Result<(), Failure> {
-        for (nth, wanted) in self.wanted.iter().enumerate() {
-            for earlier in &self.wanted[..nth] {
+    /// Fails if the wanted members have a name or a peer URL twice.
+    fn check_no_duplicates(&self) -> Result<(), Failure> {
+        for (index, wanted) in self.wanted.iter().enumerate() {
+            for earlier in &self.wanted[..index] {
                 if earlier.name == wanted.name {
                     return Err(Failure::bad_arguments(format!(
                         "{} is in the list twice: give one URL for each member",
                         wanted.name
                     )));
                 }
-                if earlier.url == wanted.url {
+                if earlier.peer_url == wanted.peer_url {
                     return Err(Failure::bad_arguments(format!(
                         "{} and {} have the same URL",
                         earlier.name, wanted.name
@@ -107,8 +114,9 @@ impl Args {
         Ok(())
     }
 
-    fn check_members(&self, members: &[pb::Member]) -> Result<(), Failure> {
-        if members.iter().any(|member| self.wanted.iter().any(|wanted| wanted.is(member))) {
+    /// Fails unless at least one of the cluster's current `members` is in the wanted list.
+    fn check_overlap(&self, members: &[pb::Member]) -> Result<(), Failure> {
+        if members.iter().any(|member| self.wanted.iter().any(|wanted| wanted.matches(member))) {
             return Ok(());
         }
         Err(Failure::bad_arguments(
@@ -117,100 +125,110 @@ impl Args {
     }
 }
 
-/// The result of one look at the cluster.
-enum Progress {
+/// The result of one attempt to change the members.
+enum StepOutcome {
     Changed,
-    Waits(Failure),
+    MustWait(Failure),
     /// The cluster has the wanted members, and so many in all.
     Done(usize),
 }
 
+/// `member scale`: changes one member at a time until the cluster has the wanted ones. Retries a step that is not possible yet,
+/// and prints why whenever the reason changes.
 pub(crate) async fn run(global: &Global, args: &Args) -> Result<(), Failure> {
-    args.check_list()?;
+    args.check_no_duplicates()?;
     let client = Client::new(global)?;
-    let mut turn = None;
-    let mut printed = String::new();
+    let mut lock = None;
+    let mut printed_reason = String::new();
     loop {
-        let reason = match advance(&client, args, &mut turn).await {
-            Ok(Progress::Done(members)) => {
-                return print(format!("Members of the cluster: {members}\n"));
+        let wait_reason = match try_next_step(&client, args, &mut lock).await {
+            Ok(StepOutcome::Done(member_count)) => {
+                return print(format!("Members of the cluster: {member_count}\n"));
             }
-            Ok(Progress::Changed) => continue,
-            Ok(Progress::Waits(reason)) => reason,
+            Ok(StepOutcome::Changed) => continue,
+            Ok(StepOutcome::MustWait(wait_reason)) => wait_reason,
             Err(failure) if failure.is_transient() => {
-                client.disconnect();
+                client.switch_endpoint();
                 failure.context("the cluster does not respond")
             }
             Err(failure) => return Err(failure),
         };
-        if reason.to_string() != printed {
-            printed = reason.to_string();
-            eprintln!("waiting: {printed}");
+        if wait_reason.to_string() != printed_reason {
+            printed_reason = wait_reason.to_string();
+            eprintln!("waiting: {printed_reason}");
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// Lists the members, and tries the next step. The first call takes the turn instead.
-async fn advance(
+/// Lists the members, and tries the next membership change. The first call only takes `lock` from any earlier run of
+/// `member scale`, since two runs would undo each other's steps.
+async fn try_next_step(
     client: &Client,
     args: &Args,
-    turn: &mut Option<Turn>,
-) -> Result<Progress, Failure> {
-    let list = client.call(&MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await?;
-    args.check_members(&list.members)?;
-    let Some(turn) = turn else {
-        *turn = Some(Turn::take(client).await?);
+    lock: &mut Option<ScaleLock>,
+) -> Result<StepOutcome, Failure> {
+    let member_list =
+        client.call(&MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await?;
+    args.check_overlap(&member_list.members)?;
+    let Some(lock) = lock else {
+        *lock = Some(ScaleLock::take(client).await?);
         // An earlier run may be in the middle of a step.
         tokio::time::sleep(PAUSE).await;
-        return Ok(Progress::Changed);
+        return Ok(StepOutcome::Changed);
     };
-    if turn.is_lost(client).await? {
-        return Err(Failure::with_code(SUPERSEDED, "a later `member scale` has taken over"));
+    if lock.is_lost(client).await? {
+        return Err(Failure::with_exit_code(
+            SUPERSEDED_EXIT_CODE,
+            "a later `member scale` has taken over",
+        ));
     }
-    let endpoint = list.header.unwrap_or_default().member_id;
-    let step = args.next_step(&list.members, endpoint);
+    let connected_member_id = member_list.header.unwrap_or_default().member_id;
+    let step = args.next_step(&member_list.members, connected_member_id);
     if step == Step::Done {
-        turn::revoke(client).await;
-        return Ok(Progress::Done(list.members.len()));
+        turn::release(client).await;
+        return Ok(StepOutcome::Done(member_list.members.len()));
     }
     match carry_out(client, &step).await {
-        Ok(done) => print(done + "\n")?,
+        Ok(description) => print(description + "\n")?,
         Err(failure) if failure.to_string().contains("permission denied") => return Err(failure),
-        Err(failure) => return Ok(Progress::Waits(failure)),
+        Err(failure) => return Ok(StepOutcome::MustWait(failure)),
     }
     Ok(match step {
-        // That was the last step, and the endpoint responds no more.
-        Step::Remove(member) if member.id == endpoint => Progress::Done(list.members.len() - 1),
-        _ => Progress::Changed,
+        // The connected member is removed last, and responds no more.
+        Step::Remove(member) if member.id == connected_member_id => {
+            StepOutcome::Done(member_list.members.len() - 1)
+        }
+        _ => StepOutcome::Changed,
     })
 }
 
-/// Returns what has changed. The leader refuses a step that would endanger the majority.
+/// Requests one membership change, and returns its description. The leader refuses a step that would endanger the majority.
 async fn carry_out(client: &Client, step: &Step<'_>) -> Result<String, Failure> {
     match step {
         Step::Remove(member) => {
             let removed =
                 client.call(&MEMBER_REMOVE, &pb::MemberRemoveRequest { id: member.id }).await;
             removed.map_err(|failure| {
-                failure.context(&format!("{} cannot leave yet", label(member)))
+                failure.context(&format!("{} cannot leave yet", name_or_urls(member)))
             })?;
-            Ok(format!("Removed {}", label(member)))
+            Ok(format!("Removed {}", name_or_urls(member)))
         }
+        // A member has no name until it has started.
         Step::Promote(member) if member.name.is_empty() => {
-            Err(Failure::error(format!("{} has not started", label(member))))
+            Err(Failure::error(format!("{} has not started", name_or_urls(member))))
         }
         Step::Promote(member) => {
             let promoted =
                 client.call(&MEMBER_PROMOTE, &pb::MemberPromoteRequest { id: member.id }).await;
             promoted.map_err(|failure| {
-                failure.context(&format!("{} cannot vote yet", label(member)))
+                failure.context(&format!("{} cannot vote yet", name_or_urls(member)))
             })?;
-            Ok(format!("Promoted {}", label(member)))
+            Ok(format!("Promoted {}", name_or_urls(member)))
         }
         Step::Add(wanted) => {
             let request = pb::MemberAddRequest {
-                peer_ur_ls: vec![wanted.url.clone()],
+                peer_ur_ls: vec![wanted.peer_url.clone()],
                 is_learner: true,
                 urd_auto_promote: true,
             };
@@ -223,7 +241,8 @@ async fn carry_out(client: &Client, step: &Step<'_>) -> Result<String, Failure> 
     }
 }
 
-fn label(member: &pb::Member) -> String {
+/// The member's name, or its peer URLs if it has not started yet.
+fn name_or_urls(member: &pb::Member) -> String {
     if member.name.is_empty() { member.peer_ur_ls.join(",") } else { member.name.clone() }
 }
 
@@ -234,7 +253,8 @@ mod tests {
     /// The next step. Members are letters, and learners are capitals.
     fn step(wanted: &str, members: &str, only_remove: bool) -> String {
         let url = |letter: char| format!("http://{}.here:1", letter.to_ascii_lowercase());
-        let wanted = wanted.chars().map(|it| Wanted { name: it.into(), url: url(it) }).collect();
+        let wanted =
+            wanted.chars().map(|it| WantedMember { name: it.into(), peer_url: url(it) }).collect();
         let member = |it: char| pb::Member {
             id: it.into(),
             name: it.into(),

@@ -13,90 +13,96 @@ use super::methods::{LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE};
 use crate::failure::Failure;
 
 /// Pause after a failed renewal of the session's lease.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) struct Session {
     client: Rc<Client>,
+    /// The lease's id.
     pub lease: i64,
-    renewing: JoinHandle<()>,
+    /// Renews the lease. It ends when the lease has expired, or may have.
+    renewal_task: JoinHandle<()>,
 }
 
 impl Session {
+    /// Grants a lease of `ttl` seconds, and starts a task that keeps renewing it.
     pub(crate) async fn start(client: Rc<Client>, ttl: i64) -> Result<Session, Failure> {
         let granted = client.call(&LEASE_GRANT, &pb::LeaseGrantRequest { ttl, id: 0 }).await?;
         let lease = granted.id;
+        // Use the TTL of the response: the server may grant more than was requested.
         let ttl = Duration::from_secs(u64::try_from(granted.ttl).unwrap_or(1).max(1));
-        let renewing = tokio::task::spawn_local(keep(Rc::clone(&client), lease, ttl));
-        Ok(Session { client, lease, renewing })
+        let renewal_task = tokio::task::spawn_local(keep_renewing(Rc::clone(&client), lease, ttl));
+        Ok(Session { client, lease, renewal_task })
     }
 
-    /// Waits for a signal. Fails with the text `expired` if the lease expires first, or may have. Panics if called after that.
+    /// Waits for a signal. Fails with `expiry_error` if the lease expires first, or may have. Panics if called after that.
     pub(crate) async fn hold(
         &mut self,
         interrupts: &mut Interrupts,
-        expired: &str,
+        expiry_error: &str,
     ) -> Result<(), Failure> {
-        match interrupts.unless(&mut self.renewing).await {
-            Some(_renewals_ended) => Err(Failure::error(expired)),
+        match interrupts.unless(&mut self.renewal_task).await {
+            Some(_renewals_ended) => Err(Failure::error(expiry_error)),
             None => Ok(()),
         }
     }
 
     /// Whether the session's lease has expired, or may have.
     pub(crate) fn is_lost(&self) -> bool {
-        self.renewing.is_finished()
+        self.renewal_task.is_finished()
     }
 
     /// Ends the session: stops renewing its lease and revokes it, which deletes the attached keys.
     pub(crate) async fn end(self) {
-        self.renewing.abort();
+        self.renewal_task.abort();
         // An error is ignored: without renewals the lease expires by itself.
         self.client.call(&LEASE_REVOKE, &pb::LeaseRevokeRequest { id: self.lease }).await.ok();
     }
 }
 
-/// Renews a lease until it has expired, or may have.
-async fn keep(client: Rc<Client>, lease: i64, ttl: Duration) {
-    let mut renewed = Instant::now();
+/// Renews a lease after each third of its `ttl`. Returns when it has expired, or may have: no renewal has succeeded for `ttl`.
+async fn keep_renewing(client: Rc<Client>, lease: i64, ttl: Duration) {
+    let mut renewed_at = Instant::now();
     loop {
-        sleep_until(renewed + ttl / 3).await;
-        match timeout_at(renewed + ttl, renew_with_retries(&client, lease, ttl)).await {
-            Ok(Some(asked)) => renewed = asked,
+        sleep_until(renewed_at + ttl / 3).await;
+        match timeout_at(renewed_at + ttl, renew_with_retries(&client, lease, ttl)).await {
+            Ok(Some(sent_at)) => renewed_at = sent_at,
             Ok(None) | Err(_) => return,
         }
     }
 }
 
-/// Repeats a lease's renewal until a member responds. Returns when the last attempt began, or `None` if the lease has expired.
+/// Repeats a lease's renewal until a member responds. Returns the time at which the successful attempt began, or `None` if the
+/// lease has expired.
 async fn renew_with_retries(client: &Client, lease: i64, ttl: Duration) -> Option<Instant> {
     // A member that hangs must leave time to renew the lease at another endpoint.
-    let limit = if client.endpoints().len() > 1 { ttl / 3 } else { ttl };
+    let attempt_timeout = if client.endpoints().len() > 1 { ttl / 3 } else { ttl };
     loop {
-        let asked = Instant::now();
-        match timeout(limit, renew(client, lease)).await {
-            Ok(Ok(response)) if response.ttl > 0 => return Some(asked),
+        let sent_at = Instant::now();
+        match timeout(attempt_timeout, renew(client, lease)).await {
+            Ok(Ok(response)) if response.ttl > 0 => return Some(sent_at),
             Ok(Ok(_expired)) => return None,
-            Ok(Err(_)) => sleep(RETRY).await,
-            Err(_timed_out) => client.disconnect(),
+            Ok(Err(_)) => sleep(RETRY_PAUSE).await,
+            Err(_timed_out) => client.switch_endpoint(),
         }
     }
 }
 
-/// Renews a lease once. A TTL of 0 in the response means that the lease does not exist.
+/// Renews a lease once, with at most one attempt per endpoint. A TTL of 0 in the response means that the lease does not exist.
 pub(crate) async fn renew(client: &Client, id: i64) -> Result<pb::LeaseKeepAliveResponse, Failure> {
-    let mut tries = client.endpoints().len();
+    let mut attempts_left = client.endpoints().len();
     loop {
         match try_to_renew(client, id).await {
             Ok(response) => return Ok(response),
-            Err(broken) if tries > 1 && broken.is_worth_another_try() => {
-                tries -= 1;
-                client.disconnect();
+            Err(broken) if attempts_left > 1 && broken.is_worth_another_try() => {
+                attempts_left -= 1;
+                client.switch_endpoint();
             }
             Err(broken) => return Err(broken.into()),
         }
     }
 }
 
+/// Opens a `LeaseKeepAlive` stream, and renews the lease `id` on it once.
 async fn try_to_renew(
     client: &Client,
     id: i64,
@@ -106,10 +112,11 @@ async fn try_to_renew(
     // Cannot fail: the channel is empty, and has capacity for one request.
     sender.try_send(pb::LeaseKeepAliveRequest { id }).ok();
     let mut responses = client.stream(&LEASE_KEEP_ALIVE, requests, false).await?;
-    let failed = |status| BrokenStream::Status(client.endpoint(), status);
-    let response = responses.message().await.map_err(failed)?;
+    let broken_stream = |status| BrokenStream::Status(client.endpoint(), status);
+    let response = responses.message().await.map_err(broken_stream)?;
     // Drop the sender only after the response has arrived, because dropping it closes the stream.
     drop(sender);
-    response
-        .ok_or_else(|| failed(tonic::Status::unavailable("the stream ended without a response")))
+    response.ok_or_else(|| {
+        broken_stream(tonic::Status::unavailable("the stream ended without a response"))
+    })
 }

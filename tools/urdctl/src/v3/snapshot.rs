@@ -34,11 +34,14 @@ pub(crate) enum SnapshotCommand {
     },
 }
 
+/// `snapshot save FILE`: downloads a snapshot to `FILE.part`, and renames it once it is complete. A failed download ends with
+/// exit code 5.
 pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(), Failure> {
     let SnapshotCommand::Save { words } = command;
     let [path] = &words[..] else {
         return Err(Failure::bad_arguments("snapshot save expects one argument <filename>"));
     };
+    // Called only to fail for an unknown output format.
     global.printer()?;
     let client = Client::new(global)?;
     if client.endpoints().len() != 1 {
@@ -47,27 +50,29 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
             client.endpoints().join(" ")
         )));
     }
-    let mut part = path.clone().into_os_string();
-    part.push(".part");
-    let part = PathBuf::from(part);
+    let mut partial_path = path.clone().into_os_string();
+    partial_path.push(".part");
+    let partial_path = PathBuf::from(partial_path);
     let mut interrupts = Interrupts::new()?;
     // As in etcdctl, the default timeout does not apply: a snapshot takes longer than other commands.
     let saved = interrupts.unless(async {
-        let Some(timeout) = global.command_timeout else { return save(&client, &part, path).await };
-        let saved = tokio::time::timeout(timeout, save(&client, &part, path)).await;
+        let Some(timeout) = global.command_timeout else {
+            return save(&client, &partial_path, path).await;
+        };
+        let saved = tokio::time::timeout(timeout, save(&client, &partial_path, path)).await;
         saved.unwrap_or_else(|_| Err(Failure::error("context deadline exceeded")))
     });
     let saved = saved.await.unwrap_or_else(|| Err(Failure::error("interrupted")));
     // Remove the partial file of a failed download. After a success it is already renamed, so the error is ignored.
-    fs::remove_file(&part).ok();
-    let version = saved.map_err(|failure| failure.code(5))?;
+    fs::remove_file(&partial_path).ok();
+    let version = saved.map_err(|failure| failure.set_exit_code(5))?;
     print(format!("Snapshot saved at {}\n", path.display()))?;
     if version.is_empty() { Ok(()) } else { print(format!("Server version {version}\n")) }
 }
 
-/// Downloads a snapshot to `part` and renames it to `path`. Returns the server's etcd version, empty if it sends none.
-async fn save(client: &Client, part: &Path, path: &Path) -> Result<String, Failure> {
-    let mut file = SnapshotFileWriter::create(part)?;
+/// Downloads a snapshot to `partial_path` and renames it to `path`. Returns the server's etcd version, empty if it sends none.
+async fn save(client: &Client, partial_path: &Path, path: &Path) -> Result<String, Failure> {
+    let mut file = SnapshotFileWriter::create(partial_path)?;
     let mut stream =
         client.stream(&SNAPSHOT, tokio_stream::once(pb::SnapshotRequest {}), false).await?;
     let mut progress = DownloadProgress::new();
@@ -83,10 +88,10 @@ async fn save(client: &Client, part: &Path, path: &Path) -> Result<String, Failu
     }
     progress.end();
     file.finish().await?;
-    fs::rename(part, path).map_err(|error| {
+    fs::rename(partial_path, path).map_err(|error| {
         Failure::error(format!(
             "could not rename {} to {} ({error})",
-            part.display(),
+            partial_path.display(),
             path.display()
         ))
     })?;

@@ -15,8 +15,8 @@ use super::print::Format;
 use crate::failure::Failure;
 use crate::output::print;
 
-const PAUSE: Duration = Duration::from_millis(200);
-const ROLL_CALL_MAX: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const ROLL_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPTS_MAX: usize = 10;
 /// A switch fails if no member has responded for this long. The way back converts all data meanwhile.
 const SILENCE_MAX: Duration = Duration::from_secs(1800);
@@ -24,7 +24,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(1800);
 const STANDSTILL_MAX: Duration = Duration::from_secs(90);
 /// The members that have not switched are named after a standstill of this length.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
-const NO_REPORT: &str = "it is down, carries no etcd, or cannot write to the cluster: see its log";
+const NO_REPORT_HINT: &str =
+    "it is down, carries no etcd, or cannot write to the cluster: see its log";
 
 /// Switch all members from the etcd that they carry to Urd
 #[derive(Debug, clap::Args)]
@@ -44,6 +45,8 @@ enum Command {
     Revert,
 }
 
+/// `takeover`: switches all members from the etcd that they carry to Urd. `revert` switches back, and `status` prints their
+/// readiness.
 pub(crate) async fn run(global: &Global, args: Args) -> Result<(), Failure> {
     let format = global.printer()?.format;
     let client = Client::new(global)?;
@@ -53,10 +56,11 @@ pub(crate) async fn run(global: &Global, args: Args) -> Result<(), Failure> {
         (Some(Command::Revert), Format::Simple) => {
             switch(&client, MemberProgram::Etcd, args.force).await
         }
-        _ => Err(Failure::bad_feature("takeover prints simple, and takeover status also json")),
+        _ => Err(Failure::bad_flag_value("takeover prints simple, and takeover status also json")),
     }
 }
 
+/// `takeover status`: prints whether each member runs etcd or Urd, and its checks. Fails unless all are ready to switch.
 async fn status(client: &Client, format: Format) -> Result<(), Failure> {
     let cluster = Cluster::read(client).await?;
     match format {
@@ -69,31 +73,42 @@ async fn status(client: &Client, format: Format) -> Result<(), Failure> {
     }
 }
 
-async fn switch(client: &Client, wanted: MemberProgram, force: bool) -> Result<(), Failure> {
-    // The first look keeps the roll call from writing to a cluster that cannot switch.
-    let cluster = repeated(async || Cluster::read(client).await).await?;
-    switching_members(&cluster, wanted, force)?;
+/// Makes the members run `target_program`, etcd or Urd: writes it to the order key, which they read, and waits until they have
+/// switched. All members must be ready, or with `force` a majority of the voters.
+async fn switch(
+    client: &Client,
+    target_program: MemberProgram,
+    force: bool,
+) -> Result<(), Failure> {
+    // Check twice. First without a write, so that a cluster that cannot switch stays unchanged. Then after a roll call, which
+    // writes a key and reveals members that have just stopped.
+    let cluster = retry_transient(async || Cluster::read(client).await).await?;
+    switching_members(&cluster, target_program, force)?;
     let cluster = call_the_roll(client, cluster.keys).await?;
-    let expected = switching_members(&cluster, wanted, force)?;
-    let value = wanted.order().into();
-    let order = pb::PutRequest { key: cluster.keys.order().into(), value, ..Default::default() };
-    repeated(async || client.call(&PUT, &order).await).await?;
-    client.expect_failovers();
-    let cluster = await_switch(client, wanted, &expected).await?;
-    let switched = cluster.members.iter().filter(|member| member.runs(wanted)).count();
-    print(format!("{switched} of {} members run {wanted}\n", cluster.members.len()))
+    let switching_ids = switching_members(&cluster, target_program, force)?;
+    let value = target_program.order().into();
+    let put_order =
+        pb::PutRequest { key: cluster.keys.order().into(), value, ..Default::default() };
+    retry_transient(async || client.call(&PUT, &put_order).await).await?;
+    // Connections break while the members switch.
+    client.silence_failover_warnings();
+    let cluster = await_switch(client, target_program, &switching_ids).await?;
+    let switched_count =
+        cluster.members.iter().filter(|member| member.runs(target_program)).count();
+    print(format!("{switched_count} of {} members run {target_program}\n", cluster.members.len()))
 }
 
-/// The ids of the members that run `wanted` or are ready for it. Fails if these are too few.
+/// The ids of the members that run `target_program` (etcd or Urd) or are ready to switch to it. Fails unless these are all
+/// members, or with `force` a majority of the voters.
 fn switching_members(
     cluster: &Cluster,
-    wanted: MemberProgram,
+    target_program: MemberProgram,
     force: bool,
 ) -> Result<Vec<u64>, Failure> {
-    let can_switch = |member: &&Member| member.is_ready() || member.runs(wanted);
+    let can_switch = |member: &&Member| member.is_ready() || member.runs(target_program);
     let switching: Vec<&Member> = cluster.members.iter().filter(can_switch).collect();
-    let voters = cluster.members.iter().filter(|member| member.is_voter).count();
-    let has_majority = switching.iter().filter(|member| member.is_voter).count() > voters / 2;
+    let voter_count = cluster.members.iter().filter(|member| member.is_voter).count();
+    let has_majority = switching.iter().filter(|member| member.is_voter).count() > voter_count / 2;
     if switching.len() == cluster.members.len() || force && has_majority {
         return Ok(switching.iter().map(|member| member.id).collect());
     }
@@ -106,94 +121,102 @@ fn switching_members(
     }))
 }
 
-/// Reads the cluster without the reports of members that have just stopped, which stay until their leases expire.
+/// Reads the cluster's state, without the reports of members that have just stopped, which stay until their leases expire. To
+/// find those, it writes the roll call key. Each running member copies that write's revision into its report. Reports that lack
+/// it after `ROLL_CALL_TIMEOUT` are dropped.
 async fn call_the_roll(client: &Client, keys: TakeoverKeys) -> Result<Cluster, Failure> {
-    let call = pb::PutRequest { key: keys.roll_call().into(), ..Default::default() };
-    let put = repeated(async || client.call(&PUT, &call).await).await?;
-    let revision = put.header.unwrap_or_default().revision;
-    let deadline = Instant::now() + ROLL_CALL_MAX;
+    let put_roll_call = pb::PutRequest { key: keys.roll_call().into(), ..Default::default() };
+    let response = retry_transient(async || client.call(&PUT, &put_roll_call).await).await?;
+    let roll_call_revision = response.header.unwrap_or_default().revision;
+    let deadline = Instant::now() + ROLL_CALL_TIMEOUT;
     loop {
-        tokio::time::sleep(PAUSE).await;
-        let mut cluster = repeated(async || Cluster::read(client).await).await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let mut cluster = retry_transient(async || Cluster::read(client).await).await?;
         let reports = cluster.members.iter_mut().map(|member| &mut member.report);
-        let silent =
-            reports.filter_map(|report| report.take_if(|it| it.roll_call < revision)).count();
-        if silent == 0 || Instant::now() >= deadline {
+        let stale_count = reports
+            .filter_map(|report| report.take_if(|it| it.roll_call < roll_call_revision))
+            .count();
+        if stale_count == 0 || Instant::now() >= deadline {
             return Ok(cluster);
         }
     }
 }
 
 /// Repeats a step after transient errors, such as those of an election. The step must be safe to repeat.
-async fn repeated<T>(step: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
+async fn retry_transient<T>(step: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
     for _ in 1..ATTEMPTS_MAX {
         match step().await {
-            Err(failure) if failure.is_transient() => tokio::time::sleep(PAUSE).await,
-            done => return done,
+            Err(failure) if failure.is_transient() => tokio::time::sleep(POLL_INTERVAL).await,
+            result => return result,
         }
     }
     step().await
 }
 
-/// Waits until the members with the ids in `expected` run `wanted`.
+/// Waits until the members with `switching_ids` run `target_program`, etcd or Urd. Fails if the order key no longer names it, if
+/// no member responds for `SILENCE_MAX`, or if the cluster responds but no further member switches for `STANDSTILL_MAX`.
 async fn await_switch(
     client: &Client,
-    wanted: MemberProgram,
-    expected: &[u64],
+    target_program: MemberProgram,
+    switching_ids: &[u64],
 ) -> Result<Cluster, Failure> {
-    let mut served_at = Instant::now();
-    let mut changed_at = Instant::now();
-    let mut missing_before = expected.len();
-    let mut is_reported = false;
+    let mut last_response_at = Instant::now();
+    let mut standstill_since = Instant::now();
+    let mut previous_missing_count = switching_ids.len();
+    let mut is_standstill_reported = false;
     loop {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let cluster = match Cluster::read(client).await {
             Ok(cluster) => cluster,
-            Err(failure) if served_at.elapsed() >= SILENCE_MAX => return Err(failure),
+            Err(failure) if last_response_at.elapsed() >= SILENCE_MAX => return Err(failure),
             Err(_) => {
-                // The other program does not know this connection's token.
-                client.disconnect();
-                changed_at = Instant::now();
+                // Connect and log in again: after a switch, the member's new program does not know this connection's token.
+                client.switch_endpoint();
+                standstill_since = Instant::now();
                 continue;
             }
         };
-        served_at = Instant::now();
-        if cluster.order != Some(wanted) {
+        last_response_at = Instant::now();
+        if cluster.ordered_program != Some(target_program) {
             print(cluster.describe())?;
             return Err(Failure::error(
                 "the order was withdrawn, because no majority has confirmed it, or replaced",
             ));
         }
-        let is_missing = |member: &&Member| expected.contains(&member.id) && !member.runs(wanted);
-        let names: Vec<&str> =
+        let is_missing =
+            |member: &&Member| switching_ids.contains(&member.id) && !member.runs(target_program);
+        let missing_names: Vec<&str> =
             cluster.members.iter().filter(is_missing).map(|it| &*it.name).collect();
-        let missing = names.len();
+        let missing = missing_names.len();
         if missing == 0 {
             return Ok(cluster);
         }
-        if std::mem::replace(&mut missing_before, missing) != missing {
-            changed_at = Instant::now();
-            is_reported = false;
+        if std::mem::replace(&mut previous_missing_count, missing) != missing {
+            standstill_since = Instant::now();
+            is_standstill_reported = false;
         }
-        if !is_reported && changed_at.elapsed() >= REPORT_AFTER {
-            is_reported = true;
+        if !is_standstill_reported && standstill_since.elapsed() >= REPORT_AFTER {
+            is_standstill_reported = true;
             eprintln!(
-                "waiting: the order is given, and these members do not run {wanted} yet: {}",
-                names.join(", ")
+                "waiting: the order is given, and these members do not run {target_program} yet: {}",
+                missing_names.join(", ")
             );
         }
-        if changed_at.elapsed() >= STANDSTILL_MAX {
+        if standstill_since.elapsed() >= STANDSTILL_MAX {
             print(cluster.describe())?;
             return Err(Failure::error(format!(
-                "{missing} of the members do not run {wanted} yet. They switch when they are ready, unless you order otherwise"
+                "{missing} of the members do not run {target_program} yet. They switch when they are ready, unless you order \
+                 otherwise"
             )));
         }
     }
 }
 
+/// The members, and the state of a switch between etcd and Urd as the cluster's takeover keys have it.
 struct Cluster {
     keys: TakeoverKeys,
-    order: Option<MemberProgram>,
+    /// The program that all members shall run. `None` if no order was given.
+    ordered_program: Option<MemberProgram>,
     members: Vec<Member>,
 }
 
@@ -201,6 +224,7 @@ struct Member {
     id: u64,
     name: String,
     is_voter: bool,
+    /// The member's program and its readiness checks, which it keeps in a key with a lease.
     report: Option<TakeoverReport>,
 }
 
@@ -215,36 +239,40 @@ impl Member {
 }
 
 impl Cluster {
+    /// Reads the member list and the cluster's takeover keys. These have the order, which names the program that all members
+    /// shall run, and each member's report of its program and readiness.
     async fn read(client: &Client) -> Result<Self, Failure> {
-        let list = client.call(&MEMBER_LIST, &pb::MemberListRequest::default()).await?;
-        let keys = TakeoverKeys(ClusterId(list.header.unwrap_or_default().cluster_id));
+        let member_list = client.call(&MEMBER_LIST, &pb::MemberListRequest::default()).await?;
+        let keys = TakeoverKeys(ClusterId(member_list.header.unwrap_or_default().cluster_id));
         let [key, range_end] = keys.range().map(Into::into);
-        let range =
+        let takeover_kvs =
             client.call(&RANGE, &pb::RangeRequest { key, range_end, ..Default::default() }).await?;
-        let value = |key: String| range.kvs.iter().find(|it| it.key == key).map(|it| &it.value);
-        let member = |member: pb::Member| {
+        let value_of =
+            |key: String| takeover_kvs.kvs.iter().find(|it| it.key == key).map(|it| &it.value);
+        let with_report = |member: pb::Member| {
             let id = MemberId(member.id);
             Member {
                 id: member.id,
                 name: if member.name.is_empty() { id.to_string() } else { member.name },
                 is_voter: !member.is_learner,
-                report: value(keys.report(id)).and_then(|it| serde_json::from_slice(it).ok()),
+                report: value_of(keys.report(id)).and_then(|it| serde_json::from_slice(it).ok()),
             }
         };
-        let mut members: Vec<Member> = list.members.into_iter().map(member).collect();
+        let mut members: Vec<Member> = member_list.members.into_iter().map(with_report).collect();
         members.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Self {
             keys,
-            order: value(keys.order()).and_then(|it| MemberProgram::of_order(it)),
+            ordered_program: value_of(keys.order()).and_then(|it| MemberProgram::of_order(it)),
             members,
         })
     }
 
+    /// The output of `takeover status`: each member's program (etcd or Urd) and readiness checks, and any order to switch.
     fn describe(&self) -> String {
         let mut text = String::new();
         for Member { name, report, .. } in &self.members {
             let Some(report) = report else {
-                writeln!(text, "{name}: no report\n  {NO_REPORT}").ok();
+                writeln!(text, "{name}: no report\n  {NO_REPORT_HINT}").ok();
                 continue;
             };
             let state = if report.is_ready() { "ready" } else { "not ready" };
@@ -254,16 +282,17 @@ impl Cluster {
                 writeln!(text, "  {outcome}: {}: {}", check.name, check.text).ok();
             }
         }
-        if let Some(program) = self.order {
+        if let Some(program) = self.ordered_program {
             writeln!(text, "The members have the order to run {program}").ok();
         }
         text
     }
 
+    /// The output of `takeover status -w json`.
     fn json(&self) -> String {
         let member =
             |it: &Member| serde_json::json!({"id": it.id, "name": it.name, "report": it.report});
         let members: Vec<_> = self.members.iter().map(member).collect();
-        format!("{}\n", serde_json::json!({"order": self.order, "members": members}))
+        format!("{}\n", serde_json::json!({"order": self.ordered_program, "members": members}))
     }
 }

@@ -1,6 +1,6 @@
 //! Lets only the newest run of `member scale` change the members. Two runs with different lists would undo each other's steps.
 //!
-//! The turn is a lease with a fixed id, so it changes no key and no revision. Each run grants it anew with a random TTL, by which
+//! The lock is a lease with a fixed id, so it changes no key and no revision. Each run grants it anew with a random TTL, by which
 //! it recognizes its own.
 
 use urd_base::random;
@@ -10,11 +10,11 @@ use super::client::Client;
 use super::methods::{LEASE_GRANT, LEASE_REVOKE, LEASE_TIME_TO_LIVE};
 use crate::failure::Failure;
 
-const LEASE: i64 = i64::from_be_bytes(*b"urdscale");
+const LOCK_LEASE_ID: i64 = i64::from_be_bytes(*b"urdscale");
 /// The TTL is one to two times this, in seconds. A run may wait for days.
-const TTL_MIN: i64 = 30 * 24 * 3600;
+const TTL_SECONDS_MIN: i64 = 30 * 24 * 3600;
 
-pub(super) enum Turn {
+pub(super) enum ScaleLock {
     Held {
         ttl: i64,
     },
@@ -22,16 +22,18 @@ pub(super) enum Turn {
     Unchecked,
 }
 
-impl Turn {
-    /// Takes the turn from any other run.
+impl ScaleLock {
+    /// Takes the lock of `member scale` from any other run: revokes the lease with the fixed id, and grants it again. The TTL is
+    /// random, so that this run can recognize its own grant. If the cluster grants no lease, warns and goes on without the lock.
     ///
     /// # Errors
     /// Only transient ones.
     pub(super) async fn take(client: &Client) -> Result<Self, Failure> {
-        let drawn = random::unpredictable().map_err(Failure::error)?;
-        let ttl = TTL_MIN + drawn.cast_signed().rem_euclid(TTL_MIN);
-        revoke(client).await;
-        match client.call(&LEASE_GRANT, &pb::LeaseGrantRequest { id: LEASE, ttl }).await {
+        let random_number = random::unpredictable().map_err(Failure::error)?;
+        let ttl = TTL_SECONDS_MIN + random_number.cast_signed().rem_euclid(TTL_SECONDS_MIN);
+        release(client).await;
+        // "already exists": another run has granted the lease meanwhile, or revoking it has failed. The caller tries again.
+        match client.call(&LEASE_GRANT, &pb::LeaseGrantRequest { id: LOCK_LEASE_ID, ttl }).await {
             Ok(_) => Ok(Self::Held { ttl }),
             Err(failure)
                 if failure.is_transient() || failure.to_string().contains("already exists") =>
@@ -45,17 +47,20 @@ impl Turn {
         }
     }
 
-    /// Whether a later run has taken the turn.
+    /// Whether a later run of `member scale` has taken the lock. Each run grants the lock's lease again, with a random TTL.
     pub(super) async fn is_lost(&self, client: &Client) -> Result<bool, Failure> {
         let Self::Held { ttl } = self else { return Ok(false) };
         let lease = client
-            .call(&LEASE_TIME_TO_LIVE, &pb::LeaseTimeToLiveRequest { id: LEASE, keys: false })
+            .call(
+                &LEASE_TIME_TO_LIVE,
+                &pb::LeaseTimeToLiveRequest { id: LOCK_LEASE_ID, keys: false },
+            )
             .await?;
         Ok(lease.granted_ttl != *ttl)
     }
 }
 
-/// Ends the turn. An error is ignored: the lease is usually missing, and one that stays does no harm.
-pub(super) async fn revoke(client: &Client) {
-    client.call(&LEASE_REVOKE, &pb::LeaseRevokeRequest { id: LEASE }).await.ok();
+/// Releases the lock of `member scale`. An error is ignored: the lease is usually missing, and one that stays does no harm.
+pub(super) async fn release(client: &Client) {
+    client.call(&LEASE_REVOKE, &pb::LeaseRevokeRequest { id: LOCK_LEASE_ID }).await.ok();
 }

@@ -36,6 +36,7 @@ pub(crate) struct TxnArgs {
     interactive: bool,
 }
 
+/// `txn`: reads comparisons, success requests and failure requests from standard input, and sends them as one transaction.
 pub(crate) async fn run(global: &Global, args: TxnArgs) -> Result<(), Failure> {
     if !args.words.is_empty() {
         return Err(Failure::bad_arguments("txn command does not accept argument"));
@@ -45,28 +46,29 @@ pub(crate) async fn run(global: &Global, args: TxnArgs) -> Result<(), Failure> {
     let prompt = |text: &str| if args.interactive { print(text) } else { Ok(()) };
     prompt("compares:\n")?;
     let mut compare = Vec::new();
-    for line in section()? {
-        compare.push(txn_text::compare(&line)?);
+    for line in read_section()? {
+        compare.push(txn_text::parse_compare(&line)?);
     }
     prompt("success requests (get, put, del):\n")?;
-    let success = operations().await?;
+    let success = read_operations().await?;
     prompt("failure requests (get, put, del):\n")?;
-    let failure = operations().await?;
+    let failure = read_operations().await?;
     let request = pb::TxnRequest { compare, success, failure };
     // Like in etcdctl, a transaction has no timeout, as it may be large.
-    printer.txn(&client.call_within(None, &TXN, &request).await?)
+    printer.print_txn(&client.call_within(None, &TXN, &request).await?)
 }
 
-async fn operations() -> Result<Vec<pb::RequestOp>, Failure> {
+/// Reads the success or failure requests of a transaction from standard input, one per line, up to an empty line.
+async fn read_operations() -> Result<Vec<pb::RequestOp>, Failure> {
     let mut operations = Vec::new();
-    for line in section()? {
-        operations.push(txn_text::operation(&line).await?);
+    for line in read_section()? {
+        operations.push(txn_text::parse_operation(&line).await?);
     }
     Ok(operations)
 }
 
 /// Reads one list of a transaction from standard input: the lines up to an empty one. Fails if the input ends first.
-fn section() -> Result<Vec<Vec<u8>>, Failure> {
+fn read_section() -> Result<Vec<Vec<u8>>, Failure> {
     let mut lines = Vec::new();
     let mut input = std::io::stdin().lock();
     loop {

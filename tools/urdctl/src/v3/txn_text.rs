@@ -28,21 +28,21 @@ enum LineRequest {
 }
 
 /// Parses a comparison: `TARGET("KEY") OP "VALUE"`.
-pub(crate) fn compare(line: &[u8]) -> Result<pb::Compare, Failure> {
+pub(crate) fn parse_compare(line: &[u8]) -> Result<pb::Compare, Failure> {
     let text = String::from_utf8_lossy(line);
     let malformed = || {
         Failure::invalid_input(format!(
             "malformed comparison: {text}; write it as mod(\"key\") > \"0\""
         ))
     };
-    let at = line.iter().position(|byte| *byte == b'(').ok_or_else(malformed)?;
-    let target = text.get(..at).unwrap_or_default();
-    let rest = line.get(at + 1..).unwrap_or_default();
-    let (key, rest) = quoted(rest).ok_or_else(malformed)?;
+    let parenthesis_index = line.iter().position(|byte| *byte == b'(').ok_or_else(malformed)?;
+    let target = text.get(..parenthesis_index).unwrap_or_default();
+    let rest = line.get(parenthesis_index + 1..).unwrap_or_default();
+    let (key, rest) = split_quoted(rest).ok_or_else(malformed)?;
     let rest = rest.strip_prefix(b")").ok_or_else(malformed)?.trim_ascii_start();
-    let operator_ends = rest.iter().position(u8::is_ascii_whitespace).ok_or_else(malformed)?;
-    let (operator, rest) = rest.split_at(operator_ends);
-    let (value, _) = quoted(rest.trim_ascii_start()).ok_or_else(malformed)?;
+    let operator_length = rest.iter().position(u8::is_ascii_whitespace).ok_or_else(malformed)?;
+    let (operator, rest) = rest.split_at(operator_length);
+    let (value, _) = split_quoted(rest.trim_ascii_start()).ok_or_else(malformed)?;
     let result = match operator {
         b"=" => CompareResult::Equal,
         b"!=" => CompareResult::NotEqual,
@@ -56,13 +56,13 @@ pub(crate) fn compare(line: &[u8]) -> Result<pb::Compare, Failure> {
     };
     let invalid = || Failure::invalid_input(format!("invalid txn compare request: {text}"));
     let value_text = String::from_utf8_lossy(&value);
-    let number = |radix| go::parse_i64(&value_text, radix).map_err(|_| invalid());
-    let (target, union) = match target {
-        "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number(10)?)),
-        "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number(10)?)),
-        "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number(10)?)),
+    let parse_number = |radix| go::parse_i64(&value_text, radix).map_err(|_| invalid());
+    let (target, target_union) = match target {
+        "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(parse_number(10)?)),
+        "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(parse_number(10)?)),
+        "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(parse_number(10)?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.into())),
-        "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
+        "lease" => (CompareTarget::Lease, TargetUnion::Lease(parse_number(16)?)),
         other => {
             return Err(Failure::invalid_input(format!(
                 "malformed comparison: {text} (unknown target {other}; there are version, create, mod, value and lease)"
@@ -74,14 +74,14 @@ pub(crate) fn compare(line: &[u8]) -> Result<pb::Compare, Failure> {
         target: target.into(),
         key: key.into(),
         range_end: bytes::Bytes::new(),
-        target_union: Some(union),
+        target_union: Some(target_union),
     })
 }
 
 /// Unquotes the string in double quotes at the start of `text`. Returns it and the rest of `text`, or `None` if it is malformed.
-fn quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
-    let end = closing_quote(text)?;
-    let (quoted, rest) = text.split_at(end + 1);
+fn split_quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    let closing_index = closing_quote(text)?;
+    let (quoted, rest) = text.split_at(closing_index + 1);
     Some((go::unquote(quoted)?, rest))
 }
 
@@ -90,22 +90,22 @@ fn closing_quote(text: &[u8]) -> Option<usize> {
     if !text.starts_with(b"\"") {
         return None;
     }
-    let mut escaped = false;
-    for (at, byte) in text.iter().enumerate().skip(1) {
+    let mut is_escaped = false;
+    for (index, byte) in text.iter().enumerate().skip(1) {
         match byte {
-            _ if escaped => escaped = false,
-            b'\\' => escaped = true,
-            b'"' => return Some(at),
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => return Some(index),
             _ => {}
         }
     }
     None
 }
 
-/// Parses a request such as `put key "a value" --prev-kv`.
-pub(crate) async fn operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
+/// Parses a request of a transaction, such as `put key "a value" --prev-kv`, with the flags of the command of that name.
+pub(crate) async fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     let text = String::from_utf8_lossy(line);
-    let words = split(line)?;
+    let words = split_words(line)?;
     if words.len() < 2 {
         return Err(Failure::invalid_input(format!("invalid txn compare request: {text}")));
     }
@@ -120,7 +120,7 @@ pub(crate) async fn operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
 }
 
 /// Splits words at spaces. Double quotes allow escapes, single quotes do not.
-pub(crate) fn split(line: &[u8]) -> Result<Vec<OsString>, Failure> {
+pub(crate) fn split_words(line: &[u8]) -> Result<Vec<OsString>, Failure> {
     let mut words = Vec::new();
     let mut rest = line;
     while let Some(first) = rest.first() {
@@ -130,15 +130,17 @@ pub(crate) fn split(line: &[u8]) -> Result<Vec<OsString>, Failure> {
                     let text = String::from_utf8_lossy(line);
                     Failure::invalid_input(format!("a quoted word cannot be read in: {text}"))
                 };
-                let (word, after) = quoted(rest).ok_or_else(invalid)?;
+                let (word, after) = split_quoted(rest).ok_or_else(invalid)?;
                 words.push(OsString::from_vec(word));
                 rest = after;
             }
             b'\'' if rest.iter().skip(1).any(|byte| *byte == b'\'') => {
+                // `end` counts from after the opening quote, so it is the length of the word.
                 let end = rest.iter().skip(1).position(|byte| *byte == b'\'').unwrap_or_default();
                 words.push(OsString::from_vec(rest.get(1..end + 1).unwrap_or_default().to_vec()));
                 rest = rest.get(end + 2..).unwrap_or_default();
             }
+            // Skip a quote that is never closed.
             b'"' | b'\'' => rest = rest.get(1..).unwrap_or_default(),
             byte if byte.is_ascii_whitespace() => rest = rest.get(1..).unwrap_or_default(),
             _ => {
@@ -158,14 +160,14 @@ mod tests {
 
     #[test]
     fn words_are_split_at_spaces_outside_quotes() {
-        let words = split(br#"put "t/with \"space" 'a  b' --x="y" plain"#).expect("words");
+        let words = split_words(br#"put "t/with \"space" 'a  b' --x="y" plain"#).expect("words");
         assert_eq!(words, ["put", "t/with \"space", "a  b", "--x=\"y\"", "plain"]);
-        assert!(split(br#"put "\q""#).is_err());
+        assert!(split_words(br#"put "\q""#).is_err());
     }
 
     #[test]
     fn comparisons_are_read() {
-        let read = compare(br#"value("a b") != "x""#).expect("a comparison");
+        let read = parse_compare(br#"value("a b") != "x""#).expect("a comparison");
         assert_eq!((read.key.as_ref(), read.target()), (&b"a b"[..], CompareTarget::Value));
         assert_eq!(read.target_union, Some(TargetUnion::Value("x".into())));
         for wrong in [
@@ -174,7 +176,7 @@ mod tests {
             br#"size("a") = "1""#,
             br#"mod("a") > "x""#,
         ] {
-            assert!(compare(wrong).is_err(), "{}", String::from_utf8_lossy(wrong));
+            assert!(parse_compare(wrong).is_err(), "{}", String::from_utf8_lossy(wrong));
         }
     }
 }

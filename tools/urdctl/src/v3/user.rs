@@ -4,7 +4,7 @@ use clap::{ArgAction, Subcommand};
 use urd_proto::authpb::UserAddOptions;
 use urd_proto::etcdserverpb as pb;
 
-use super::auth::{change, name_of};
+use super::auth::{change_and_print, name_argument};
 use super::client::Client;
 use super::global::Global;
 use super::methods::{
@@ -79,65 +79,85 @@ pub(crate) async fn run(global: &Global, command: UserCommand) -> Result<(), Fai
     match command {
         UserCommand::Add { words, interactive, new_user_password, no_password } => {
             let request = add_request(&words, interactive, new_user_password, no_password)?;
-            change(global, &USER_ADD, &request, format!("User {} created\n", request.name)).await
+            change_and_print(
+                global,
+                &USER_ADD,
+                &request,
+                format!("User {} created\n", request.name),
+            )
+            .await
         }
         UserCommand::Delete { words } => {
-            let name = name_of(&words, "user", "delete")?;
-            let done = format!("User {name} deleted\n");
-            change(global, &USER_DELETE, &pb::AuthUserDeleteRequest { name }, done).await
+            let name = name_argument(&words, "user", "delete")?;
+            let confirmation = format!("User {name} deleted\n");
+            change_and_print(
+                global,
+                &USER_DELETE,
+                &pb::AuthUserDeleteRequest { name },
+                confirmation,
+            )
+            .await
         }
         UserCommand::Get { words, detail } => {
-            get(global, name_of(&words, "user", "get")?, detail).await
+            get(global, name_argument(&words, "user", "get")?, detail).await
         }
-        UserCommand::List(none) => {
-            none.check(|| Failure::bad_arguments("user list command requires no arguments"))?;
+        UserCommand::List(no_arguments) => {
+            no_arguments.ensure_empty(|| {
+                Failure::bad_arguments("user list command requires no arguments")
+            })?;
             let printer = global.printer()?;
             let response =
                 Client::new(global)?.call(&USER_LIST, &pb::AuthUserListRequest {}).await?;
             let names: String = response.users.iter().map(|user| format!("{user}\n")).collect();
-            printer.show(&response, names, None)
+            printer.print_response(&response, names, None)
         }
         UserCommand::Passwd { words, interactive } => {
-            let name = name_of(&words, "user", "passwd")?;
+            let name = name_argument(&words, "user", "passwd")?;
             // Fail for an unknown output format before asking for the password.
             global.printer()?;
-            let password =
-                if interactive { prompt::new_password(&name)? } else { prompt::from_stdin()? };
+            let password = if interactive {
+                prompt::new_password(&name)?
+            } else {
+                prompt::password_from_stdin()?
+            };
             let request =
                 pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
-            let done = "Password updated\n".to_owned();
-            change(global, &USER_CHANGE_PASSWORD, &request, done).await
+            let confirmation = "Password updated\n".to_owned();
+            change_and_print(global, &USER_CHANGE_PASSWORD, &request, confirmation).await
         }
         UserCommand::GrantRole { words } => grant_role(global, &words).await,
         UserCommand::RevokeRole { words } => revoke_role(global, &words).await,
     }
 }
 
+/// The request of `user add NAME[:PASSWORD]`. Unless `no_password` is set, the password is the first of: `password` (from
+/// `--new-user-password`), the text after a colon, and a prompt or, without `interactive`, standard input.
 fn add_request(
-    words: &[String],
+    arguments: &[String],
     interactive: bool,
     password: Option<String>,
     no_password: bool,
 ) -> Result<pb::AuthUserAddRequest, Failure> {
-    let word = name_of(words, "user", "add")?;
+    let argument = name_argument(arguments, "user", "add")?;
     let password = password.filter(|password| !password.is_empty());
-    let (name, password) = match (no_password, password, word.split_once(':')) {
-        (true, _, _) => (word, String::new()),
-        (false, Some(password), _) => (word, password),
+    let (name, password) = match (no_password, password, argument.split_once(':')) {
+        (true, _, _) => (argument, String::new()),
+        (false, Some(password), _) => (argument, password),
         (false, None, Some(("", _))) => {
             return Err(Failure::bad_arguments("empty user name is not allowed"));
         }
         (false, None, Some((name, password))) => (name.to_owned(), password.to_owned()),
         (false, None, None) if interactive => {
-            let password = prompt::new_password(&word)?;
-            (word, password)
+            let password = prompt::new_password(&argument)?;
+            (argument, password)
         }
-        (false, None, None) => (word, prompt::from_stdin()?),
+        (false, None, None) => (argument, prompt::password_from_stdin()?),
     };
     let options = Some(UserAddOptions { no_password });
     Ok(pb::AuthUserAddRequest { name, password, options, ..Default::default() })
 }
 
+/// `user get`: prints a user's roles, and with `detail` the permissions of each.
 async fn get(global: &Global, name: String, detail: bool) -> Result<(), Failure> {
     let printer = global.printer()?;
     let client = Client::new(global)?;
@@ -148,32 +168,32 @@ async fn get(global: &Global, name: String, detail: bool) -> Result<(), Failure>
             let request = pb::AuthRoleGetRequest { role: role.clone() };
             let permissions = client.call(&ROLE_GET, &request).await?;
             print("\n")?;
-            printer.role(role, &permissions)?;
+            printer.print_role(role, &permissions)?;
         }
         return Ok(());
     }
     let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
-    printer.show(&response, format!("User: {name}\nRoles:{roles}\n"), None)
+    printer.print_response(&response, format!("User: {name}\nRoles:{roles}\n"), None)
 }
 
-async fn grant_role(global: &Global, words: &[String]) -> Result<(), Failure> {
-    let [user, role] = words else {
+async fn grant_role(global: &Global, arguments: &[String]) -> Result<(), Failure> {
+    let [user, role] = arguments else {
         return Err(Failure::bad_arguments(
             "user grant command requires user name and role name as its argument",
         ));
     };
     let request = pb::AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
-    let done = format!("Role {role} is granted to user {user}\n");
-    change(global, &USER_GRANT_ROLE, &request, done).await
+    let confirmation = format!("Role {role} is granted to user {user}\n");
+    change_and_print(global, &USER_GRANT_ROLE, &request, confirmation).await
 }
 
-async fn revoke_role(global: &Global, words: &[String]) -> Result<(), Failure> {
-    let [name, role] = words else {
+async fn revoke_role(global: &Global, arguments: &[String]) -> Result<(), Failure> {
+    let [name, role] = arguments else {
         return Err(Failure::bad_arguments(
             "user revoke-role requires user name and role name as its argument",
         ));
     };
     let request = pb::AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
-    let done = format!("Role {role} is revoked from user {name}\n");
-    change(global, &USER_REVOKE_ROLE, &request, done).await
+    let confirmation = format!("Role {role} is revoked from user {name}\n");
+    change_and_print(global, &USER_REVOKE_ROLE, &request, confirmation).await
 }

@@ -10,7 +10,7 @@ use urd_proto::etcdserverpb as pb;
 
 use super::client::Client;
 use super::global::Global;
-use super::kv::span;
+use super::kv::parse_span;
 use super::print::Printer;
 use super::txn_text;
 use super::watching::{ProgressRequester, ResumingWatch, is_progress, why_canceled};
@@ -18,8 +18,8 @@ use crate::failure::Failure;
 use crate::output::print;
 use crate::{go, options, process};
 
-const NUMBER: &str = "bad number of arguments";
-const NO_PROGRAM: &str = "bad number of arguments (found separator --, but no commands)";
+const ARGUMENT_COUNT_ERROR: &str = "bad number of arguments";
+const NO_PROGRAM_ERROR: &str = "bad number of arguments (found separator --, but no commands)";
 
 /// Watch a key or a range of keys
 ///
@@ -73,60 +73,67 @@ struct Line {
 }
 
 /// The values of `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`.
-struct FromEnvironment {
+struct EnvironmentRange {
     key: Option<OsString>,
-    end: Option<OsString>,
+    range_end: Option<OsString>,
 }
 
-impl FromEnvironment {
-    fn read() -> Result<FromEnvironment, Failure> {
-        let read = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-        let key = read("ETCDCTL_WATCH_KEY");
-        let end = read("ETCDCTL_WATCH_RANGE_END");
-        match &end {
-            Some(end) if key.is_none() => Err(Failure::bad_arguments(format!(
+impl EnvironmentRange {
+    /// Reads the key range of `watch` from the environment. Empty variables count as unset. Fails for an end without a key.
+    fn read() -> Result<EnvironmentRange, Failure> {
+        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+        let key = variable("ETCDCTL_WATCH_KEY");
+        let range_end = variable("ETCDCTL_WATCH_RANGE_END");
+        match &range_end {
+            Some(range_end) if key.is_none() => Err(Failure::bad_arguments(format!(
                 "ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={}",
-                go::quote(end.to_string_lossy().as_bytes())
+                go::quote(range_end.to_string_lossy().as_bytes())
             ))),
-            _ => Ok(FromEnvironment { key, end }),
+            _ => Ok(EnvironmentRange { key, range_end }),
         }
     }
 
-    /// The key and range end from the environment, or else `words`. Fails if both are given.
-    fn or(&self, words: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
+    /// The key and range end from the environment, or else `arguments`. Fails if both are given.
+    fn range_or_arguments(&self, arguments: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         match &self.key {
-            None => Ok(words),
-            Some(_) if !words.is_empty() => Err(Failure::bad_arguments(
+            None => Ok(arguments),
+            Some(_) if !arguments.is_empty() => Err(Failure::bad_arguments(
                 "bad number of arguments (found conflicting environment key)",
             )),
-            Some(key) => Ok([key.clone()].into_iter().chain(self.end.clone()).collect()),
+            Some(key) => Ok([key.clone()].into_iter().chain(self.range_end.clone()).collect()),
         }
     }
 }
 
+/// `watch`: prints events, and runs the program after `--` for each, until the server cancels the watch.
 pub(crate) async fn run(global: &Global, args: WatchArgs) -> Result<(), Failure> {
-    let environment = FromEnvironment::read()?;
+    let environment = EnvironmentRange::read()?;
     let printer = global.printer()?;
     let client = Rc::new(Client::new(global)?);
     if args.interactive {
-        return interact(&client, printer, &environment).await;
+        return run_interactive(&client, printer, &environment).await;
     }
+    // clap drops a `--` with nothing after it, so look for one in the raw arguments.
     if args.program.is_empty() && std::env::args_os().any(|argument| argument == "--") {
-        return Err(Failure::bad_arguments(NO_PROGRAM));
+        return Err(Failure::bad_arguments(NO_PROGRAM_ERROR));
     }
-    let request = request(environment.or(args.words)?, &args.flags)?;
+    let request = create_request(environment.range_or_arguments(args.words)?, &args.flags)?;
     print_events(ResumingWatch::new(client, request), printer, &args.program).await?;
     Err(Failure::interrupted("watch is canceled by the server"))
 }
 
-fn request(words: Vec<OsString>, flags: &Flags) -> Result<pb::WatchCreateRequest, Failure> {
-    if words.is_empty() || words.len() > 2 {
-        return Err(Failure::bad_arguments(NUMBER));
+/// Builds the request for a watch from the arguments `KEY [RANGE_END]` and the flags.
+fn create_request(
+    arguments: Vec<OsString>,
+    flags: &Flags,
+) -> Result<pb::WatchCreateRequest, Failure> {
+    if arguments.is_empty() || arguments.len() > 2 {
+        return Err(Failure::bad_arguments(ARGUMENT_COUNT_ERROR));
     }
-    if words.len() == 2 && flags.prefix {
+    if arguments.len() == 2 && flags.prefix {
         return Err(Failure::bad_arguments("`range_end` and `--prefix` are mutually exclusive"));
     }
-    let mut span = span(words, flags.prefix, false)?;
+    let mut span = parse_span(arguments, flags.prefix, false)?;
     if span.key.is_empty() {
         // etcd has no empty key, so watch from the first possible key instead.
         span.key = bytes::Bytes::from_static(b"\0");
@@ -138,14 +145,14 @@ fn request(words: Vec<OsString>, flags: &Flags) -> Result<pb::WatchCreateRequest
     })
 }
 
-/// Prints the events of a watch until it ends.
+/// Prints the responses of a watch until the server cancels it. Runs `program` for each event, unless it is empty.
 async fn print_events(
-    mut watching: ResumingWatch,
+    mut watch_stream: ResumingWatch,
     printer: Printer,
     program: &[OsString],
 ) -> Result<(), Failure> {
     loop {
-        let response = watching.next().await?;
+        let response = watch_stream.next().await?;
         if response.canceled {
             eprintln!("watch was canceled ({})", why_canceled(&response));
         }
@@ -153,7 +160,7 @@ async fn print_events(
             let revision = response.header.unwrap_or_default().revision;
             print(format!("progress notify: {revision}\n"))?;
         }
-        printer.watch(&response)?;
+        printer.print_watch(&response)?;
         if !program.is_empty() {
             run_for_events(program, &response).await?;
         }
@@ -163,6 +170,7 @@ async fn print_events(
     }
 }
 
+/// Runs `program` once for each event of `response`, with the event in `ETCD_WATCH_*` variables. Fails as soon as one run fails.
 async fn run_for_events(program: &[OsString], response: &pb::WatchResponse) -> Result<(), Failure> {
     let revision = response.header.unwrap_or_default().revision;
     for event in &response.events {
@@ -178,7 +186,7 @@ async fn run_for_events(program: &[OsString], response: &pb::WatchResponse) -> R
             let words: Vec<String> =
                 program.iter().map(|word| go::quote(word.to_string_lossy().as_bytes())).collect();
             eprintln!("command [{}] error ({failure})", words.join(" "));
-            return Err(Failure::silent(1));
+            return Err(Failure::silent_exit(1));
         }
     }
     Ok(())
@@ -192,14 +200,16 @@ enum Input {
     Invalid(String),
 }
 
-async fn interact(
+/// `watch -i`: reads commands from standard input. `watch` starts another watch in a task, and `progress` requests a progress
+/// notification from all of them. Fails at the end of the input, or if a watch fails.
+async fn run_interactive(
     client: &Rc<Client>,
     printer: Printer,
-    environment: &FromEnvironment,
+    environment: &EnvironmentRange,
 ) -> Result<(), Failure> {
     let mut lines = lines_of_stdin();
-    let (failed, mut failures) = mpsc::unbounded_channel();
-    let mut running: Vec<ProgressRequester> = Vec::new();
+    let (failure_sender, mut failures) = mpsc::unbounded_channel();
+    let mut progress_requesters: Vec<ProgressRequester> = Vec::new();
     loop {
         let line = tokio::select! {
             line = lines.recv() => line,
@@ -208,30 +218,37 @@ async fn interact(
         let Some(line) = line else {
             return Err(Failure::invalid_input("error reading watch request line: EOF"));
         };
-        match read_line(&line, environment)? {
+        match parse_input_line(&line, environment)? {
             Input::Invalid(warning) => eprintln!("{warning}"),
-            Input::Progress => running.iter().for_each(ProgressRequester::progress),
-            Input::Watch(line) => match request(environment.or(line.words)?, &line.flags) {
-                Err(failure) => eprintln!("Invalid command ({failure})"),
-                Ok(request) => {
-                    let watching = ResumingWatch::new(Rc::clone(client), request);
-                    running.push(watching.requests());
-                    let failed = failed.clone();
-                    tokio::task::spawn_local(async move {
-                        if let Err(failure) = print_events(watching, printer, &line.program).await {
-                            // A failed send is ignored: the command is already ending.
-                            failed.send(failure).ok();
-                        }
-                    });
+            Input::Progress => {
+                progress_requesters.iter().for_each(ProgressRequester::request_progress)
+            }
+            Input::Watch(args) => {
+                match create_request(environment.range_or_arguments(args.words)?, &args.flags) {
+                    Err(failure) => eprintln!("Invalid command ({failure})"),
+                    Ok(request) => {
+                        let watch_stream = ResumingWatch::new(Rc::clone(client), request);
+                        progress_requesters.push(watch_stream.progress_requester());
+                        let failure_sender = failure_sender.clone();
+                        tokio::task::spawn_local(async move {
+                            if let Err(failure) =
+                                print_events(watch_stream, printer, &args.program).await
+                            {
+                                // A failed send is ignored: the command is already ending.
+                                failure_sender.send(failure).ok();
+                            }
+                        });
+                    }
                 }
-            },
+            }
         }
     }
 }
 
-fn read_line(line: &[u8], environment: &FromEnvironment) -> Result<Input, Failure> {
+/// Parses one input line of `watch -i`. An unknown command gives `Input::Invalid`, which only warns. An `Err` ends `urdctl`.
+fn parse_input_line(line: &[u8], environment: &EnvironmentRange) -> Result<Input, Failure> {
     let text = String::from_utf8_lossy(line);
-    let mut words = txn_text::split(line)?;
+    let mut words = txn_text::split_words(line)?;
     let verb = if words.is_empty() { None } else { Some(words.remove(0)) };
     match verb.as_ref().and_then(|verb| verb.to_str()) {
         Some("progress") => Ok(Input::Progress),
@@ -240,14 +257,14 @@ fn read_line(line: &[u8], environment: &FromEnvironment) -> Result<Input, Failur
         )),
         Some("watch") => {
             if words.last().is_some_and(|word| word == "--") {
-                return Err(Failure::bad_arguments(NO_PROGRAM));
+                return Err(Failure::bad_arguments(NO_PROGRAM_ERROR));
             }
             let parsed: Line = options::parse(words).map_err(|error| {
                 let text = error.render().to_string();
                 Failure::bad_arguments(text.trim_start_matches("error: ").trim_end())
             })?;
             if parsed.words.is_empty() && environment.key.is_none() {
-                return Err(Failure::bad_arguments(NUMBER));
+                return Err(Failure::bad_arguments(ARGUMENT_COUNT_ERROR));
             }
             Ok(Input::Watch(parsed))
         }
@@ -258,7 +275,8 @@ fn read_line(line: &[u8], environment: &FromEnvironment) -> Result<Input, Failur
     }
 }
 
-/// Starts a thread that reads standard input, and returns the channel with its lines.
+/// Starts a thread that reads standard input, and returns the channel with its lines. They have no line break. A last line
+/// without one is dropped.
 fn lines_of_stdin() -> mpsc::UnboundedReceiver<Vec<u8>> {
     let (sender, receiver) = mpsc::unbounded_channel();
     std::thread::spawn(move || {

@@ -17,7 +17,7 @@ use super::methods::WATCH;
 use crate::failure::Failure;
 
 /// Pause between two attempts to resume a watch.
-const PAUSE: Duration = Duration::from_millis(200);
+const RESUME_PAUSE: Duration = Duration::from_millis(200);
 /// Capacity of a watch's request queue, which holds the create request and progress requests.
 const REQUESTS_QUEUED_MAX: usize = 16;
 
@@ -26,20 +26,23 @@ pub(crate) struct ResumingWatch {
     client: Rc<Client>,
     /// The request that opens or resumes the watch. Its start revision advances with each event.
     request: pb::WatchCreateRequest,
-    answers: Option<Streaming<pb::WatchResponse>>,
-    requests: ProgressRequester,
+    responses: Option<Streaming<pb::WatchResponse>>,
+    progress_requester: ProgressRequester,
     has_been_open: bool,
 }
 
 /// A handle for sending progress requests on a watch's current stream.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ProgressRequester(Rc<RefCell<Option<mpsc::Sender<pb::WatchRequest>>>>);
+pub(crate) struct ProgressRequester {
+    /// The request side of the watch's stream. `None` while no stream is open.
+    sender: Rc<RefCell<Option<mpsc::Sender<pb::WatchRequest>>>>,
+}
 
 impl ProgressRequester {
     /// Sends a progress request on the watch's stream. Does nothing while no stream is open.
-    pub(crate) fn progress(&self) {
+    pub(crate) fn request_progress(&self) {
         let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-        if let Some(sender) = self.0.borrow().as_ref() {
+        if let Some(sender) = self.sender.borrow().as_ref() {
             // Drop the progress request if the queue is full: enough others are pending.
             sender.try_send(pb::WatchRequest { request_union: Some(request) }).ok();
         }
@@ -47,41 +50,43 @@ impl ProgressRequester {
 }
 
 impl ResumingWatch {
+    /// A watch that resumes after its stream breaks. The first call of `next` opens the stream.
     pub(crate) fn new(client: Rc<Client>, request: pb::WatchCreateRequest) -> ResumingWatch {
         ResumingWatch {
             client,
             request,
-            answers: None,
-            requests: ProgressRequester::default(),
+            responses: None,
+            progress_requester: ProgressRequester::default(),
             has_been_open: false,
         }
     }
 
-    pub(crate) fn requests(&self) -> ProgressRequester {
-        self.requests.clone()
+    pub(crate) fn progress_requester(&self) -> ProgressRequester {
+        self.progress_requester.clone()
     }
 
     /// Waits for a watch response with events, a progress notification or the cancellation. Reopens a broken stream.
     pub(crate) async fn next(&mut self) -> Result<pb::WatchResponse, Failure> {
         loop {
-            let Some(answers) = &mut self.answers else {
+            let Some(responses) = &mut self.responses else {
                 self.open().await?;
                 continue;
             };
-            match answers.message().await {
-                Ok(Some(answer)) => {
-                    self.advance_start_revision(&answer);
-                    if !answer.created || answer.canceled {
-                        return Ok(answer);
+            match responses.message().await {
+                Ok(Some(response)) => {
+                    self.advance_start_revision(&response);
+                    // Skip the response that only confirms the watch's creation.
+                    if !response.created || response.canceled {
+                        return Ok(response);
                     }
                 }
-                Ok(None) => self.lost("the stream ended".to_owned()),
+                Ok(None) => self.drop_broken_stream("the stream ended".to_owned()),
                 Err(status) => {
                     let broken = BrokenStream::Status(self.client.endpoint(), status);
                     if !broken.is_worth_another_try() {
                         return Err(broken.into());
                     }
-                    self.lost(broken.text());
+                    self.drop_broken_stream(broken.text());
                 }
             }
         }
@@ -103,69 +108,74 @@ impl ResumingWatch {
         }
     }
 
+    /// Makes one attempt to open the watch's stream. After an error that may pass, pauses and returns `Ok` with `responses` still
+    /// `None`, so that the caller tries again.
     async fn open(&mut self) -> Result<(), Failure> {
         let (sender, receiver) = mpsc::channel(REQUESTS_QUEUED_MAX);
         let request = RequestUnion::CreateRequest(self.request.clone());
         // Sending cannot fail: the channel is new and has space.
         sender.try_send(pb::WatchRequest { request_union: Some(request) }).ok();
+        // `true`: the stream requires a member that has a leader.
         match self.client.stream(&WATCH, ReceiverStream::new(receiver), true).await {
-            Ok(answers) => {
-                self.answers = Some(answers);
+            Ok(responses) => {
+                self.responses = Some(responses);
                 self.has_been_open = true;
-                *self.requests.0.borrow_mut() = Some(sender);
+                *self.progress_requester.sender.borrow_mut() = Some(sender);
                 Ok(())
             }
             // Keep trying if the watch was open before, since the cluster may come back.
             Err(BrokenStream::Unreachable(_)) if self.has_been_open => {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RESUME_PAUSE).await;
                 Ok(())
             }
             Err(broken) if broken.is_worth_another_try() => {
-                self.client.disconnect();
-                tokio::time::sleep(PAUSE).await;
+                self.client.switch_endpoint();
+                tokio::time::sleep(RESUME_PAUSE).await;
                 Ok(())
             }
             Err(broken) => Err(broken.into()),
         }
     }
 
-    /// Moves the start revision past the events or progress in `answer`, so that a resumed watch continues right after them.
-    fn advance_start_revision(&mut self, answer: &pb::WatchResponse) {
-        let revision = answer.header.unwrap_or_default().revision;
-        let last_event = answer.events.last().and_then(|event| event.kv.as_ref());
+    /// Moves the start revision past the events or progress in `response`, so that a resumed watch continues right after them.
+    fn advance_start_revision(&mut self, response: &pb::WatchResponse) {
+        let revision = response.header.unwrap_or_default().revision;
+        let last_event = response.events.last().and_then(|event| event.kv.as_ref());
         if let Some(kv) = last_event {
             self.request.start_revision = kv.mod_revision + 1;
-        } else if answer.created && self.request.start_revision == 0 {
+        } else if response.created && self.request.start_revision == 0 {
+            // A start revision of 0 means "from now on". Pin it, or a resumed watch would miss the events in between.
             self.request.start_revision = revision + 1;
-        } else if is_progress(answer) {
+        } else if is_progress(response) {
             self.request.start_revision = self.request.start_revision.max(revision + 1);
         }
     }
 
-    fn lost(&mut self, why: String) {
-        eprintln!("warning: watch: {why}; it continues as soon as an endpoint responds");
-        self.answers = None;
-        *self.requests.0.borrow_mut() = None;
-        self.client.disconnect();
+    /// Warns of a broken stream and drops it, so that `next` resumes the watch at the next endpoint.
+    fn drop_broken_stream(&mut self, reason: String) {
+        eprintln!("warning: watch: {reason}; it continues as soon as an endpoint responds");
+        self.responses = None;
+        *self.progress_requester.sender.borrow_mut() = None;
+        self.client.switch_endpoint();
     }
 }
 
 /// Whether a watch response is a progress notification: it has a revision, and nothing else.
-pub(crate) fn is_progress(answer: &pb::WatchResponse) -> bool {
-    answer.events.is_empty()
-        && !answer.canceled
-        && !answer.created
-        && answer.compact_revision == 0
-        && answer.header.unwrap_or_default().revision != 0
+pub(crate) fn is_progress(response: &pb::WatchResponse) -> bool {
+    response.events.is_empty()
+        && !response.canceled
+        && !response.created
+        && response.compact_revision == 0
+        && response.header.unwrap_or_default().revision != 0
 }
 
 /// The reason of a watch's end, in the words of etcd's client.
-pub(crate) fn why_canceled(answer: &pb::WatchResponse) -> String {
-    if answer.compact_revision != 0 {
+pub(crate) fn why_canceled(response: &pb::WatchResponse) -> String {
+    if response.compact_revision != 0 {
         "etcdserver: mvcc: required revision has been compacted".to_owned()
-    } else if answer.cancel_reason.is_empty() {
+    } else if response.cancel_reason.is_empty() {
         "etcdserver: mvcc: required revision is a future revision".to_owned()
     } else {
-        answer.cancel_reason.clone()
+        response.cancel_reason.clone()
     }
 }

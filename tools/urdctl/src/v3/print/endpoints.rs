@@ -20,12 +20,14 @@ pub(crate) struct EndpointStatus {
 }
 
 impl EndpointStatus {
-    /// A row that has the origin and the timeline only if `shows_history`. They are empty for a cluster without a history.
+    /// A row of `endpoint status`. With `shows_history` it has two more columns, origin and timeline: the random ids that
+    /// identify the cluster's data. They are empty if the cluster has none.
     pub(crate) fn new(
         endpoint: String,
         mut status: pb::StatusResponse,
         shows_history: bool,
     ) -> Self {
+        // Clear Urd's own fields of the response, so that `-w json` prints only those of etcd.
         let history = ClusterHistory::decode(&std::mem::take(&mut status.urd_history));
         status.urd_is_standby = false;
         let mut extra = Vec::new();

@@ -26,7 +26,7 @@ pub(crate) fn hex_escaped(bytes: &[u8]) -> String {
 }
 
 /// A response with its full protobuf name, by which the JSON printer finds its descriptor.
-pub(crate) trait Named: Message {
+pub(crate) trait NamedResponse: Message {
     const NAME: &'static str;
 
     fn header(&self) -> Header {
@@ -36,7 +36,7 @@ pub(crate) trait Named: Message {
 
 macro_rules! named {
     ($($message:ident)*) => {
-        $(impl Named for pb::$message {
+        $(impl NamedResponse for pb::$message {
             const NAME: &'static str = concat!("etcdserverpb.", stringify!($message));
 
             fn header(&self) -> Header {
@@ -56,19 +56,19 @@ named! {
     AuthRoleRevokePermissionResponse
 }
 
-impl Named for urdpb::StatusResponse {
+impl NamedResponse for urdpb::StatusResponse {
     const NAME: &'static str = "urdpb.StatusResponse";
 }
 
-impl Named for urdpb::FinishResponse {
+impl NamedResponse for urdpb::FinishResponse {
     const NAME: &'static str = "urdpb.FinishResponse";
 }
 
-impl Named for urdpb::AbortResponse {
+impl NamedResponse for urdpb::AbortResponse {
     const NAME: &'static str = "urdpb.AbortResponse";
 }
 
-impl Named for urdpb::ReleaseResponse {
+impl NamedResponse for urdpb::ReleaseResponse {
     const NAME: &'static str = "urdpb.ReleaseResponse";
 }
 

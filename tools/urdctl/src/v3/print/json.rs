@@ -13,39 +13,43 @@ use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, Value};
 use urd_proto::etcdserverpb as pb;
 
 use super::endpoints::{EndpointHash, EndpointStatus, Health};
-use super::format::{Header, Named};
-use crate::go::json_string as string;
+use super::format::{Header, NamedResponse};
+use crate::go::json_string;
 
-static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
+static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(urd_proto::FILE_DESCRIPTOR_SET).expect("our own descriptors can be read")
 });
 
-pub(super) fn message<M: Named>(message: &M) -> String {
-    of_type(M::NAME, message)
+pub(super) fn message<M: NamedResponse>(message: &M) -> String {
+    message_json(M::NAME, message)
 }
 
-fn of_type(name: &str, message: &impl Message) -> String {
-    let descriptor = POOL.get_message_by_name(name).expect("our own messages have descriptors");
+/// The JSON of `message`, whose full protobuf name is `type_name`. Decodes it again as a dynamic message, to list its fields.
+fn message_json(type_name: &str, message: &impl Message) -> String {
+    let descriptor =
+        DESCRIPTORS.get_message_by_name(type_name).expect("our own messages have descriptors");
     let dynamic = DynamicMessage::decode(descriptor, &message.encode_to_vec()[..]);
-    object(&dynamic.expect("a message can be read back"))
+    json_object(&dynamic.expect("a message can be read back"))
 }
 
-fn object(message: &DynamicMessage) -> String {
-    let mut members = Vec::new();
+/// A protobuf message as a JSON object, with the field names of the `.proto` file. Fields with zero values are omitted.
+fn json_object(message: &DynamicMessage) -> String {
+    let mut json_fields = Vec::new();
     for field in message.descriptor().fields().filter(|field| message.has_field(field)) {
         let value = message.get_field(&field);
-        let member = format!("{}:{}", string(field.name()), self::value(&value));
+        let json_field = format!("{}:{}", json_string(field.name()), json_value(&value));
         if field.containing_oneof().is_some() {
             // Wrap the field of a `oneof` in an object named `Response`, as etcd's Go types do.
-            members.push(format!("\"Response\":{{{member}}}"));
+            json_fields.push(format!("\"Response\":{{{json_field}}}"));
         } else {
-            members.push(member);
+            json_fields.push(json_field);
         }
     }
-    format!("{{{}}}", members.join(","))
+    format!("{{{}}}", json_fields.join(","))
 }
 
-fn value(value: &Value) -> String {
+/// A protobuf value as JSON. Bytes are in base64, and enums are numbers.
+fn json_value(value: &Value) -> String {
     match value {
         Value::Bool(value) => value.to_string(),
         Value::I32(value) => value.to_string(),
@@ -55,16 +59,16 @@ fn value(value: &Value) -> String {
         Value::EnumNumber(value) => value.to_string(),
         Value::F32(value) => value.to_string(),
         Value::F64(value) => value.to_string(),
-        Value::String(text) => string(text),
+        Value::String(text) => json_string(text),
         Value::Bytes(bytes) => base64(bytes),
-        Value::Message(message) => object(message),
-        Value::List(values) => list(values.iter().map(self::value)),
+        Value::Message(message) => json_object(message),
+        Value::List(values) => json_array(values.iter().map(json_value)),
         // etcd's messages have no maps, so a placeholder is enough.
         Value::Map(_) => "{}".to_owned(),
     }
 }
 
-fn list(values: impl Iterator<Item = String>) -> String {
+fn json_array(values: impl Iterator<Item = String>) -> String {
     format!("[{}]", values.collect::<Vec<_>>().join(","))
 }
 
@@ -73,121 +77,136 @@ fn base64(bytes: &[u8]) -> String {
 }
 
 /// A `ResponseHeader`'s JSON fields without braces and with a comma at the end, to begin an object that has further fields.
-fn flattened(header: &Header) -> String {
+fn inline_header_fields(header: &Header) -> String {
     let Some(header) = header else { return String::new() };
-    let members = of_type("etcdserverpb.ResponseHeader", header);
-    let members = members.trim_start_matches('{').trim_end_matches('}');
-    if members.is_empty() { String::new() } else { format!("{members},") }
+    let fields = message_json("etcdserverpb.ResponseHeader", header);
+    let fields = fields.trim_start_matches('{').trim_end_matches('}');
+    if fields.is_empty() { String::new() } else { format!("{fields},") }
 }
 
-pub(super) fn lease_grant(answer: &pb::LeaseGrantResponse) -> String {
-    let header = flattened(&answer.header);
-    let error = string(&answer.error);
-    format!("{{{header}\"ID\":{},\"TTL\":{},\"Error\":{error}}}\n", answer.id, answer.ttl)
+/// The `-w json` output of `lease grant`. The header's fields are at the top level, as in etcdctl.
+pub(super) fn lease_grant(response: &pb::LeaseGrantResponse) -> String {
+    let header = inline_header_fields(&response.header);
+    let error = json_string(&response.error);
+    format!("{{{header}\"ID\":{},\"TTL\":{},\"Error\":{error}}}\n", response.id, response.ttl)
 }
 
-pub(super) fn keep_alive(answer: &pb::LeaseKeepAliveResponse) -> String {
-    format!("{{{}\"ID\":{},\"TTL\":{}}}\n", flattened(&answer.header), answer.id, answer.ttl)
+pub(super) fn keep_alive(response: &pb::LeaseKeepAliveResponse) -> String {
+    format!(
+        "{{{}\"ID\":{},\"TTL\":{}}}\n",
+        inline_header_fields(&response.header),
+        response.id,
+        response.ttl
+    )
 }
 
-pub(super) fn time_to_live(answer: &pb::LeaseTimeToLiveResponse) -> String {
-    let keys = match &answer.keys[..] {
+/// The `-w json` output of `lease timetolive`. The header's fields are at the top level, as in etcdctl.
+pub(super) fn time_to_live(response: &pb::LeaseTimeToLiveResponse) -> String {
+    let keys = match &response.keys[..] {
         [] => "null".to_owned(),
-        keys => list(keys.iter().map(|key| base64(key))),
+        keys => json_array(keys.iter().map(|key| base64(key))),
     };
     format!(
         "{{{}\"id\":{},\"ttl\":{},\"granted-ttl\":{},\"keys\":{keys}}}\n",
-        flattened(&answer.header),
-        answer.id,
-        answer.ttl,
-        answer.granted_ttl
+        inline_header_fields(&response.header),
+        response.id,
+        response.ttl,
+        response.granted_ttl
     )
 }
 
-pub(super) fn leases(answer: &pb::LeaseLeasesResponse) -> String {
-    let leases = list(answer.leases.iter().map(|lease| format!("{{\"id\":{}}}", lease.id)));
-    format!("{{{}\"leases\":{leases}}}\n", flattened(&answer.header))
+pub(super) fn leases(response: &pb::LeaseLeasesResponse) -> String {
+    let leases = json_array(response.leases.iter().map(|lease| format!("{{\"id\":{}}}", lease.id)));
+    format!("{{{}\"leases\":{leases}}}\n", inline_header_fields(&response.header))
 }
 
-pub(super) fn watch(answer: &pb::WatchResponse) -> String {
-    let header = answer
+/// The `-w json` output of a watch response, with etcdctl's field names.
+pub(super) fn watch(response: &pb::WatchResponse) -> String {
+    let header = response
         .header
         .as_ref()
-        .map_or("null".to_owned(), |header| of_type("etcdserverpb.ResponseHeader", header));
-    let events = list(answer.events.iter().map(|event| of_type("mvccpb.Event", event)));
+        .map_or("null".to_owned(), |header| message_json("etcdserverpb.ResponseHeader", header));
+    let events =
+        json_array(response.events.iter().map(|event| message_json("mvccpb.Event", event)));
     format!(
         "{{\"Header\":{header},\"Events\":{events},\"CompactRevision\":{},\"Canceled\":{},\"Created\":{}}}\n",
-        answer.compact_revision, answer.canceled, answer.created
+        response.compact_revision, response.canceled, response.created
     )
 }
 
-/// The JSON of a membership response with `--hex`, which prints ids in hexadecimal. Other responses have no such form.
+/// The JSON of a membership response with `--hex`, which prints ids in hexadecimal. Other responses have no such form. `member`
+/// is the added member, if any.
 pub(super) fn hex_members(
     header: &Header,
     member: Option<&pb::Member>,
     members: &[pb::Member],
 ) -> String {
     let header = header.unwrap_or_default();
-    let mut head = format!(
+    let mut header_fields = format!(
         "\"cluster_id\":\"{:x}\",\"member_id\":\"{:x}\"",
         header.cluster_id, header.member_id
     );
     if header.revision != 0 {
-        head += &format!(",\"revision\":{}", header.revision);
+        header_fields += &format!(",\"revision\":{}", header.revision);
     }
     if header.raft_term != 0 {
-        head += &format!(",\"raft_term\":{}", header.raft_term);
+        header_fields += &format!(",\"raft_term\":{}", header.raft_term);
     }
     let member =
         member.map_or(String::new(), |member| format!("\"member\":{},", hex_member(member)));
-    let members = list(members.iter().map(hex_member));
-    format!("{{\"header\":{{{head}}},{member}\"members\":{members}}}\n")
+    let members = json_array(members.iter().map(hex_member));
+    format!("{{\"header\":{{{header_fields}}},{member}\"members\":{members}}}\n")
 }
 
+/// A member as a JSON object whose `ID` is a hexadecimal string.
 fn hex_member(member: &pb::Member) -> String {
-    let rest = of_type("etcdserverpb.Member", &pb::Member { id: 0, ..member.clone() });
-    let rest = rest.trim_start_matches('{');
-    let comma = if rest == "}" { "" } else { "," };
-    format!("{{\"ID\":\"{:x}\"{comma}{rest}", member.id)
+    // An id of 0 is omitted from the JSON, so that the hexadecimal one can take its place.
+    let other_fields = message_json("etcdserverpb.Member", &pb::Member { id: 0, ..member.clone() });
+    let other_fields = other_fields.trim_start_matches('{');
+    let comma = if other_fields == "}" { "" } else { "," };
+    format!("{{\"ID\":\"{:x}\"{comma}{other_fields}", member.id)
 }
 
+/// The `-w json` output of `endpoint health`.
 pub(super) fn health(endpoints: &[Health]) -> String {
-    let one = |health: &Health| {
+    let object_of = |health: &Health| {
         let error = health
             .error
             .as_ref()
-            .map_or(String::new(), |error| format!(",\"error\":{}", string(error)));
+            .map_or(String::new(), |error| format!(",\"error\":{}", json_string(error)));
         format!(
             "{{\"endpoint\":{},\"health\":{},\"took\":{}{error}}}",
-            string(&health.endpoint),
+            json_string(&health.endpoint),
             health.error.is_none(),
-            string(&health.took)
+            json_string(&health.took)
         )
     };
-    list(endpoints.iter().map(one)) + "\n"
+    json_array(endpoints.iter().map(object_of)) + "\n"
 }
 
+/// The `-w json` output of `endpoint status`.
 pub(super) fn statuses(endpoints: &[EndpointStatus]) -> String {
-    let one = |EndpointStatus { endpoint, status, extra }: &EndpointStatus| {
-        let status = of_type("etcdserverpb.StatusResponse", status);
-        let extra = extra.iter().map(|(name, value)| format!(",\"{name}\":{}", string(value)));
+    let object_of = |EndpointStatus { endpoint, status, extra }: &EndpointStatus| {
+        let status = message_json("etcdserverpb.StatusResponse", status);
+        let extra = extra.iter().map(|(name, value)| format!(",\"{name}\":{}", json_string(value)));
         let extra: String = extra.collect();
-        format!("{{\"Endpoint\":{},\"Status\":{status}{extra}}}", string(endpoint))
+        format!("{{\"Endpoint\":{},\"Status\":{status}{extra}}}", json_string(endpoint))
     };
-    nothing_is_null(endpoints.iter().map(one))
+    array_or_null_line(endpoints.iter().map(object_of))
 }
 
+/// The `-w json` output of `endpoint hashkv`.
 pub(super) fn hashes(endpoints: &[EndpointHash]) -> String {
-    let one = |EndpointHash { endpoint, hash }: &EndpointHash| {
-        let hash = of_type("etcdserverpb.HashKVResponse", hash);
-        format!("{{\"Endpoint\":{},\"HashKV\":{hash}}}", string(endpoint))
+    let object_of = |EndpointHash { endpoint, hash }: &EndpointHash| {
+        let hash = message_json("etcdserverpb.HashKVResponse", hash);
+        format!("{{\"Endpoint\":{},\"HashKV\":{hash}}}", json_string(endpoint))
     };
-    nothing_is_null(endpoints.iter().map(one))
+    array_or_null_line(endpoints.iter().map(object_of))
 }
 
 /// A JSON list on one line, or `null` if it is empty, as Go prints a nil slice.
-fn nothing_is_null(values: impl ExactSizeIterator<Item = String>) -> String {
-    if values.len() == 0 { "null\n".to_owned() } else { list(values) + "\n" }
+fn array_or_null_line(values: impl ExactSizeIterator<Item = String>) -> String {
+    if values.len() == 0 { "null\n".to_owned() } else { json_array(values) + "\n" }
 }
 
 #[cfg(test)]
@@ -229,6 +248,6 @@ mod tests {
             message(&txn),
             "{\"succeeded\":true,\"responses\":[{\"Response\":{\"response_range\":{}}}]}"
         );
-        assert_eq!(string("a<\u{1}\"\u{e9}"), "\"a\\u003c\\u0001\\\"\u{e9}\"");
+        assert_eq!(json_string("a<\u{1}\"\u{e9}"), "\"a\\u003c\\u0001\\\"\u{e9}\"");
     }
 }

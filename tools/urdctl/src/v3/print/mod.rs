@@ -10,7 +10,7 @@ mod json;
 mod simple;
 mod table;
 
-pub(crate) use format::{Format, Named, Printer, hex_escaped};
+pub(crate) use format::{Format, NamedResponse, Printer, hex_escaped};
 
 use prost::Message;
 use urd_proto::etcdserverpb as pb;
@@ -21,23 +21,23 @@ use crate::failure::Failure;
 use crate::output::print;
 
 impl Printer {
-    pub(crate) fn get(&self, response: &pb::RangeResponse) -> Result<(), Failure> {
-        self.show_keys(response, simple::get, fields::get)
+    pub(crate) fn print_range(&self, response: &pb::RangeResponse) -> Result<(), Failure> {
+        self.print_key_response(response, simple::get, fields::get)
     }
 
-    pub(crate) fn put(&self, response: &pb::PutResponse) -> Result<(), Failure> {
-        self.show_keys(response, simple::put, fields::put)
+    pub(crate) fn print_put(&self, response: &pb::PutResponse) -> Result<(), Failure> {
+        self.print_key_response(response, simple::put, fields::put)
     }
 
-    pub(crate) fn delete(&self, response: &pb::DeleteRangeResponse) -> Result<(), Failure> {
-        self.show_keys(response, simple::delete, fields::delete)
+    pub(crate) fn print_delete(&self, response: &pb::DeleteRangeResponse) -> Result<(), Failure> {
+        self.print_key_response(response, simple::delete, fields::delete)
     }
 
-    pub(crate) fn txn(&self, response: &pb::TxnResponse) -> Result<(), Failure> {
-        self.show_keys(response, simple::txn, fields::txn)
+    pub(crate) fn print_txn(&self, response: &pb::TxnResponse) -> Result<(), Failure> {
+        self.print_key_response(response, simple::txn, fields::txn)
     }
 
-    pub(crate) fn watch(&self, response: &pb::WatchResponse) -> Result<(), Failure> {
+    pub(crate) fn print_watch(&self, response: &pb::WatchResponse) -> Result<(), Failure> {
         match self.format {
             Format::Simple => print(simple::watch(*self, response)),
             Format::Fields => print(fields::watch(*self, response)),
@@ -54,30 +54,36 @@ impl Printer {
                 };
                 print(response.encode_to_vec())
             }
-            Format::Table => Err(unsupported("table")),
+            Format::Table => Err(unsupported_format("table")),
         }
     }
 
-    pub(crate) fn lease_grant(&self, response: &pb::LeaseGrantResponse) -> Result<(), Failure> {
+    pub(crate) fn print_lease_grant(
+        &self,
+        response: &pb::LeaseGrantResponse,
+    ) -> Result<(), Failure> {
         let simple = format!("lease {:016x} granted with TTL({}s)\n", response.id, response.ttl);
-        let fields = fields::lease(*self, &response.header, response.id, response.ttl);
-        self.show_texts(&response.header, simple, fields, &json::lease_grant(response))
+        let fields = fields::lease_lines(*self, &response.header, response.id, response.ttl);
+        self.print_lease_response(&response.header, simple, fields, &json::lease_grant(response))
     }
 
-    pub(crate) fn keep_alive(&self, response: &pb::LeaseKeepAliveResponse) -> Result<(), Failure> {
+    pub(crate) fn print_keep_alive(
+        &self,
+        response: &pb::LeaseKeepAliveResponse,
+    ) -> Result<(), Failure> {
         let simple = format!("lease {:016x} keepalived with TTL({})\n", response.id, response.ttl);
-        let fields = fields::lease(*self, &response.header, response.id, response.ttl);
-        self.show_texts(&response.header, simple, fields, &json::keep_alive(response))
+        let fields = fields::lease_lines(*self, &response.header, response.id, response.ttl);
+        self.print_lease_response(&response.header, simple, fields, &json::keep_alive(response))
     }
 
-    pub(crate) fn time_to_live(
+    pub(crate) fn print_time_to_live(
         &self,
         response: &pb::LeaseTimeToLiveResponse,
-        keys: bool,
+        shows_keys: bool,
     ) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => print(simple::time_to_live(response, keys)),
-            _ => self.show_texts(
+            Format::Simple => print(simple::time_to_live(response, shows_keys)),
+            _ => self.print_lease_response(
                 &response.header,
                 String::new(),
                 fields::time_to_live(*self, response),
@@ -86,92 +92,112 @@ impl Printer {
         }
     }
 
-    pub(crate) fn leases(&self, response: &pb::LeaseLeasesResponse) -> Result<(), Failure> {
+    pub(crate) fn print_leases(&self, response: &pb::LeaseLeasesResponse) -> Result<(), Failure> {
         let fields = fields::leases(*self, response);
-        self.show_texts(&response.header, simple::leases(response), fields, &json::leases(response))
+        self.print_lease_response(
+            &response.header,
+            simple::leases(response),
+            fields,
+            &json::leases(response),
+        )
     }
 
-    pub(crate) fn member_list(&self, response: &pb::MemberListResponse) -> Result<(), Failure> {
+    pub(crate) fn print_member_list(
+        &self,
+        response: &pb::MemberListResponse,
+    ) -> Result<(), Failure> {
         match self.format {
-            Format::Table => print(table::members(response).ruled()),
+            Format::Table => print(table::members(response).with_borders()),
             Format::Json if self.hex => {
                 print(json::hex_members(&response.header, None, &response.members))
             }
             _ => {
-                let simple = table::members(response).lines();
-                self.show(response, simple, Some(fields::member_list(*self, response)))
+                let simple = table::members(response).comma_separated();
+                self.print_response(response, simple, Some(fields::member_list(*self, response)))
             }
         }
     }
 
-    /// Prints the response to a change of the membership. `simple` is the line for simple output, `member` the new member.
-    pub(crate) fn membership(
+    /// Prints the response to a change of the membership. `simple` is the line for simple output.
+    pub(crate) fn print_member_change(
         &self,
         simple: String,
-        response: &impl Named,
-        member: Option<&pb::Member>,
+        response: &impl NamedResponse,
+        added_member: Option<&pb::Member>,
         members: &[pb::Member],
     ) -> Result<(), Failure> {
         if self.format == Format::Json && self.hex {
-            return print(json::hex_members(&response.header(), member, members));
+            return print(json::hex_members(&response.header(), added_member, members));
         }
-        self.show(response, simple, None)
+        self.print_response(response, simple, None)
     }
 
-    pub(crate) fn alarms(&self, response: &pb::AlarmResponse) -> Result<(), Failure> {
-        self.show(response, simple::alarms(response), Some(fields::alarms(*self, response)))
+    pub(crate) fn print_alarms(&self, response: &pb::AlarmResponse) -> Result<(), Failure> {
+        self.print_response(
+            response,
+            simple::alarms(response),
+            Some(fields::alarms(*self, response)),
+        )
     }
 
-    pub(crate) fn health(&self, endpoints: &[Health]) -> Result<(), Failure> {
+    pub(crate) fn print_health(&self, endpoints: &[Health]) -> Result<(), Failure> {
         match self.format {
             Format::Simple => print(simple::health(endpoints)),
             Format::Fields => print(fields::health(endpoints)),
             Format::Json => print(json::health(endpoints)),
-            Format::Table => print(table::health(endpoints).ruled()),
-            Format::Protobuf => Err(unsupported("protobuf")),
+            Format::Table => print(table::health(endpoints).with_borders()),
+            Format::Protobuf => Err(unsupported_format("protobuf")),
         }
     }
 
-    pub(crate) fn statuses(&self, endpoints: &[EndpointStatus]) -> Result<(), Failure> {
+    pub(crate) fn print_statuses(&self, endpoints: &[EndpointStatus]) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => print(table::statuses(endpoints).lines()),
+            Format::Simple => print(table::statuses(endpoints).comma_separated()),
             Format::Fields => print(fields::statuses(*self, endpoints)),
             Format::Json => print(json::statuses(endpoints)),
-            Format::Table => print(table::statuses(endpoints).ruled()),
-            Format::Protobuf => Err(unsupported("protobuf")),
+            Format::Table => print(table::statuses(endpoints).with_borders()),
+            Format::Protobuf => Err(unsupported_format("protobuf")),
         }
     }
 
-    pub(crate) fn hashes(&self, endpoints: &[EndpointHash]) -> Result<(), Failure> {
+    pub(crate) fn print_hashes(&self, endpoints: &[EndpointHash]) -> Result<(), Failure> {
         match self.format {
-            Format::Simple => print(table::hashes(endpoints).lines()),
+            Format::Simple => print(table::hashes(endpoints).comma_separated()),
             Format::Fields => print(fields::hashes(*self, endpoints)),
             Format::Json => print(json::hashes(endpoints)),
-            Format::Table => print(table::hashes(endpoints).ruled()),
-            Format::Protobuf => Err(unsupported("protobuf")),
+            Format::Table => print(table::hashes(endpoints).with_borders()),
+            Format::Protobuf => Err(unsupported_format("protobuf")),
         }
     }
 
-    /// Prints a response for which `--write-out=fields` shows only the header.
-    pub(crate) fn with_header(&self, simple: String, response: &impl Named) -> Result<(), Failure> {
-        self.show(response, simple, Some(fields::header(*self, &response.header())))
+    /// Prints the response to a change: the text `simple` for simple output, and only the header for `--write-out=fields`.
+    pub(crate) fn print_confirmation(
+        &self,
+        simple: String,
+        response: &impl NamedResponse,
+    ) -> Result<(), Failure> {
+        self.print_response(response, simple, Some(fields::header_lines(*self, &response.header())))
     }
 
-    pub(crate) fn role(
+    pub(crate) fn print_role(
         &self,
         name: &str,
         response: &pb::AuthRoleGetResponse,
     ) -> Result<(), Failure> {
-        self.show(response, simple::role(name, response), Some(fields::role(*self, response)))
+        self.print_response(
+            response,
+            simple::role(name, response),
+            Some(fields::role(*self, response)),
+        )
     }
 
-    pub(crate) fn roles(&self, response: &pb::AuthRoleListResponse) -> Result<(), Failure> {
+    pub(crate) fn print_roles(&self, response: &pb::AuthRoleListResponse) -> Result<(), Failure> {
         let simple: String = response.roles.iter().map(|role| format!("{role}\n")).collect();
-        self.show(response, simple, Some(fields::roles(*self, response)))
+        self.print_response(response, simple, Some(fields::roles(*self, response)))
     }
 
     /// Prints a response that may have many keys, and builds only the text of the chosen format.
-    fn show_keys<M: Named>(
+    fn print_key_response<M: NamedResponse>(
         &self,
         response: &M,
         simple: fn(Self, &M) -> Vec<u8>,
@@ -180,12 +206,14 @@ impl Printer {
         match self.format {
             Format::Simple => print(simple(*self, response)),
             Format::Fields => print(fields(*self, response)),
-            _ => self.show(response, "", None),
+            // The other formats need neither text.
+            _ => self.print_response(response, "", None),
         }
     }
 
-    /// Prints a response in the format of `--write-out`. Fails for `table`, and for `fields` if that argument is `None`.
-    pub(crate) fn show<M: Named>(
+    /// Prints a response in the format of `--write-out`. `simple` and `fields` are its texts in those two formats. Fails for
+    /// `table`, and for `fields` if that text is `None`.
+    pub(crate) fn print_response<M: NamedResponse>(
         &self,
         response: &M,
         simple: impl AsRef<[u8]>,
@@ -193,15 +221,15 @@ impl Printer {
     ) -> Result<(), Failure> {
         match self.format {
             Format::Simple => print(simple),
-            Format::Fields => print(fields.ok_or_else(|| unsupported("fields"))?),
+            Format::Fields => print(fields.ok_or_else(|| unsupported_format("fields"))?),
             Format::Json => print(json::message(response) + "\n"),
             Format::Protobuf => print(response.encode_to_vec()),
-            Format::Table => Err(unsupported("table")),
+            Format::Table => Err(unsupported_format("table")),
         }
     }
 
     /// Prints a response about leases. For those, etcdctl has a special JSON form, and prints only the header as protobuf.
-    fn show_texts(
+    fn print_lease_response(
         &self,
         header: &Header,
         simple: String,
@@ -213,11 +241,11 @@ impl Printer {
             Format::Fields => print(fields),
             Format::Json => print(json),
             Format::Protobuf => print(header.unwrap_or_default().encode_to_vec()),
-            Format::Table => Err(unsupported("table")),
+            Format::Table => Err(unsupported_format("table")),
         }
     }
 }
 
-fn unsupported(format: &str) -> Failure {
-    Failure::bad_feature(format!("{format} not supported as output format"))
+fn unsupported_format(format: &str) -> Failure {
+    Failure::bad_flag_value(format!("{format} not supported as output format"))
 }

@@ -8,33 +8,37 @@ use urd_proto::mvccpb::KeyValue;
 use super::endpoints::Health;
 use super::format::{Printer, hex_escaped};
 
-pub(super) fn get(printer: Printer, answer: &pb::RangeResponse) -> Vec<u8> {
+/// The `-w simple` output of `get`.
+pub(super) fn get(printer: Printer, response: &pb::RangeResponse) -> Vec<u8> {
     let mut out = Vec::new();
-    pairs(printer, &answer.kvs, &mut out);
+    append_key_values(printer, &response.kvs, &mut out);
     out
 }
 
-pub(super) fn put(printer: Printer, answer: &pb::PutResponse) -> Vec<u8> {
+/// The `-w simple` output of `put`: `OK`, and the previous key-value pair if the response has it.
+pub(super) fn put(printer: Printer, response: &pb::PutResponse) -> Vec<u8> {
     let mut out = b"OK\n".to_vec();
-    pairs(printer, answer.prev_kv.as_slice(), &mut out);
+    append_key_values(printer, response.prev_kv.as_slice(), &mut out);
     out
 }
 
-pub(super) fn delete(printer: Printer, answer: &pb::DeleteRangeResponse) -> Vec<u8> {
-    let mut out = format!("{}\n", answer.deleted).into_bytes();
-    pairs(printer, &answer.prev_kvs, &mut out);
+/// The `-w simple` output of `del`: the number of deleted keys, and their key-value pairs if the response has them.
+pub(super) fn delete(printer: Printer, response: &pb::DeleteRangeResponse) -> Vec<u8> {
+    let mut out = format!("{}\n", response.deleted).into_bytes();
+    append_key_values(printer, &response.prev_kvs, &mut out);
     out
 }
 
-pub(super) fn txn(printer: Printer, answer: &pb::TxnResponse) -> Vec<u8> {
+/// The `-w simple` output of `txn`: whether the comparisons held, and the response of each operation.
+pub(super) fn txn(printer: Printer, response: &pb::TxnResponse) -> Vec<u8> {
     use pb::response_op::Response;
-    let mut out = if answer.succeeded { b"SUCCESS\n".to_vec() } else { b"FAILURE\n".to_vec() };
-    for response in &answer.responses {
+    let mut out = if response.succeeded { b"SUCCESS\n".to_vec() } else { b"FAILURE\n".to_vec() };
+    for operation in &response.responses {
         out.push(b'\n');
-        out.extend(match &response.response {
+        out.extend(match &operation.response {
             Some(Response::ResponseRange(range)) => get(printer, range),
-            Some(Response::ResponsePut(answer)) => put(printer, answer),
-            Some(Response::ResponseDeleteRange(range)) => delete(printer, range),
+            Some(Response::ResponsePut(put_response)) => put(printer, put_response),
+            Some(Response::ResponseDeleteRange(deletion)) => delete(printer, deletion),
             Some(Response::ResponseTxn(inner)) => txn(printer, inner),
             None => b"unexpected response\n".to_vec(),
         });
@@ -42,18 +46,20 @@ pub(super) fn txn(printer: Printer, answer: &pb::TxnResponse) -> Vec<u8> {
     out
 }
 
-pub(super) fn watch(printer: Printer, answer: &pb::WatchResponse) -> Vec<u8> {
+/// The `-w simple` output of a watch response. Each event has its type, the previous key-value pair if any, and the new one.
+pub(super) fn watch(printer: Printer, response: &pb::WatchResponse) -> Vec<u8> {
     let mut out = Vec::new();
-    for event in &answer.events {
+    for event in &response.events {
         out.extend(format!("{}\n", event.r#type().as_str_name()).into_bytes());
-        pairs(printer, event.prev_kv.as_slice(), &mut out);
-        pairs(printer, &[event.kv.clone().unwrap_or_default()], &mut out);
+        append_key_values(printer, event.prev_kv.as_slice(), &mut out);
+        append_key_values(printer, &[event.kv.clone().unwrap_or_default()], &mut out);
     }
     out
 }
 
-fn pairs(printer: Printer, pairs: &[KeyValue], out: &mut Vec<u8>) {
-    let mut line = |bytes: &[u8]| {
+/// Appends each key and each value on a separate line, escaped with `--hex`. `--print-value-only` omits the keys.
+fn append_key_values(printer: Printer, kvs: &[KeyValue], out: &mut Vec<u8>) {
+    let mut append_line = |bytes: &[u8]| {
         if printer.hex {
             out.extend(hex_escaped(bytes).into_bytes());
         } else {
@@ -61,38 +67,40 @@ fn pairs(printer: Printer, pairs: &[KeyValue], out: &mut Vec<u8>) {
         }
         out.push(b'\n');
     };
-    for pair in pairs {
+    for kv in kvs {
         if !printer.value_only {
-            line(&pair.key);
+            append_line(&kv.key);
         }
-        line(&pair.value);
+        append_line(&kv.value);
     }
 }
 
-pub(super) fn time_to_live(answer: &pb::LeaseTimeToLiveResponse, keys: bool) -> Vec<u8> {
-    if answer.granted_ttl == 0 && answer.ttl == -1 {
-        return format!("lease {:016x} already expired\n", answer.id).into_bytes();
+/// The `-w simple` output of `lease timetolive`.
+pub(super) fn time_to_live(response: &pb::LeaseTimeToLiveResponse, shows_keys: bool) -> Vec<u8> {
+    if response.granted_ttl == 0 && response.ttl == -1 {
+        return format!("lease {:016x} already expired\n", response.id).into_bytes();
     }
     let mut out = format!(
         "lease {:016x} granted with TTL({}s), remaining({}s)",
-        answer.id, answer.granted_ttl, answer.ttl
+        response.id, response.granted_ttl, response.ttl
     )
     .into_bytes();
-    if keys {
+    if shows_keys {
         out.extend_from_slice(b", attached keys([");
-        out.extend_from_slice(&answer.keys.join(&b' '));
+        out.extend_from_slice(&response.keys.join(&b' '));
         out.extend_from_slice(b"])");
     }
     out.push(b'\n');
     out
 }
 
-pub(super) fn leases(answer: &pb::LeaseLeasesResponse) -> String {
-    let ids = answer.leases.iter().map(|lease| format!("{:016x}\n", lease.id));
-    format!("found {} leases\n{}", answer.leases.len(), ids.collect::<String>())
+pub(super) fn leases(response: &pb::LeaseLeasesResponse) -> String {
+    let ids = response.leases.iter().map(|lease| format!("{:016x}\n", lease.id));
+    format!("found {} leases\n{}", response.leases.len(), ids.collect::<String>())
 }
 
-pub(super) fn alarms(answer: &pb::AlarmResponse) -> String {
+/// The `-w simple` output of `alarm list` and `alarm disarm`: a line for each alarm.
+pub(super) fn alarms(response: &pb::AlarmResponse) -> String {
     let line = |alarm: &pb::AlarmMember| {
         // Omit fields that are zero, as protobuf's text format does.
         let member = if alarm.member_id == 0 {
@@ -106,7 +114,7 @@ pub(super) fn alarms(answer: &pb::AlarmResponse) -> String {
         };
         format!("{member}{kind}\n")
     };
-    answer.alarms.iter().map(line).collect()
+    response.alarms.iter().map(line).collect()
 }
 
 /// Returns the lines of healthy endpoints. Prints those of unhealthy ones on standard error.
@@ -125,27 +133,30 @@ pub(super) fn health(endpoints: &[Health]) -> String {
     out
 }
 
-pub(super) fn role(name: &str, answer: &pb::AuthRoleGetResponse) -> Vec<u8> {
+/// The `-w simple` output of `role get`: the key ranges that the role may read, and those that it may write.
+pub(super) fn role(name: &str, response: &pb::AuthRoleGetResponse) -> Vec<u8> {
     let mut out = format!("Role {name}\n").into_bytes();
-    let is_all_powerful = name == "root" && answer.perm.is_empty();
-    for (title, wanted) in
+    // The role root needs no permissions: it may read and write every key.
+    let permits_all_keys = name == "root" && response.perm.is_empty();
+    for (title, access) in
         [("KV Read:\n", permission::Type::Read), ("KV Write:\n", permission::Type::Write)]
     {
         out.extend_from_slice(title.as_bytes());
-        if is_all_powerful {
+        if permits_all_keys {
             out.extend_from_slice(b"\t[, <open ended>\n");
         }
         let permits = |permission: &&Permission| {
-            [wanted, permission::Type::Readwrite].contains(&permission.perm_type())
+            [access, permission::Type::Readwrite].contains(&permission.perm_type())
         };
-        for permission in answer.perm.iter().filter(permits) {
-            out.extend([b"\t", &range_of(permission)[..], b"\n"].concat());
+        for permission in response.perm.iter().filter(permits) {
+            out.extend([b"\t", &key_range_text(permission)[..], b"\n"].concat());
         }
     }
     out
 }
 
-fn range_of(permission: &Permission) -> Vec<u8> {
+/// A permission's keys as `role get` prints them: a single key, or `[key, end)`, with a remark if that range is a prefix.
+fn key_range_text(permission: &Permission) -> Vec<u8> {
     let key = &permission.key[..];
     let end = &permission.range_end[..];
     let mut range = match end {

@@ -7,49 +7,51 @@ use crate::go;
 
 #[derive(Debug)]
 pub(crate) struct Table {
-    heads: Vec<&'static str>,
+    headings: Vec<&'static str>,
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
     /// The rows as lines of comma-separated cells, without headings.
-    pub(crate) fn lines(&self) -> String {
+    pub(crate) fn comma_separated(&self) -> String {
         self.rows.iter().map(|row| row.join(", ") + "\n").collect()
     }
 
     /// Formats the table with ASCII borders, centred headings in capitals, and cells aligned to the right.
-    pub(crate) fn ruled(&self) -> String {
-        let mut widths: Vec<usize> = self.heads.iter().map(|head| head.chars().count()).collect();
+    pub(crate) fn with_borders(&self) -> String {
+        let mut widths: Vec<usize> =
+            self.headings.iter().map(|heading| heading.chars().count()).collect();
         for row in &self.rows {
             for (width, cell) in widths.iter_mut().zip(row) {
                 *width = cell.chars().count().max(*width);
             }
         }
-        let rule: String =
+        let border: String =
             widths.iter().map(|width| format!("+{}", "-".repeat(width + 2))).collect::<String>()
                 + "+\n";
-        let heads = self.heads.iter().zip(&widths).map(|(head, width)| {
-            let head = head.to_uppercase().replace('_', " ");
-            format!("| {head:^width$} ")
+        let headings = self.headings.iter().zip(&widths).map(|(heading, width)| {
+            let heading = heading.to_uppercase().replace('_', " ");
+            format!("| {heading:^width$} ")
         });
-        let heads = heads.collect::<String>() + "|\n";
+        let headings = headings.collect::<String>() + "|\n";
         let mut rows = String::new();
         for row in &self.rows {
             rows.extend(row.iter().zip(&widths).map(|(cell, width)| format!("| {cell:>width$} ")));
             rows += "|\n";
         }
-        format!("{rule}{heads}{rule}{rows}{}", if rows.is_empty() { "" } else { &rule })
+        format!("{border}{headings}{border}{rows}{}", if rows.is_empty() { "" } else { &border })
     }
 }
 
 /// The cell "Is Learner": `true` or `false` as in etcdctl, with a remark for a learner that was added with `--auto-promote`.
-fn is_learner(member: &pb::Member) -> String {
+fn is_learner_cell(member: &pb::Member) -> String {
     match member.urd_auto_promote {
         true => "true (auto-promote)".to_owned(),
         false => member.is_learner.to_string(),
     }
 }
 
+/// The columns of `member list`.
 pub(super) fn members(response: &pb::MemberListResponse) -> Table {
     let row = |member: &pb::Member| {
         let status = if member.name.is_empty() { "unstarted" } else { "started" };
@@ -59,45 +61,47 @@ pub(super) fn members(response: &pb::MemberListResponse) -> Table {
             member.name.clone(),
             member.peer_ur_ls.join(","),
             member.client_ur_ls.join(","),
-            is_learner(member),
+            is_learner_cell(member),
         ]
     };
     Table {
-        heads: vec!["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"],
+        headings: vec!["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"],
         rows: response.members.iter().map(row).collect(),
     }
 }
 
+/// The columns of `endpoint health`.
 pub(super) fn health(endpoints: &[Health]) -> Table {
     let row = |Health { endpoint, took, error }: &Health| {
         let is_healthy = error.is_none().to_string();
         vec![endpoint.clone(), is_healthy, took.clone(), error.clone().unwrap_or_default()]
     };
     Table {
-        heads: vec!["endpoint", "health", "took", "error"],
+        headings: vec!["endpoint", "health", "took", "error"],
         rows: endpoints.iter().map(row).collect(),
     }
 }
 
+/// The columns of `endpoint status`. The `extra` columns come last, and are the same for all endpoints.
 pub(super) fn statuses(endpoints: &[EndpointStatus]) -> Table {
     let row = |EndpointStatus { endpoint, status, extra }: &EndpointStatus| {
-        let member = status.header.unwrap_or_default().member_id;
+        let member_id = status.header.unwrap_or_default().member_id;
         let size = |bytes: i64| go::show_size(u64::try_from(bytes).unwrap_or(0));
-        let unused = match status.db_size {
+        let unused_percent = match status.db_size {
             0 => 0,
-            all => 100 - status.db_size_in_use.saturating_mul(100) / all,
+            db_size => 100 - status.db_size_in_use.saturating_mul(100) / db_size,
         };
         let downgrade = status.downgrade_info.clone().unwrap_or_default();
         let mut cells = vec![
             endpoint.clone(),
-            format!("{member:x}"),
+            format!("{member_id:x}"),
             status.version.clone(),
             status.storage_version.clone(),
             size(status.db_size),
             size(status.db_size_in_use),
-            format!("{unused}%"),
+            format!("{unused_percent}%"),
             size(status.db_size_quota),
-            (status.leader == member).to_string(),
+            (status.leader == member_id).to_string(),
             status.is_learner.to_string(),
             status.raft_term.to_string(),
             status.raft_index.to_string(),
@@ -109,7 +113,7 @@ pub(super) fn statuses(endpoints: &[EndpointStatus]) -> Table {
         cells.extend(extra.iter().map(|(_, value)| value.clone()));
         cells
     };
-    let mut heads = vec![
+    let mut headings = vec![
         "endpoint",
         "ID",
         "version",
@@ -128,17 +132,18 @@ pub(super) fn statuses(endpoints: &[EndpointStatus]) -> Table {
         "downgrade enabled",
     ];
     if let Some(first) = endpoints.first() {
-        heads.extend(first.extra.iter().map(|(name, _)| *name));
+        headings.extend(first.extra.iter().map(|(name, _)| *name));
     }
-    Table { heads, rows: endpoints.iter().map(row).collect() }
+    Table { headings, rows: endpoints.iter().map(row).collect() }
 }
 
+/// The columns of `endpoint hashkv`.
 pub(super) fn hashes(endpoints: &[EndpointHash]) -> Table {
     let row = |EndpointHash { endpoint, hash }: &EndpointHash| {
         vec![endpoint.clone(), hash.hash.to_string(), hash.hash_revision.to_string()]
     };
     Table {
-        heads: vec!["endpoint", "hash", "hash_revision"],
+        headings: vec!["endpoint", "hash", "hash_revision"],
         rows: endpoints.iter().map(row).collect(),
     }
 }

@@ -21,14 +21,14 @@ use super::kv::Span;
 use super::methods::TXN;
 use super::print::{Format, Printer};
 use crate::failure::Failure;
-use crate::output::report;
+use crate::output::print_report;
 
 /// Most changes in one transaction: a server's default `--max-txn-ops`.
-const CHANGES_MAX: usize = 128;
+const TXN_CHANGES_MAX: usize = 128;
 /// Most bytes in a transaction of several changes: below a server's default `--max-request-bytes`.
-const BYTES_MAX: usize = 1 << 20;
+const TXN_BYTES_MAX: usize = 1 << 20;
 /// Suffixes of the error texts that a smaller transaction may avoid. After these errors the server has changed nothing.
-const REFUSALS: [&str; 3] =
+const SPLITTABLE_ERRORS: [&str; 3] =
     ["too many operations in txn request", "request is too large", "requested lease not found"];
 /// Parts of the error texts that a repetition would meet again, each with its remedy.
 const ADVICE: [(&str, &str); 4] = [
@@ -64,32 +64,38 @@ pub(crate) struct RevertArgs {
     yes: bool,
 }
 
+/// `revert`: gives keys their values of an earlier revision, by new writes. Prints the planned changes, and asks first. Ends with
+/// exit code 1 unless all of them are made and no key is skipped.
 pub(crate) async fn run(global: &Global, args: RevertArgs) -> Result<(), Failure> {
     let printer = global.printer()?;
     if printer.format != Format::Simple {
-        return Err(Failure::bad_feature("revert has only the output format simple"));
+        return Err(Failure::bad_flag_value("revert has only the output format simple"));
     }
     let span = Span::of_key(args.word, args.prefix)?;
     let client = Client::new(global)?;
-    let RevertPlan { changes, ended } =
-        plan::read(&client, &span, args.to_revision, args.without_ended_leases).await?;
+    let RevertPlan { changes, keys_with_ended_lease } =
+        plan::build(&client, &span, args.to_revision, args.without_ended_leases).await?;
     for change in &changes {
-        report(format!("{}\n", change.describe(&quote(printer, change.key()))))?;
+        print_report(format!("{}\n", change.describe(&quote(printer, change.key()))))?;
     }
-    for key in &ended {
+    for key in &keys_with_ended_lease {
         let key = quote(printer, key);
         eprintln!("skip {key}: its lease has ended; --without-ended-leases puts it back for good");
     }
     if !changes.is_empty() && !args.yes && !confirm(changes.len(), args.to_revision).await {
         return Err(Failure::error("nothing was changed: answer yes, or add --yes"));
     }
-    let mut writer = Writer { client, printer, reverted: 0 };
-    let written = writer.write(&changes).await;
-    let reverted = writer.reverted;
-    let all = changes.len() + ended.len();
-    report(format!("Reverted {reverted} of {all} keys to revision {}\n", args.to_revision))?;
-    written.map_err(with_advice)?;
-    if reverted < all { Err(Failure::silent(1)) } else { Ok(()) }
+    let mut writer = RevertWriter { client, printer, reverted_count: 0 };
+    // An error is returned only after the summary, since earlier transactions may have succeeded.
+    let write_result = writer.write(&changes).await;
+    let reverted_count = writer.reverted_count;
+    let total_count = changes.len() + keys_with_ended_lease.len();
+    print_report(format!(
+        "Reverted {reverted_count} of {total_count} keys to revision {}\n",
+        args.to_revision
+    ))?;
+    write_result.map_err(with_advice)?;
+    if reverted_count < total_count { Err(Failure::silent_exit(1)) } else { Ok(()) }
 }
 
 /// Adds to the error of a write what the user can do about it, if that is known.
@@ -102,47 +108,53 @@ fn with_advice(failure: Failure) -> Failure {
     }
 }
 
-async fn confirm(keys: usize, revision: i64) -> bool {
-    eprintln!("Revert these {keys} keys to revision {revision}? [yes/no]");
+/// Asks the user whether to revert. True only if the next line of standard input is `y` or `yes`.
+async fn confirm(key_count: usize, revision: i64) -> bool {
+    eprintln!("Revert these {key_count} keys to revision {revision}? [yes/no]");
     let answer = tokio::task::spawn_blocking(|| std::io::stdin().lock().lines().next()?.ok()).await;
     answer.ok().flatten().is_some_and(|line| ["y", "yes"].contains(&&*line.trim().to_lowercase()))
 }
 
-struct Writer {
+struct RevertWriter {
     client: Client,
     printer: Printer,
-    reverted: usize,
+    reverted_count: usize,
 }
 
-impl Writer {
+impl RevertWriter {
+    /// Writes `changes` in transactions that are limited in count and size. A change above the size limit goes alone.
     async fn write(&mut self, mut changes: &[KeyRevert]) -> Result<(), Failure> {
         while !changes.is_empty() {
-            let mut bytes = 0;
-            let fitting = changes.iter().take(CHANGES_MAX).take_while(|change| {
-                bytes += change.key().len() + change.request.encoded_len();
-                bytes <= BYTES_MAX
+            let mut txn_bytes = 0;
+            let fitting = changes.iter().take(TXN_CHANGES_MAX).take_while(|change| {
+                // The key is sent twice: in the comparison and in the request.
+                txn_bytes += change.key().len() + change.request.encoded_len();
+                txn_bytes <= TXN_BYTES_MAX
             });
-            let (first, rest) = changes.split_at(fitting.count().max(1));
-            self.write_together(first).await?;
+            let (batch, rest) = changes.split_at(fitting.count().max(1));
+            self.write_together(batch).await?;
             changes = rest;
         }
         Ok(())
     }
 
-    /// Writes `changes` in one transaction. If another client has changed a key, or the error is in `REFUSALS`, retries each half
-    /// recursively, and skips single keys that still fail. Returns any other error.
+    /// Writes `changes` in one transaction. If another client has changed a key, or a smaller transaction may avoid the error
+    /// (`SPLITTABLE_ERRORS`), retries each half recursively, and skips single keys that still fail. Returns any other error.
     async fn write_together(&mut self, changes: &[KeyRevert]) -> Result<(), Failure> {
         let mut parts = vec![changes];
         while let Some(part) = parts.pop() {
-            let reason = match self.client.call(&TXN, &transaction(part)).await {
+            let reason = match self.client.call(&TXN, &guarded_transaction(part)).await {
                 Ok(response) if response.succeeded => {
-                    self.reverted += part.len();
+                    self.reverted_count += part.len();
                     continue;
                 }
                 Ok(_) => "another client has changed it meanwhile",
                 Err(failure) => {
                     let text = failure.text().unwrap_or_default();
-                    REFUSALS.into_iter().find(|refusal| text.ends_with(refusal)).ok_or(failure)?
+                    SPLITTABLE_ERRORS
+                        .into_iter()
+                        .find(|suffix| text.ends_with(suffix))
+                        .ok_or(failure)?
                 }
             };
             if let [change] = part {
@@ -156,12 +168,13 @@ impl Writer {
     }
 }
 
-fn transaction(changes: &[KeyRevert]) -> pb::TxnRequest {
+/// A transaction that makes `changes` only if none of their keys has changed since the revert was planned.
+fn guarded_transaction(changes: &[KeyRevert]) -> pb::TxnRequest {
     let compare = changes.iter().map(|change| pb::Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),
         key: change.key().clone(),
-        target_union: Some(TargetUnion::ModRevision(change.seen)),
+        target_union: Some(TargetUnion::ModRevision(change.expected_mod_revision)),
         ..Default::default()
     });
     let operation = |request: &Request| pb::RequestOp { request: Some(request.clone()) };

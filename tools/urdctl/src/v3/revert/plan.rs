@@ -23,14 +23,14 @@ pub(super) struct RevertPlan {
     /// The puts and deletions that revert the keys, sorted by key.
     pub(super) changes: Vec<KeyRevert>,
     /// Keys that are not put back, because their lease has ended. They may be locks or registrations of dead clients.
-    pub(super) ended: Vec<Bytes>,
+    pub(super) keys_with_ended_lease: Vec<Bytes>,
 }
 
 pub(super) struct KeyRevert {
     /// The put or deletion that returns one key to its state at the target revision.
     pub(super) request: Request,
     /// The key's mod revision when the revert was planned, 0 if it was absent. A key that has changed since is not reverted.
-    pub(super) seen: i64,
+    pub(super) expected_mod_revision: i64,
 }
 
 impl KeyRevert {
@@ -42,46 +42,57 @@ impl KeyRevert {
         }
     }
 
-    pub(super) fn describe(&self, key: &str) -> String {
+    /// One line that tells the user how the revert will change this key. An `expected_mod_revision` of 0 means that the key is
+    /// absent now.
+    pub(super) fn describe(&self, quoted_key: &str) -> String {
         let Request::RequestPut(put) = &self.request else {
-            return format!("delete {key}, last changed in revision {}", self.seen);
+            return format!(
+                "delete {quoted_key}, last changed in revision {}",
+                self.expected_mod_revision
+            );
         };
         let lease = if put.lease == 0 { String::new() } else { format!(", lease {:x}", put.lease) };
-        let value = format!("({} bytes{lease})", put.value.len());
-        match self.seen {
-            0 => format!("create {key} {value}"),
-            seen => format!("update {key} {value}, last changed in revision {seen}"),
+        let details = format!("({} bytes{lease})", put.value.len());
+        match self.expected_mod_revision {
+            0 => format!("create {quoted_key} {details}"),
+            expected_mod_revision => format!(
+                "update {quoted_key} {details}, last changed in revision {expected_mod_revision}"
+            ),
         }
     }
 }
 
-/// Plans the revert of `span` to `revision`. With `drops_leases`, keys whose lease has ended are put back without one.
-pub(super) async fn read(
+/// Plans the revert of `span` to `revision`: walks its keys at that revision (old) and at the newest one (new) in key order, and
+/// collects a put or a deletion for each difference. With `drops_ended_leases`, keys whose lease has ended are put back without
+/// one.
+pub(super) async fn build(
     client: &Client,
     span: &Span,
     revision: i64,
-    drops_leases: bool,
+    drops_ended_leases: bool,
 ) -> Result<RevertPlan, Failure> {
-    let newest = span.revision(client).await?;
-    if revision > newest {
-        let text = format!("--to-revision={revision} is in the future: the newest is {newest}");
+    let newest_revision = span.newest_revision(client).await?;
+    if revision > newest_revision {
+        let text =
+            format!("--to-revision={revision} is in the future: the newest is {newest_revision}");
         return Err(Failure::error(text));
     }
-    let mut before = Pages::new(span, revision);
-    let mut now = Pages::new(span, newest);
+    let mut old_pages = Pages::new(span, revision);
+    let mut new_pages = Pages::new(span, newest_revision);
     let mut plan = RevertPlan::default();
-    let mut leases = Leases::default();
+    let mut leases = LeaseCache::default();
     loop {
-        let order = match (before.peek(client).await?, now.peek(client).await?) {
+        // `Less`: the next key exists only at the old revision. `Greater`: only at the new one.
+        let order = match (old_pages.peek(client).await?, new_pages.peek(client).await?) {
             (None, None) => return Ok(plan),
             (Some(_), None) => Ordering::Less,
             (None, Some(_)) => Ordering::Greater,
             (Some(old), Some(new)) => old.cmp(new),
         };
-        let old = if order.is_le() { before.page.pop_front() } else { None };
-        let new = if order.is_ge() { now.page.pop_front() } else { None };
-        let seen = new.as_ref().map_or(0, |new| new.mod_revision);
-        let is_same = |old: &KeyValue| {
+        let old = if order.is_le() { old_pages.page.pop_front() } else { None };
+        let new = if order.is_ge() { new_pages.page.pop_front() } else { None };
+        let expected_mod_revision = new.as_ref().map_or(0, |new| new.mod_revision);
+        let is_unchanged = |old: &KeyValue| {
             new.as_ref().is_some_and(|new| new.value == old.value && new.lease == old.lease)
         };
         // Copy keys and values, since a slice would keep its whole range response in memory.
@@ -89,64 +100,75 @@ pub(super) async fn read(
         let Some(mut old) = old else {
             let key = copy(&new.expect("invariant: one of both has the key").key);
             let delete = pb::DeleteRangeRequest { key, ..Default::default() };
-            plan.changes.push(KeyRevert { request: Request::RequestDeleteRange(delete), seen });
+            plan.changes.push(KeyRevert {
+                request: Request::RequestDeleteRange(delete),
+                expected_mod_revision,
+            });
             continue;
         };
-        if !is_same(&old) && leases.has_ended(client, old.lease).await? {
-            if !drops_leases {
-                plan.ended.push(copy(&old.key));
+        if !is_unchanged(&old) && leases.has_ended(client, old.lease).await? {
+            if !drops_ended_leases {
+                plan.keys_with_ended_lease.push(copy(&old.key));
                 continue;
             }
             old.lease = 0;
         }
-        if !is_same(&old) {
+        // Compare again: without its ended lease, the old key-value may equal the new one.
+        if !is_unchanged(&old) {
             let key = copy(&old.key);
             let value = copy(&old.value);
             let put = pb::PutRequest { key, value, lease: old.lease, ..Default::default() };
-            plan.changes.push(KeyRevert { request: Request::RequestPut(put), seen });
+            plan.changes
+                .push(KeyRevert { request: Request::RequestPut(put), expected_mod_revision });
         }
     }
 }
 
 /// Caches by lease id whether the lease has ended, so that the server is asked once for each.
 #[derive(Default)]
-struct Leases(BTreeMap<i64, bool>);
+struct LeaseCache {
+    has_ended_by_id: BTreeMap<i64, bool>,
+}
 
-impl Leases {
+impl LeaseCache {
+    /// Whether the lease `id` has expired or was revoked, which the server reports as a negative TTL. Asks once for each lease.
+    /// An `id` of 0 means no lease, and gives false.
     async fn has_ended(&mut self, client: &Client, id: i64) -> Result<bool, Failure> {
-        if id != 0 && !self.0.contains_key(&id) {
+        if id != 0 && !self.has_ended_by_id.contains_key(&id) {
             let request = pb::LeaseTimeToLiveRequest { id, keys: false };
-            self.0.insert(id, client.call(&LEASE_TIME_TO_LIVE, &request).await?.ttl < 0);
+            self.has_ended_by_id
+                .insert(id, client.call(&LEASE_TIME_TO_LIVE, &request).await?.ttl < 0);
         }
-        Ok(self.0.get(&id) == Some(&true))
+        Ok(self.has_ended_by_id.get(&id) == Some(&true))
     }
 }
 
 /// Reads a range of keys as of one revision, in order, a page at a time.
 struct Pages {
     /// The range request for the next page of keys. `None` once the last page was fetched.
-    next: Option<pb::RangeRequest>,
+    next_request: Option<pb::RangeRequest>,
     page: VecDeque<KeyValue>,
 }
 
 impl Pages {
     fn new(span: &Span, revision: i64) -> Self {
-        let next = pb::RangeRequest { revision, limit: PAGE_KEYS, ..span.range() };
-        Self { next: Some(next), page: VecDeque::new() }
+        let next_request = pb::RangeRequest { revision, limit: PAGE_KEYS, ..span.range() };
+        Self { next_request: Some(next_request), page: VecDeque::new() }
     }
 
     /// The next key, which stays at the front of `page`. Requests the next page if necessary. `None` at the end of the range.
     async fn peek(&mut self, client: &Client) -> Result<Option<&Bytes>, Failure> {
         if self.page.is_empty()
-            && let Some(request) = self.next.take()
+            && let Some(request) = self.next_request.take()
         {
             let page = client.call(&RANGE, &request).await;
-            let page = page.map_err(|failure| explain(failure, request.revision))?;
+            let page = page.map_err(|failure| explain_if_compacted(failure, request.revision))?;
             if page.more
                 && let Some(last) = page.kvs.last()
             {
+                // Appending a zero byte gives the smallest key after `last`.
                 let key = [&last.key[..], b"\0"].concat().into();
-                self.next = Some(pb::RangeRequest { key, ..request });
+                self.next_request = Some(pb::RangeRequest { key, ..request });
             }
             self.page = page.kvs.into();
         }
@@ -154,7 +176,8 @@ impl Pages {
     }
 }
 
-fn explain(failure: Failure, revision: i64) -> Failure {
+/// Replaces the error of a read at a compacted `revision` by advice for the user of `revert`. Other errors stay.
+fn explain_if_compacted(failure: Failure, revision: i64) -> Failure {
     if !failure.text().is_some_and(|text| text.ends_with("revision has been compacted")) {
         return failure;
     }

@@ -9,12 +9,12 @@ use urd_proto::urdpb::ScrubResponse;
 
 use crate::failure::Failure;
 use crate::go;
-use crate::output::report;
+use crate::output::print_report;
 use crate::v3::client::Client;
 use crate::v3::methods::{HASH_KV, REPAIR_HASH_KV, STATUS};
 
 /// Attempts to get hashes of the same revisions. A compaction between two members' hashes spoils one.
-const ATTEMPTS: usize = 8;
+const ATTEMPTS_MAX: usize = 8;
 /// Pause before another attempt, and between two status requests to a lagging member.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -33,29 +33,30 @@ impl Scrubbed {
     }
 }
 
-/// A client of one member of `cluster`.
+/// A client for the one member at `endpoint`, with `cluster`'s settings. A learner serves no login, so it gets the token.
 pub(super) async fn client_of(
     cluster: &Client,
     endpoint: &str,
     is_learner: bool,
 ) -> Result<Client, Failure> {
-    if is_learner { cluster.only_learner(endpoint).await } else { cluster.only(endpoint) }
+    if is_learner { cluster.for_learner(endpoint).await } else { cluster.for_endpoint(endpoint) }
 }
 
-/// Prints and returns whether the members agree. A lagging member has `patience` to catch up.
-pub(super) async fn check(
+/// Prints and returns whether the members agree: their data have the same origin and timeline, and the same `HashKV`. A lagging
+/// member has `catch_up_timeout` to reach the others' revision.
+pub(super) async fn compare_members(
     cluster: &Client,
     members: &[Scrubbed],
-    patience: Duration,
+    catch_up_timeout: Duration,
 ) -> Result<bool, Failure> {
     if members.len() < 2 {
         return Ok(true);
     }
     if let Some(difference) = different_histories(members) {
-        report(difference)?;
+        print_report(difference)?;
         return Ok(false);
     }
-    let hashes = match comparable_hashes(cluster, members, patience).await {
+    let hashes = match comparable_hashes(cluster, members, catch_up_timeout).await {
         Ok(hashes) => hashes,
         Err(failure) => {
             eprintln!("cannot compare the members: {failure}");
@@ -65,17 +66,20 @@ pub(super) async fn check(
     let Some(HashKvResponse { hash, hash_revision, .. }) = hashes.first() else { return Ok(true) };
     if hashes.iter().all(|other| other.hash == *hash) {
         let count = members.len();
-        report(format!("{count} members agree: HashKV is {hash} at revision {hash_revision}\n"))?;
+        print_report(format!(
+            "{count} members agree: HashKV is {hash} at revision {hash_revision}\n"
+        ))?;
         return Ok(true);
     }
-    report(format!("the members' keys differ at revision {hash_revision}:\n"))?;
-    for (member, found) in members.iter().zip(&hashes) {
-        report(format!("  {} has HashKV {}\n", member.endpoint, found.hash))?;
+    print_report(format!("the members' keys differ at revision {hash_revision}:\n"))?;
+    for (member, response) in members.iter().zip(&hashes) {
+        print_report(format!("  {} has HashKV {}\n", member.endpoint, response.hash))?;
     }
     Ok(false)
 }
 
-/// Lists the members' histories, unless all that are known are equal.
+/// A text that lists each member's history, unless all that are known are equal. A history is a pair of random ids, origin and
+/// timeline, which identifies the data of a cluster.
 fn different_histories(members: &[Scrubbed]) -> Option<String> {
     let mut histories = members.iter().filter_map(Scrubbed::history);
     let first = histories.next()?;
@@ -91,60 +95,64 @@ fn different_histories(members: &[Scrubbed]) -> Option<String> {
     Some(text)
 }
 
-/// Each member's hash, all of the same revisions.
+/// Each member's `HashKV`, all with the same hash revision and compact revision. Retries if a write or a compaction intervenes.
 async fn comparable_hashes(
     cluster: &Client,
     members: &[Scrubbed],
-    patience: Duration,
+    catch_up_timeout: Duration,
 ) -> Result<Vec<HashKvResponse>, Failure> {
     let mut clients = Vec::new();
     for member in members {
         clients.push(Rc::new(client_of(cluster, &member.endpoint, member.is_learner).await?));
     }
-    for attempt in 0..ATTEMPTS {
-        let reached = common_revision(&clients, patience).await?;
-        // For a revision that was compacted last, a member returns the hash that it saved then, unless it has restarted since.
-        // These two are not comparable. Revision 0 means the newest one, and is always hashed anew.
-        let revision = if attempt.is_multiple_of(2) { reached } else { 0 };
+    for attempt in 0..ATTEMPTS_MAX {
+        let shared_revision = await_common_revision(&clients, catch_up_timeout).await?;
+        // For the revision of the last compaction, a member returns the hash that it saved then, or a new one if it has restarted
+        // since. These two are not comparable. So every second attempt uses revision 0: the newest, which is always hashed anew.
+        let revision = if attempt.is_multiple_of(2) { shared_revision } else { 0 };
+        // `is_sorted_by` only serves to test each pair of neighbours.
         if let Some(hashes) = hash_all(members, &clients, revision).await?
-            && hashes.is_sorted_by(cover_the_same)
+            && hashes.is_sorted_by(have_same_revisions)
         {
             return Ok(hashes);
         }
         tokio::time::sleep(PAUSE).await;
     }
     Err(Failure::error(format!(
-        "their compacted revisions differed in {ATTEMPTS} attempts; `urdctl endpoint hashkv --cluster -w json` shows them"
+        "their compacted revisions differed in {ATTEMPTS_MAX} attempts; `urdctl endpoint hashkv --cluster -w json` shows them"
     )))
 }
 
-fn cover_the_same(one: &HashKvResponse, other: &HashKvResponse) -> bool {
+fn have_same_revisions(one: &HashKvResponse, other: &HashKvResponse) -> bool {
     one.hash_revision == other.hash_revision && one.compact_revision == other.compact_revision
 }
 
 /// Finds the highest revision of any member, and waits until all have it.
-async fn common_revision(clients: &[Rc<Client>], patience: Duration) -> Result<i64, Failure> {
-    let mut highest = 0;
+async fn await_common_revision(
+    clients: &[Rc<Client>],
+    catch_up_timeout: Duration,
+) -> Result<i64, Failure> {
+    let mut highest_revision = 0;
     for client in clients {
-        highest = highest.max(revision_of(client).await?);
+        highest_revision = highest_revision.max(current_revision(client).await?);
     }
     for client in clients {
-        let begin = Instant::now();
-        while revision_of(client).await? < highest {
-            if begin.elapsed() > patience {
+        let waiting_since = Instant::now();
+        while current_revision(client).await? < highest_revision {
+            if waiting_since.elapsed() > catch_up_timeout {
                 return Err(Failure::error(format!(
-                    "{} has not reached revision {highest} within --command-timeout={}",
+                    "{} has not reached revision {highest_revision} within --command-timeout={}",
                     client.endpoint(),
-                    go::GoDuration(patience)
+                    go::GoDuration(catch_up_timeout)
                 )));
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
-    Ok(highest)
+    Ok(highest_revision)
 }
 
-async fn revision_of(client: &Client) -> Result<i64, Failure> {
+async fn current_revision(client: &Client) -> Result<i64, Failure> {
     let status = client.call(&STATUS, &StatusRequest {}).await;
     let status = status.map_err(|failure| failure.context(&client.endpoint()))?;
     Ok(status.header.unwrap_or_default().revision)
@@ -159,7 +167,7 @@ async fn hash_all(
     let mut tasks = Vec::new();
     for (member, client) in members.iter().zip(clients) {
         let client = Rc::clone(client);
-        // Voters get etcd's method, which earlier releases have too.
+        // A learner may refuse etcd's method, and gets Urd's. Voters get etcd's, which earlier releases of Urd have too.
         let method = if member.is_learner { REPAIR_HASH_KV } else { HASH_KV };
         tasks.push(tokio::task::spawn_local(async move {
             client.call_within(None, &method, &HashKvRequest { revision }).await

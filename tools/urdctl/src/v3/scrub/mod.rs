@@ -10,12 +10,12 @@ use urd_proto::urdpb::{ScrubRequest, ScrubResponse};
 
 use self::agreement::Scrubbed;
 use super::client::Client;
-use super::endpoint::members;
+use super::endpoint::list_members;
 use super::global::Global;
 use super::methods::{SCRUB, STATUS};
 use crate::failure::Failure;
 use crate::go;
-use crate::output::report;
+use crate::output::print_report;
 
 /// Verify all files of a member now, and wait for the result. A member repairs the damage that it finds
 #[derive(Debug, Args)]
@@ -25,57 +25,64 @@ pub(crate) struct ScrubArgs {
     cluster: bool,
 }
 
+/// `scrub`: has members read all their files to find damage. Ends with exit code 1 unless all are sound.
 pub(crate) async fn run(global: &Global, args: ScrubArgs) -> Result<(), Failure> {
+    // Called only to fail for an unknown output format.
     global.printer()?;
     let client = Client::new(global)?;
-    let is_well = match args.cluster {
+    let all_sound = match args.cluster {
         true => scrub_cluster(global, &client).await?,
         false => scrub_endpoints(&client).await?,
     };
-    if is_well { Ok(()) } else { Err(Failure::silent(1)) }
+    if all_sound { Ok(()) } else { Err(Failure::silent_exit(1)) }
 }
 
-/// Returns whether all of `--endpoints` are sound.
+/// Has each of `--endpoints` read all its files to find damage. Returns whether all are sound.
 async fn scrub_endpoints(client: &Client) -> Result<bool, Failure> {
-    let started = Instant::now();
-    let mut is_well = true;
+    let command_started_at = Instant::now();
+    let mut all_sound = true;
     for endpoint in client.endpoints() {
-        let client = client.only(endpoint)?;
+        let client = client.for_endpoint(endpoint)?;
         // Check with a status request that the member responds, because the scrub request has no timeout.
-        is_well &= match client.call(&STATUS, &StatusRequest {}).await {
-            Ok(_) => scrub(&client, endpoint, started).await?.is_some(),
+        all_sound &= match client.call(&STATUS, &StatusRequest {}).await {
+            Ok(_) => scrub_member(&client, endpoint, command_started_at).await?.is_some(),
             Err(failure) => {
                 eprintln!("cannot scrub {endpoint}: {failure}");
                 false
             }
         };
     }
-    Ok(is_well)
+    Ok(all_sound)
 }
 
-/// Returns whether every member was reached, is sound, and agrees with the others.
+/// Has each member read all its files to find damage, and compares the data of the sound ones. Returns whether every member was
+/// reached, is sound, and agrees with the others.
 async fn scrub_cluster(global: &Global, cluster: &Client) -> Result<bool, Failure> {
-    let started = Instant::now();
-    let list = members(cluster).await?;
-    let cluster_id = list.header.unwrap_or_default().cluster_id;
-    let mut sound = Vec::new();
-    for member in &list.members {
-        let Some(client) = reach(cluster, cluster_id, member).await else { continue };
+    let command_started_at = Instant::now();
+    let member_list = list_members(cluster).await?;
+    let cluster_id = member_list.header.unwrap_or_default().cluster_id;
+    let mut sound_members = Vec::new();
+    for member in &member_list.members {
+        let Some(client) = connect_to_member(cluster, cluster_id, member).await else { continue };
         let endpoint = client.endpoint();
-        if let Some(response) = scrub(&client, &endpoint, started).await? {
-            sound.push(Scrubbed { endpoint, is_learner: member.is_learner, response });
+        if let Some(response) = scrub_member(&client, &endpoint, command_started_at).await? {
+            sound_members.push(Scrubbed { endpoint, is_learner: member.is_learner, response });
         }
     }
-    let agree = agreement::check(cluster, &sound, global.short_timeout()).await?;
-    let missing = list.members.len() - sound.len();
-    if missing > 0 {
-        eprintln!("{missing} of {} members are damaged or were not scrubbed", list.members.len());
+    let all_agree =
+        agreement::compare_members(cluster, &sound_members, global.short_timeout()).await?;
+    let failed_count = member_list.members.len() - sound_members.len();
+    if failed_count > 0 {
+        eprintln!(
+            "{failed_count} of {} members are damaged or were not scrubbed",
+            member_list.members.len()
+        );
     }
-    Ok(agree && missing == 0)
+    Ok(all_agree && failed_count == 0)
 }
 
 /// Connects to the first client URL at which `member` itself responds. Reports each URL that fails.
-async fn reach(cluster: &Client, cluster_id: u64, member: &Member) -> Option<Client> {
+async fn connect_to_member(cluster: &Client, cluster_id: u64, member: &Member) -> Option<Client> {
     if member.client_ur_ls.is_empty() {
         let urls = member.peer_ur_ls.join(",");
         eprintln!(
@@ -84,7 +91,7 @@ async fn reach(cluster: &Client, cluster_id: u64, member: &Member) -> Option<Cli
         );
     }
     for endpoint in &member.client_ur_ls {
-        match connect(cluster, cluster_id, member, endpoint).await {
+        match connect_and_verify(cluster, cluster_id, member, endpoint).await {
             Ok(client) => return Some(client),
             Err(failure) => eprintln!("cannot scrub {endpoint}: {failure}"),
         }
@@ -92,33 +99,35 @@ async fn reach(cluster: &Client, cluster_id: u64, member: &Member) -> Option<Cli
     None
 }
 
-async fn connect(
+/// Connects to `endpoint`. Fails unless the server there is `member` of the cluster `cluster_id`.
+async fn connect_and_verify(
     cluster: &Client,
     cluster_id: u64,
     member: &Member,
     endpoint: &str,
 ) -> Result<Client, Failure> {
     let client = agreement::client_of(cluster, endpoint, member.is_learner).await?;
-    let found = client.call(&STATUS, &StatusRequest {}).await?.header.unwrap_or_default();
-    if found.member_id != member.id || found.cluster_id != cluster_id {
+    let header = client.call(&STATUS, &StatusRequest {}).await?.header.unwrap_or_default();
+    if header.member_id != member.id || header.cluster_id != cluster_id {
         return Err(Failure::error(format!(
             "member {:x} of cluster {:x} responds there, not member {:x} of cluster {cluster_id:x}; check \
              --advertise-client-urls",
-            found.member_id, found.cluster_id, member.id
+            header.member_id, header.cluster_id, member.id
         )));
     }
     Ok(client)
 }
 
-/// Scrubs one member, and prints the result. Returns its response if it has been sound since the command `started`.
+/// Has one member read all its files to find damage, and prints the result. Returns its response if it has been sound since
+/// `command_started_at`.
 ///
-/// A scrub has the other members hash their keys. So a member can meet its damage, and repair it, before its own turn.
-async fn scrub(
+/// A scrub has the other members hash their keys. So a member can find and repair its damage before it is scrubbed.
+async fn scrub_member(
     client: &Client,
     endpoint: &str,
-    started: Instant,
+    command_started_at: Instant,
 ) -> Result<Option<ScrubResponse>, Failure> {
-    let begin = Instant::now();
+    let scrub_started_at = Instant::now();
     let response = match client.call_within(None, &SCRUB, &ScrubRequest {}).await {
         Ok(response) => response,
         Err(failure) => {
@@ -129,16 +138,25 @@ async fn scrub(
             return Ok(None);
         }
     };
+    // Zero means unknown: earlier releases do not report it.
     let since_repair = Duration::from_millis(response.milliseconds_since_repair);
     if !response.damage.is_empty() {
-        report(format!("{endpoint} is damaged: {}\n", response.damage))?;
+        print_report(format!("{endpoint} is damaged: {}\n", response.damage))?;
     } else if !response.conflicts.is_empty() {
-        report(format!("{endpoint} refuses other members: {}\n", response.conflicts.join("\n")))?;
-    } else if !since_repair.is_zero() && since_repair < started.elapsed() {
-        report(format!("{endpoint} was damaged, and has just repaired its files; see its log\n"))?;
+        print_report(format!(
+            "{endpoint} refuses other members: {}\n",
+            response.conflicts.join("\n")
+        ))?;
+    } else if !since_repair.is_zero() && since_repair < command_started_at.elapsed() {
+        print_report(format!(
+            "{endpoint} was damaged, and has just repaired its files; see its log\n"
+        ))?;
     } else {
-        let took = go::GoDuration(begin.elapsed());
-        report(format!("{endpoint} has no damage: read {} bytes in {took}\n", response.bytes))?;
+        let took = go::GoDuration(scrub_started_at.elapsed());
+        print_report(format!(
+            "{endpoint} has no damage: read {} bytes in {took}\n",
+            response.bytes
+        ))?;
         return Ok(Some(response));
     }
     Ok(None)

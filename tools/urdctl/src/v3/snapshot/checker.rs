@@ -7,46 +7,52 @@ use crate::failure::Failure;
 /// The length of a snapshot without its trailing SHA-256 is a multiple of this many bytes.
 const SECTOR_BYTES: u64 = 512;
 
-pub(super) struct Checker {
+pub(super) struct Sha256Checker {
     hash: Context,
     /// The last 32 bytes so far. They are not hashed yet, since they may be the snapshot's SHA-256.
-    last: Vec<u8>,
+    unhashed_tail: Vec<u8>,
     /// Length of the snapshot so far.
-    bytes: u64,
+    total_bytes: u64,
 }
 
-impl Default for Checker {
+impl Default for Sha256Checker {
     fn default() -> Self {
-        Self { hash: Context::new(&SHA256), last: Vec::new(), bytes: 0 }
+        Self { hash: Context::new(&SHA256), unhashed_tail: Vec::new(), total_bytes: 0 }
     }
 }
 
-impl Checker {
+impl Sha256Checker {
+    /// Hashes the next piece of a snapshot. The last 32 bytes so far stay in `unhashed_tail`, since they may be the SHA-256 that
+    /// ends the snapshot.
     pub(super) fn update(&mut self, piece: &[u8]) {
-        self.bytes += piece.len() as u64;
-        let (begin, end) = piece.split_at(piece.len().saturating_sub(SHA256_OUTPUT_LEN));
-        let old = (self.last.len() + end.len()).saturating_sub(SHA256_OUTPUT_LEN);
-        self.hash.update(self.last.get(..old).unwrap_or_default());
-        self.last.drain(..old);
-        self.hash.update(begin);
-        self.last.extend_from_slice(end);
+        self.total_bytes += piece.len() as u64;
+        let (piece_head, piece_tail) =
+            piece.split_at(piece.len().saturating_sub(SHA256_OUTPUT_LEN));
+        // The bytes that the new piece pushes out of the last 32 are data. Hash them first, to keep the order.
+        let displaced_bytes =
+            (self.unhashed_tail.len() + piece_tail.len()).saturating_sub(SHA256_OUTPUT_LEN);
+        self.hash.update(self.unhashed_tail.get(..displaced_bytes).unwrap_or_default());
+        self.unhashed_tail.drain(..displaced_bytes);
+        self.hash.update(piece_head);
+        self.unhashed_tail.extend_from_slice(piece_tail);
     }
 
     /// Fails if the file has no hash at its end, or a wrong one.
     pub(super) fn finish(self) -> Result<(), Failure> {
-        let is_whole = self.bytes % SECTOR_BYTES == SHA256_OUTPUT_LEN as u64;
-        if !is_whole {
+        // A snapshot's data fill whole sectors, and the hash follows them.
+        let ends_with_hash = self.total_bytes % SECTOR_BYTES == SHA256_OUTPUT_LEN as u64;
+        if !ends_with_hash {
             return Err(Failure::error(format!(
                 "sha256 checksum not found [bytes: {}]",
-                self.bytes
+                self.total_bytes
             )));
         }
-        let found = self.hash.finish();
-        if found.as_ref() != self.last {
-            let found = hex(found.as_ref());
-            let expected = hex(&self.last);
+        let computed = self.hash.finish();
+        if computed.as_ref() != self.unhashed_tail {
+            let computed = hex(computed.as_ref());
+            let expected = hex(&self.unhashed_tail);
             return Err(Failure::error(format!(
-                "the snapshot arrived damaged: its SHA-256 is {found}, the one at its end {expected}"
+                "the snapshot arrived damaged: its SHA-256 is {computed}, the one at its end {expected}"
             )));
         }
         Ok(())

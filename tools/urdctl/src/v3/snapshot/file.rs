@@ -14,19 +14,19 @@ use std::thread;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
-use super::checker::Checker;
+use super::checker::Sha256Checker;
 
 use crate::failure::Failure;
 
 /// Most pieces of a snapshot that are queued for the disk. Servers send pieces of 32 KiB to 1 MiB.
 const PIECES_WAITING_MAX: usize = 16;
 /// The snapshot file is synced in the background after this many new bytes, so that little is left to sync at the end.
-const SYNC_BYTES: u64 = 32 << 20;
+const SYNC_INTERVAL_BYTES: u64 = 32 << 20;
 
 #[derive(Debug)]
 pub(super) struct SnapshotFileWriter {
     pieces: mpsc::Sender<Bytes>,
-    written: oneshot::Receiver<Result<(), Failure>>,
+    thread_result: oneshot::Receiver<Result<(), Failure>>,
 }
 
 impl SnapshotFileWriter {
@@ -34,16 +34,16 @@ impl SnapshotFileWriter {
     pub(super) fn create(path: &Path) -> Result<Self, Failure> {
         let mut options = File::options();
         options.write(true).create(true).truncate(true).mode(0o600);
-        let file = options.open(path).map_err(|error| failed("open", path, &error))?;
-        let (pieces, arriving) = mpsc::channel(PIECES_WAITING_MAX);
-        let (ended, written) = oneshot::channel();
+        let file = options.open(path).map_err(|error| io_failure("open", path, &error))?;
+        let (pieces, piece_receiver) = mpsc::channel(PIECES_WAITING_MAX);
+        let (result_sender, thread_result) = oneshot::channel();
         let path = path.to_owned();
         let thread = thread::Builder::new().name("write".to_owned()).spawn(move || {
             // Ignore a closed channel: an interrupted command no longer waits for the snapshot file to be written.
-            ended.send(write(&Arc::new(file), &path, arriving)).ok();
+            result_sender.send(write_pieces(&Arc::new(file), &path, piece_receiver)).ok();
         });
         thread.map_err(|error| Failure::error(format!("cannot start a thread: {error}")))?;
-        Ok(Self { pieces, written })
+        Ok(Self { pieces, thread_result })
     }
 
     /// Queues a piece of the snapshot for the writing thread. Waits while the queue is full.
@@ -51,47 +51,58 @@ impl SnapshotFileWriter {
         match self.pieces.send(piece).await {
             Ok(()) => Ok(()),
             // The writing thread closes its queue only after an error, so return that error.
-            Err(_) => (&mut self.written).await.unwrap_or_else(|_| Err(Failure::silent(1))),
+            Err(_) => {
+                (&mut self.thread_result).await.unwrap_or_else(|_| Err(Failure::silent_exit(1)))
+            }
         }
     }
 
     /// Waits until the whole snapshot is on disk. Fails if the SHA-256 at its end is wrong or missing.
     pub(super) async fn finish(self) -> Result<(), Failure> {
         drop(self.pieces);
-        self.written.await.unwrap_or_else(|_| Err(Failure::silent(1)))
+        self.thread_result.await.unwrap_or_else(|_| Err(Failure::silent_exit(1)))
     }
 }
 
-fn write(file: &Arc<File>, path: &Path, mut pieces: mpsc::Receiver<Bytes>) -> Result<(), Failure> {
-    let (due, syncs) = sync_channel(1);
-    let syncing = thread::spawn({
+/// Writes `pieces` to a snapshot's file until the channel closes. Then syncs the file, and checks the SHA-256 at its end. A
+/// second thread syncs meanwhile, so that little is left to sync at the end.
+fn write_pieces(
+    file: &Arc<File>,
+    path: &Path,
+    mut pieces: mpsc::Receiver<Bytes>,
+) -> Result<(), Failure> {
+    let (sync_requester, sync_requests) = sync_channel(1);
+    let sync_thread = thread::spawn({
         let file = Arc::clone(file);
-        move || syncs.iter().try_for_each(|()| file.sync_data())
+        move || sync_requests.iter().try_for_each(|()| file.sync_data())
     });
-    let mut checker = Checker::default();
-    let mut unsynced = 0;
+    let mut checker = Sha256Checker::default();
+    let mut unsynced_bytes = 0;
     while let Some(piece) = pieces.blocking_recv() {
         checker.update(&piece);
-        (&**file).write_all(&piece).map_err(|error| failed("write", path, &error))?;
-        unsynced += piece.len() as u64;
-        if unsynced >= SYNC_BYTES && due.try_send(()).is_ok() {
-            unsynced = 0;
+        (&**file).write_all(&piece).map_err(|error| io_failure("write", path, &error))?;
+        unsynced_bytes += piece.len() as u64;
+        // Do not wait for the disk: if a sync request is queued already, try again after the next piece.
+        if unsynced_bytes >= SYNC_INTERVAL_BYTES && sync_requester.try_send(()).is_ok() {
+            unsynced_bytes = 0;
         }
     }
-    drop(due);
-    let synced = syncing.join().unwrap_or_else(|_| Err(io::Error::other("the thread panicked")));
-    synced.and_then(|()| file.sync_all()).map_err(|error| failed("fsync", path, &error))?;
+    // Closing the channel ends the sync thread.
+    drop(sync_requester);
+    let synced =
+        sync_thread.join().unwrap_or_else(|_| Err(io::Error::other("the thread panicked")));
+    synced.and_then(|()| file.sync_all()).map_err(|error| io_failure("fsync", path, &error))?;
     checker.finish()
 }
 
-fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
+fn io_failure(what: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::error(format!("could not {what} {} ({error})", path.display()))
 }
 
-/// Makes a file's name durable.
+/// Syncs the directory that contains the file `path`, which makes the file's name durable.
 pub(super) fn sync_directory(path: &Path) -> Result<(), Failure> {
     let parent = path.parent().filter(|parent| *parent != Path::new(""));
     let directory = parent.unwrap_or(Path::new("."));
     let synced = File::open(directory).and_then(|directory| directory.sync_all());
-    synced.map_err(|error| failed("fsync", directory, &error))
+    synced.map_err(|error| io_failure("fsync", directory, &error))
 }

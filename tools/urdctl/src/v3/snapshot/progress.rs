@@ -5,39 +5,51 @@ use std::time::{Duration, Instant};
 
 use crate::go;
 
-const INTERVAL: Duration = Duration::from_millis(100);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 const BAR_CHARACTERS: usize = 30;
 
 #[derive(Debug)]
 pub(super) struct DownloadProgress {
-    is_shown: bool,
-    begun: Instant,
-    shown: Option<Instant>,
-    done: u64,
-    all: u64,
+    stderr_is_terminal: bool,
+    started_at: Instant,
+    drawn_at: Option<Instant>,
+    received_bytes: u64,
+    total_bytes: u64,
 }
 
 impl DownloadProgress {
     pub(super) fn new() -> Self {
-        let is_shown = std::io::stderr().is_terminal();
-        Self { is_shown, begun: Instant::now(), shown: None, done: 0, all: 0 }
+        let stderr_is_terminal = std::io::stderr().is_terminal();
+        Self {
+            stderr_is_terminal,
+            started_at: Instant::now(),
+            drawn_at: None,
+            received_bytes: 0,
+            total_bytes: 0,
+        }
     }
 
-    /// Counts `bytes` as received, and redraws the bar if that is due. `remaining` is the number of bytes still to come.
-    pub(super) fn add(&mut self, bytes: u64, remaining: u64) {
-        self.done += bytes;
-        self.all = self.done + remaining;
-        let is_due = self.shown.is_none_or(|shown| shown.elapsed() >= INTERVAL);
-        if self.is_shown && is_due {
-            self.shown = Some(Instant::now());
-            eprint!("\r{}", line(self.done, self.all, self.begun.elapsed()));
+    /// Counts `bytes` as received, and redraws the progress bar if that is due.
+    pub(super) fn add(&mut self, bytes: u64, remaining_bytes: u64) {
+        self.received_bytes += bytes;
+        self.total_bytes = self.received_bytes + remaining_bytes;
+        let is_due = self.drawn_at.is_none_or(|drawn_at| drawn_at.elapsed() >= REDRAW_INTERVAL);
+        if self.stderr_is_terminal && is_due {
+            self.drawn_at = Some(Instant::now());
+            eprint!(
+                "\r{}",
+                progress_line(self.received_bytes, self.total_bytes, self.started_at.elapsed())
+            );
         }
     }
 
     /// Prints the progress bar a last time, and ends its line.
     pub(super) fn end(&self) {
-        if self.is_shown {
-            eprintln!("\r{}", line(self.done, self.all, self.begun.elapsed()));
+        if self.stderr_is_terminal {
+            eprintln!(
+                "\r{}",
+                progress_line(self.received_bytes, self.total_bytes, self.started_at.elapsed())
+            );
         }
     }
 }
@@ -45,22 +57,22 @@ impl DownloadProgress {
 impl Drop for DownloadProgress {
     /// Ends the line of an unfinished progress bar, so that an error begins on a new line.
     fn drop(&mut self) {
-        if self.shown.is_some() && self.done < self.all {
+        if self.drawn_at.is_some() && self.received_bytes < self.total_bytes {
             eprintln!();
         }
     }
 }
 
 /// Formats the progress bar: `[===>  ]  45 %  1.2 GB of 2.7 GB, 310 MB/s`.
-fn line(done: u64, all: u64, took: Duration) -> String {
-    let part = if all == 0 { 0.0 } else { done as f64 / all as f64 };
-    let filled = (part * BAR_CHARACTERS as f64) as usize;
-    let bar = format!("{}>", "=".repeat(filled.saturating_sub(1)));
-    let rate = go::show_size((done as f64 / took.as_secs_f64().max(0.001)) as u64);
-    let done = go::show_size(done);
-    let all = go::show_size(all);
-    let percent = part * 100.0;
-    format!("[{bar:<BAR_CHARACTERS$}] {percent:3.0} %  {done} of {all}, {rate}/s   ")
+fn progress_line(received_bytes: u64, total_bytes: u64, elapsed: Duration) -> String {
+    let fraction = if total_bytes == 0 { 0.0 } else { received_bytes as f64 / total_bytes as f64 };
+    let filled_characters = (fraction * BAR_CHARACTERS as f64) as usize;
+    let bar = format!("{}>", "=".repeat(filled_characters.saturating_sub(1)));
+    let rate = go::show_size((received_bytes as f64 / elapsed.as_secs_f64().max(0.001)) as u64);
+    let received = go::show_size(received_bytes);
+    let total = go::show_size(total_bytes);
+    let percent = fraction * 100.0;
+    format!("[{bar:<BAR_CHARACTERS$}] {percent:3.0} %  {received} of {total}, {rate}/s   ")
 }
 
 #[cfg(test)]
@@ -71,10 +83,10 @@ mod tests {
     fn line_shows_part_size_and_rate() {
         let second = Duration::from_secs(1);
         assert_eq!(
-            line(500_000_000, 2_000_000_000, second * 2),
+            progress_line(500_000_000, 2_000_000_000, second * 2),
             "[======>                       ]  25 %  500 MB of 2.0 GB, 250 MB/s   "
         );
-        assert!(line(0, 0, Duration::ZERO).starts_with("[>   "));
-        assert!(line(7, 7, second).starts_with(&format!("[{}>] 100 %", "=".repeat(29))));
+        assert!(progress_line(0, 0, Duration::ZERO).starts_with("[>   "));
+        assert!(progress_line(7, 7, second).starts_with(&format!("[{}>] 100 %", "=".repeat(29))));
     }
 }
