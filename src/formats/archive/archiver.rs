@@ -14,7 +14,7 @@ use urd_store::View;
 use super::bucket::{self, BucketAddress, Recipients};
 use super::directory::{ArchiveDirectory, OpenArchiveError};
 use super::file::ArchiveOwner;
-use super::piece::ArchiveFile;
+use super::file_name::ArchiveFile;
 use super::queue::ArchiveQueue;
 use super::status::ArchiveStatus;
 use super::time::UtcTime;
@@ -25,7 +25,7 @@ use super::uploader::{
 /// How long a shutdown waits until the last entries are archived.
 const ARCHIVE_END_TIMEOUT: Duration = Duration::from_secs(3);
 /// The archiver's longest pause between two steps.
-const REST_MAX: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// How long a shutdown lets the archiver go on writing an unfinished base snapshot.
 const LAST_BASE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -53,89 +53,99 @@ pub struct ArchiveOptions {
 pub struct Archiver {
     queue: ArchiveQueue,
     /// A channel that is closed when the archiver's thread has ended.
-    ended: Receiver<()>,
+    thread_ended: Receiver<()>,
 }
 
 /// The state of the archiver's thread.
-struct Work {
+struct ArchiverThread {
     options: ArchiveOptions,
     settings: UploaderSettings,
     status: Arc<ArchiveStatus>,
     queue: ArchiveQueue,
-    state: Box<dyn Fn() -> (View, UploaderRole) + Send>,
+    view_and_role: Box<dyn Fn() -> (View, UploaderRole) + Send>,
 }
 
 impl Archiver {
-    /// Starts the archiver's thread. `begin` runs first on that thread. `state` returns the newest published view, and the
-    /// member's role as of that view.
+    /// Starts the archiver's thread. `on_thread_start` runs first on that thread. `view_and_role` returns the newest published
+    /// view, and the member's role as of that view.
     pub fn start(
         destination: ArchiveDestination,
         options: ArchiveOptions,
         status: Arc<ArchiveStatus>,
-        begin: impl FnOnce() + Send + 'static,
-        state: impl Fn() -> (View, UploaderRole) + Send + 'static,
+        on_thread_start: impl FnOnce() + Send + 'static,
+        view_and_role: impl Fn() -> (View, UploaderRole) + Send + 'static,
     ) -> io::Result<(Self, ArchiveQueue)> {
         // The progress is the newest archive file that is known to have this member's entries. A first start has none.
-        let progress = fs::read_to_string(&options.progress).unwrap_or_default();
+        let progress_name = fs::read_to_string(&options.progress).unwrap_or_default();
         let settings = UploaderSettings {
             interval: options.interval,
             retention: options.retention,
             cluster: options.owner.cluster,
             // A leader without a quorum steps down within two election timeouts.
             patience: 2 * options.election_timeout + Duration::from_secs(1),
-            progress: ArchiveFile::parse(progress.trim_end()),
+            progress: ArchiveFile::parse(progress_name.trim_end()),
             seed: random::unpredictable()?,
             sizes: UploaderSizes::default(),
         };
-        // Set `needed` before the raft log is opened, so that the start queues the entries from there on.
-        let needed =
+        // The first entry that the raft log must keep for the archive. Set it before that log is opened, so that the start queues
+        // the entries from there on.
+        let first_needed_index =
             Arc::new(AtomicU64::new(Uploader::needed_at_start(settings.progress.as_ref()).0));
         status.start(UtcTime::now());
-        let (ends, ended) = mpsc::channel();
-        let shared = Arc::clone(&needed);
+        let (end_sender, thread_ended) = mpsc::channel();
+        let shared_needed_index = Arc::clone(&first_needed_index);
         let records =
             queue::WriterQueue::start("urd-archive", ARCHIVE_QUEUE_BYTES_MAX, move |records| {
                 // The thread drops this sender when it ends, which wakes `Archiver::end`.
-                let _ends: mpsc::Sender<()> = ends;
-                begin();
-                let queue = ArchiveQueue { records, needed: shared };
-                Work { options, settings, status, queue, state: Box::new(state) }.run(destination);
+                let _end_sender: mpsc::Sender<()> = end_sender;
+                on_thread_start();
+                let queue = ArchiveQueue { records, first_needed_index: shared_needed_index };
+                ArchiverThread {
+                    options,
+                    settings,
+                    status,
+                    queue,
+                    view_and_role: Box::new(view_and_role),
+                }
+                .run(destination);
             })?;
-        let queue = ArchiveQueue { records, needed };
-        Ok((Self { queue: queue.clone(), ended }, queue))
+        let queue = ArchiveQueue { records, first_needed_index };
+        Ok((Self { queue: queue.clone(), thread_ended }, queue))
     }
 
     /// Stops the archiver after it has written the queued entries. Waits a few seconds at most.
     pub fn end(self) {
         self.queue.records.end();
-        if self.ended.recv_timeout(ARCHIVE_END_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
+        if self.thread_ended.recv_timeout(ARCHIVE_END_TIMEOUT)
+            == Err(mpsc::RecvTimeoutError::Timeout)
+        {
             tracing::warn!("the last entries are not archived: the archive is too slow");
         }
     }
 }
 
-impl Work {
+impl ArchiverThread {
     /// The loop of the archiver's thread: gives the queued entries to the uploader, and saves how far the archive has got. Ends
     /// when the member stops, after at most `LAST_BASE_TIMEOUT` more for an unfinished base (a snapshot).
     fn run(mut self, destination: ArchiveDestination) {
-        let mut recorded = self.settings.progress;
+        let mut saved_progress = self.settings.progress;
         let storage: Box<dyn ArchiveStorage> = match destination {
             ArchiveDestination::Bucket(address, recipients) => bucket::storage(address, recipients),
             ArchiveDestination::Directory(path, opened) => {
-                let Some(directory) = self.open(&path, opened) else { return };
+                let Some(directory) = self.open_with_retries(&path, opened) else { return };
                 // Without a saved progress, use the newest file that this member wrote there with a release up to 0.2.0.
-                self.settings.progress = recorded.or(directory.own_numbered);
+                self.settings.progress = saved_progress.or(directory.newest_own_numbered);
                 Box::new(directory)
             }
         };
         let mut uploader = Uploader::new(self.settings.clone(), storage, Arc::clone(&self.status));
         let started = Instant::now();
-        let mut last_entries_sent: Option<Instant> = None;
+        let mut ending_since: Option<Instant> = None;
         loop {
             let is_ending = self.queue.records.is_ending();
             // Get the view before emptying the queue, so that no entry up to the view's applied index is left in it.
-            let (view, role) = (self.state)();
-            let seen = UploaderInput {
+            let (view, role) = (self.view_and_role)();
+            let input = UploaderInput {
                 view,
                 role,
                 time: UtcTime::now(),
@@ -143,47 +153,56 @@ impl Work {
                 is_ending,
             };
             let entries = self.queue.take();
-            let is_busy = !entries.is_empty();
-            let has_base = uploader.step(&seen, entries);
-            if seen.view.applied().0 > 0 {
+            let has_new_entries = !entries.is_empty();
+            let has_unfinished_base = uploader.step(&input, entries);
+            // The progress is the newest archived file with this member's entries. The raft log must keep the entries from its
+            // end on.
+            if input.view.applied().0 > 0 {
                 let progress = uploader.progress().copied();
-                self.queue.needed.store(progress.map_or(0, |it| it.end.index.0), Relaxed);
-                self.record(progress, &mut recorded);
+                self.queue
+                    .first_needed_index
+                    .store(progress.map_or(0, |it| it.end.index.0), Relaxed);
+                self.save_progress(progress, &mut saved_progress);
             }
             if is_ending {
-                let since = *last_entries_sent.get_or_insert_with(Instant::now);
-                if !has_base || since.elapsed() >= LAST_BASE_TIMEOUT {
-                    return uploader.close(&seen);
+                let began_ending = *ending_since.get_or_insert_with(Instant::now);
+                if !has_unfinished_base || began_ending.elapsed() >= LAST_BASE_TIMEOUT {
+                    return uploader.close(&input);
                 }
             }
-            let took = started.elapsed() - seen.now;
-            drop(seen);
+            let step_time = started.elapsed() - input.now;
+            // Drop the view before the pause: it keeps the store's old files on disk.
+            drop(input);
             // While a base is being written and entries arrive, rest as long as the step took.
-            self.queue.pause(match has_base {
-                true if is_busy => took.min(REST_MAX),
+            self.queue.pause(match has_unfinished_base {
+                true if has_new_entries => step_time.min(PAUSE_MAX),
                 true => Duration::ZERO,
-                false => REST_MAX,
+                false => PAUSE_MAX,
             });
         }
     }
 
-    /// Saves the name of `progress`, the newest archive file with this member's own entries. `recorded` is the one saved last. A
-    /// failure is ignored: at worst, the member begins a new series of files after a restart.
-    fn record(&self, progress: Option<ArchiveFile>, recorded: &mut Option<ArchiveFile>) {
+    /// Saves the name of `progress`, the newest archive file with this member's own entries, unless it is `saved_progress`
+    /// already. A failure is ignored: at worst, the member begins a new series of files after a restart.
+    fn save_progress(
+        &self,
+        progress: Option<ArchiveFile>,
+        saved_progress: &mut Option<ArchiveFile>,
+    ) {
         match progress {
-            _ if progress == *recorded => return,
+            _ if progress == *saved_progress => return,
             Some(progress) => fs::write(&self.options.progress, progress.name() + "\n").ok(),
             // Keep the name of a file of releases up to 0.2.0: it shows that such files are this cluster's.
-            None if recorded.is_some_and(|recorded| recorded.is_numbered()) => return,
-            // The file is one of other data. It must not be trusted once these data have passed its index.
+            None if saved_progress.is_some_and(|file| file.is_numbered()) => return,
+            // The saved name belongs to data that were replaced. It must not be trusted once the new data have passed its index.
             None => fs::remove_file(&self.options.progress).ok(),
         };
-        *recorded = progress;
+        *saved_progress = progress;
     }
 
     /// Retries opening the archive's directory: a full or missing disk must not keep the member from starting. Returns `None` if
     /// the archiver is stopped first.
-    fn open(
+    fn open_with_retries(
         &self,
         path: &Path,
         mut opened: Result<ArchiveDirectory, OpenArchiveError>,
@@ -201,6 +220,7 @@ impl Work {
             }
             self.queue
                 .pause((3 * self.options.interval).clamp(ARCHIVE_RETRY_MIN, ARCHIVE_RETRY_MAX));
+            // Discard the queued entries, which cannot be archived yet.
             drop(self.queue.take());
             opened = ArchiveDirectory::open(path, self.options.owner);
         }

@@ -5,10 +5,10 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-pub use super::link::EntryLink;
-pub use super::piece::{
+pub use super::file_name::{
     ArchiveFile, ArchiveFileKind, Descent, Moment, SeriesId, Standing, UNNAMED,
 };
+pub use super::link::EntryLink;
 use super::series::order;
 pub use super::series::{NotArchived, RestorableSpan, RestoreTarget, Series};
 
@@ -19,26 +19,26 @@ pub struct Catalogue(BTreeMap<SeriesId, Series>);
 impl Catalogue {
     /// Lists the archive files in `directory`. Files with other names are ignored.
     pub fn read(directory: &Path) -> io::Result<Self> {
-        let mut pieces = Vec::new();
+        let mut files = Vec::new();
         for entry in fs::read_dir(directory)? {
-            pieces.extend(entry?.file_name().to_str().and_then(ArchiveFile::parse));
+            files.extend(entry?.file_name().to_str().and_then(ArchiveFile::parse));
         }
-        Ok(pieces.into_iter().collect())
+        Ok(files.into_iter().collect())
     }
 
     /// Adds a file, unless the catalogue has it.
-    pub fn add(&mut self, piece: ArchiveFile) {
-        let series = self.0.entry(piece.series).or_insert(Series { pieces: Vec::new() });
-        if let Err(place) = series.pieces.binary_search_by_key(&order(&piece), order) {
-            series.pieces.insert(place, piece);
+    pub fn add(&mut self, file: ArchiveFile) {
+        let series = self.0.entry(file.series).or_insert(Series { files: Vec::new() });
+        if let Err(position) = series.files.binary_search_by_key(&order(&file), order) {
+            series.files.insert(position, file);
         }
     }
 
     /// Removes the files of the series `id` for which `is_kept` is false.
     pub(super) fn retain(&mut self, id: SeriesId, is_kept: impl FnMut(&ArchiveFile) -> bool) {
         let Some(series) = self.0.get_mut(&id) else { return };
-        series.pieces.retain(is_kept);
-        if series.pieces.is_empty() {
+        series.files.retain(is_kept);
+        if series.files.is_empty() {
             self.0.remove(&id);
         }
     }
@@ -50,12 +50,12 @@ impl Catalogue {
     /// All series, in the order in which they began.
     pub fn series(&self) -> Vec<&Series> {
         let mut all: Vec<&Series> = self.0.values().collect();
-        all.sort_by_cached_key(|series| series.since());
+        all.sort_by_cached_key(|series| series.began_at());
         all
     }
 
-    pub fn pieces(&self) -> impl Iterator<Item = &ArchiveFile> {
-        self.0.values().flat_map(Series::pieces)
+    pub fn files(&self) -> impl Iterator<Item = &ArchiveFile> {
+        self.0.values().flat_map(Series::files)
     }
 
     /// The ranges of history that can be restored, series by series.
@@ -65,12 +65,13 @@ impl Catalogue {
 }
 
 impl FromIterator<ArchiveFile> for Catalogue {
-    fn from_iter<T: IntoIterator<Item = ArchiveFile>>(pieces: T) -> Self {
-        let mut pieces = Vec::from_iter(pieces);
-        pieces.sort_unstable_by_key(order);
+    fn from_iter<T: IntoIterator<Item = ArchiveFile>>(files: T) -> Self {
+        let mut files = Vec::from_iter(files);
+        // Sorted files are appended to their series, so `add` moves no other files.
+        files.sort_unstable_by_key(order);
         let mut catalogue = Self::default();
-        for piece in pieces {
-            catalogue.add(piece);
+        for file in files {
+            catalogue.add(file);
         }
         catalogue
     }

@@ -47,19 +47,21 @@ pub async fn for_each_change<D: Disk, B>(
     mut each: impl FnMut(UtcTime, StoredVersion<'_>) -> ControlFlow<B>,
 ) -> Result<Option<B>, RestoreError> {
     let (base, logs) = span.files_from(|base| window.begins_after(base));
-    let mut restored = Restored::of_base(archive, &base, scratch).await?;
-    let mut before = restored.store.revision();
-    let mut broken = None;
-    let applied = |store: &Store, time: UtcTime| {
-        let first = Revision(before.0 + 1).max(*window.revisions.start());
-        before = store.revision();
+    let mut restored = Restored::from_base(archive, &base, scratch).await?;
+    let mut previous_revision = restored.store.revision();
+    let mut break_value = None;
+    // Reports the changes of the entry that was just applied, and returns whether the replay continues.
+    let after_entry = |store: &Store, time: UtcTime| {
+        let first_revision = Revision(previous_revision.0 + 1).max(*window.revisions.start());
+        previous_revision = store.revision();
         if window.times.contains(&time) {
-            broken = urd_store::for_each_change(store, first, |change| each(time, change))?
-                .break_value();
+            break_value =
+                urd_store::for_each_change(store, first_revision, |change| each(time, change))?
+                    .break_value();
         }
-        Ok(broken.is_none() && time <= *window.times.end())
+        Ok(break_value.is_none() && time <= *window.times.end())
     };
     let target = RestoreTarget::Revision(*window.revisions.end());
-    restored.apply_logs(archive, &logs, target, applied).await?;
-    Ok(broken)
+    restored.apply_logs(archive, &logs, target, after_entry).await?;
+    Ok(break_value)
 }

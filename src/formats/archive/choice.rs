@@ -9,8 +9,8 @@
 //! part of it that ends with the file of that link.
 
 use super::catalogue::Catalogue;
+use super::file_name::{ArchiveFile, SeriesId, Standing, UNNAMED};
 use super::link::EntryLink;
-use super::piece::{ArchiveFile, SeriesId, Standing, UNNAMED};
 use super::series::{NotArchived, RestorableSpan, RestoreTarget, Series};
 
 /// The series that a restore takes.
@@ -30,32 +30,37 @@ pub fn choose<'a>(
     catalogue: &'a Catalogue,
     name: Option<&str>,
 ) -> Result<SeriesChoice<'a>, NotArchived> {
-    let all = catalogue.series();
-    if all.is_empty() {
+    let all_series = catalogue.series();
+    if all_series.is_empty() {
         return Err(NotArchived::Nothing);
     }
-    let unknown =
-        || needs_name(format!("the archive has no timeline {:?}", name.unwrap_or_default()), &all);
+    let unknown_name_error = || {
+        needs_name_error(
+            format!("the archive has no timeline {:?}", name.unwrap_or_default()),
+            &all_series,
+        )
+    };
     let (name, link) = name.map(split_link).unzip();
-    let is_named = |series: &&Series| {
+    let matches_name = |series: &&Series| {
         let id = series.id();
         name.is_none_or(|name| name == id.to_string() || name == id.timeline.to_string())
     };
-    let named: Vec<&Series> = all.iter().copied().filter(is_named).collect();
-    let chosen = match candidates(&all, &named)[..] {
-        [] => return Err(unknown()),
+    let matching: Vec<&Series> = all_series.iter().copied().filter(matches_name).collect();
+    let chosen = match candidates(&all_series, &matching)[..] {
+        [] => return Err(unknown_name_error()),
         [only] => only,
         ref several => {
             let reason = format!("the archive has {} timelines that may be meant", several.len());
-            return Err(needs_name(reason, several));
+            return Err(needs_name_error(reason, several));
         }
     };
-    let ancestors = ancestors(&all, chosen);
+    let ancestors = ancestors(&all_series, chosen);
     let series = match link.flatten() {
-        Some(link) => chosen.up_to(link).ok_or_else(unknown)?,
+        Some(link) => chosen.up_to(link).ok_or_else(unknown_name_error)?,
         None => chosen.clone(),
     };
-    let skipped = named.iter().filter_map(|other| why_skipped(other, chosen, &ancestors)).collect();
+    let skipped =
+        matching.iter().filter_map(|other| why_skipped(other, chosen, &ancestors)).collect();
     Ok(SeriesChoice { series, ancestors, skipped })
 }
 
@@ -70,105 +75,123 @@ fn split_link(name: &str) -> (&str, Option<EntryLink>) {
     (name, None)
 }
 
-/// Whether a restore that names no timeline gives the data of the series `id`.
+/// Whether a restore that names no timeline gives the data of the series `id`. Unless its standing is `Used`, no client has
+/// written to a series.
 pub(super) fn is_default(catalogue: &Catalogue, id: SeriesId) -> bool {
-    let all = catalogue.series();
-    let Some(own) = catalogue.get(id) else { return false };
-    match candidates(&all, &all)[..] {
-        [only] if only.id() == id => true,
+    let all_series = catalogue.series();
+    let Some(series) = catalogue.get(id) else { return false };
+    match candidates(&all_series, &all_series)[..] {
+        [default_series] if default_series.id() == id => true,
         // Until its first write, a cluster that was restored from the newest state has the data of its parent.
-        [only] => own.newest().standing != Standing::Used && begins_at_end_of(own, only),
+        [default_series] => {
+            series.newest().standing != Standing::Used && begins_at_end_of(series, default_series)
+        }
         _ => false,
     }
 }
 
+/// Whether the timeline of `series` has branched off `parent` at or after that one's last archived entry, and so has all its
+/// data.
 fn begins_at_end_of(series: &Series, parent: &Series) -> bool {
-    let end = parent.newest().end.index;
+    let parent_end = parent.newest().end.index;
     is_parent(parent, series)
-        && series.descent().is_some_and(|descent| descent.parent.is_some() && descent.branch >= end)
+        && series
+            .descent()
+            .is_some_and(|descent| descent.parent.is_some() && descent.branch >= parent_end)
 }
 
 /// The series in `among` that a restore may take: those with the highest standing (empty, not written to by clients, or used),
 /// without those that a descendant has replaced. `all` has all series of the archive, oldest first.
 fn candidates<'a>(all: &[&'a Series], among: &[&'a Series]) -> Vec<&'a Series> {
-    let standing = |series: &Series| match series.newest().standing {
-        Standing::Unused if extends_parent(all, series) => Standing::Used,
+    let effective_standing = |series: &Series| match series.newest().standing {
+        // A series that alone has the last entries of its parent counts as used.
+        Standing::Unused if has_entries_beyond_parent(all, series) => Standing::Used,
         standing => standing,
     };
-    let highest = among.iter().map(|series| standing(series)).max();
-    let best: Vec<&Series> =
-        among.iter().copied().filter(|series| Some(standing(series)) == highest).collect();
-    if highest == Some(Standing::Empty) {
-        return best.last().copied().into_iter().collect();
+    let highest_standing = among.iter().map(|series| effective_standing(series)).max();
+    let top_ranked: Vec<&Series> = among
+        .iter()
+        .copied()
+        .filter(|series| Some(effective_standing(series)) == highest_standing)
+        .collect();
+    // If all are empty, take the newest.
+    if highest_standing == Some(Standing::Empty) {
+        return top_ranked.last().copied().into_iter().collect();
     }
     let mut replaced = Vec::new();
-    for series in &best {
+    for series in &top_ranked {
         for ancestor in ancestors(all, series) {
             // Of two series with one raft log, the one that reaches further wins. Any other ancestor is replaced unless it went
             // on after its descendant began.
-            if share_a_log(ancestor, series) {
+            if share_raft_log(ancestor, series) {
                 let is_ahead = ancestor.newest().end.index > series.newest().end.index;
                 replaced.push(if is_ahead { series.id() } else { ancestor.id() });
-            } else if ancestor.newest().end.time <= series.since() {
+            } else if ancestor.newest().end.time <= series.began_at() {
                 replaced.push(ancestor.id());
             }
         }
     }
-    let left: Vec<&Series> =
-        best.iter().copied().filter(|series| !replaced.contains(&series.id())).collect();
-    if left.is_empty() { best } else { left }
+    let not_replaced: Vec<&Series> =
+        top_ranked.iter().copied().filter(|series| !replaced.contains(&series.id())).collect();
+    if not_replaced.is_empty() { top_ranked } else { not_replaced }
 }
 
 /// Whether the timeline of `series` branched off after its parent's last archived entry, so that it alone has those in between.
-fn extends_parent(all: &[&Series], series: &Series) -> bool {
+fn has_entries_beyond_parent(all_series: &[&Series], series: &Series) -> bool {
     let Some(descent) = series.descent() else { return false };
-    let has_left = |parent: &&&Series| {
+    let is_branched_from = |parent: &&&Series| {
         descent.parent == Some(parent.id().timeline) && is_parent(parent, series)
     };
-    let ends = all.iter().filter(has_left).map(|parent| parent.newest().end.index);
-    ends.max().is_some_and(|end| end < descent.branch)
+    let parent_ends =
+        all_series.iter().filter(is_branched_from).map(|parent| parent.newest().end.index);
+    parent_ends.max().is_some_and(|end| end < descent.branch)
 }
 
-/// During an upgrade, leaders of both releases take turns. Each release writes its own kind of names.
-fn share_a_log(ancestor: &Series, series: &Series) -> bool {
+/// Whether both series come from one cluster's raft log. During an upgrade from a release up to 0.2.0, leaders of both releases
+/// take turns, and each release writes its own kind of names.
+fn share_raft_log(ancestor: &Series, series: &Series) -> bool {
     ancestor.id() == SeriesId::NUMBERED && series.id().timeline == UNNAMED
 }
 
 /// Whether the series `child` descends from the older series `parent`: it has branched off that timeline, has the same timeline,
 /// or was begun by a member that had applied the last entry of `parent`.
 fn is_parent(parent: &Series, child: &Series) -> bool {
-    let id = parent.id();
+    let parent_id = parent.id();
     let descent = child.descent().unwrap_or_default();
-    let has_left_it = match descent.parent {
-        // Data of etcd or of an earlier release have no timeline of their own.
-        Some(UNNAMED) => id == SeriesId::NUMBERED || id.timeline == UNNAMED,
-        Some(timeline) => id.timeline == timeline && id.origin == child.id().origin,
+    let has_branched_off = match descent.parent {
+        // Data of etcd or of an earlier release have the placeholder timeline `UNNAMED`, or numbered names.
+        Some(UNNAMED) => parent_id == SeriesId::NUMBERED || parent_id.timeline == UNNAMED,
+        Some(timeline) => parent_id.timeline == timeline && parent_id.origin == child.id().origin,
         None => false,
     };
-    let follows_it = descent.follows != 0 && descent.follows == id.number;
-    let is_older = id == SeriesId::NUMBERED || parent.since() < child.since();
-    id != child.id() && is_older && (has_left_it || follows_it || id.has_timeline_of(child.id()))
+    let has_applied_parent =
+        descent.followed_number != 0 && descent.followed_number == parent_id.number;
+    // The numbered files of releases up to 0.2.0 count as older than any other series.
+    let is_older = parent_id == SeriesId::NUMBERED || parent.began_at() < child.began_at();
+    parent_id != child.id()
+        && is_older
+        && (has_branched_off || has_applied_parent || parent_id.has_timeline_of(child.id()))
 }
 
 /// The series in `all` that `series` descends from, in the order of `all`.
 fn ancestors<'a>(all: &[&'a Series], series: &'a Series) -> Vec<&'a Series> {
-    let mut found = vec![false; all.len()];
-    let mut children = vec![series];
-    while let Some(child) = children.pop() {
-        for (parent, is_found) in all.iter().zip(&mut found) {
+    let mut is_ancestor = vec![false; all.len()];
+    let mut to_visit = vec![series];
+    while let Some(child) = to_visit.pop() {
+        for (parent, is_found) in all.iter().zip(&mut is_ancestor) {
             if !*is_found && is_parent(parent, child) {
                 *is_found = true;
-                children.push(parent);
+                to_visit.push(parent);
             }
         }
     }
-    all.iter().zip(found).filter(|(_, is_found)| *is_found).map(|(it, _)| *it).collect()
+    all.iter().zip(is_ancestor).filter(|(_, is_found)| *is_found).map(|(it, _)| *it).collect()
 }
 
 /// A sentence that tells the user why a restore of the series `chosen` leaves out the data of `other`. `None` for `chosen`
 /// itself, and for its `ancestors`, except for a parent that has entries after the branch.
 fn why_skipped(other: &Series, chosen: &Series, ancestors: &[&Series]) -> Option<String> {
-    let why = match other.newest().standing {
+    let reason = match other.newest().standing {
         _ if other.id() == chosen.id() => return None,
         _ if ancestors.iter().any(|ancestor| ancestor.id() == other.id()) => {
             let descent = chosen.descent()?;
@@ -182,7 +205,7 @@ fn why_skipped(other: &Series, chosen: &Series, ancestors: &[&Series]) -> Option
         Standing::Unused => "no client has written to it since it came into this archive",
         Standing::Used => "another timeline has replaced it",
     };
-    Some(format!("skipped the timeline {}: {why}", describe(other)))
+    Some(format!("skipped the timeline {}: {reason}", describe(other)))
 }
 
 fn describe(series: &Series) -> String {
@@ -190,20 +213,20 @@ fn describe(series: &Series) -> String {
     format!("{} (up to revision {} of {})", series.id(), end.revision, end.time)
 }
 
-pub(super) fn needs_name(reason: String, series: &[&Series]) -> NotArchived {
+pub(super) fn needs_name_error(reason: String, series: &[&Series]) -> NotArchived {
     NotArchived::NeedsName { reason, timelines: series.iter().map(|it| describe(it)).collect() }
 }
 
 impl SeriesChoice<'_> {
-    /// The files that restore `target`: a base snapshot, and the logs after it. `last` is the archive's newest file as of the
-    /// member's shutdown.
+    /// The files that restore `target`: a base snapshot, and the logs after it. They come from the chosen series, or from one
+    /// that it descends from. `newest_at_shutdown` is the file that the member recorded when it stopped, to detect lost files.
     pub fn plan(
         &self,
         target: RestoreTarget,
-        last: Option<ArchiveFile>,
+        newest_at_shutdown: Option<ArchiveFile>,
     ) -> Result<(ArchiveFile, Vec<ArchiveFile>), NotArchived> {
-        let is_before = |series: &Series| {
-            let begin = series.pieces().first().map(|oldest| oldest.end).unwrap_or_default();
+        let is_target_before = |series: &Series| {
+            let begin = series.files().first().map(|oldest| oldest.end).unwrap_or_default();
             match target {
                 RestoreTarget::Newest => false,
                 RestoreTarget::Revision(revision) => revision < begin.revision,
@@ -213,7 +236,7 @@ impl SeriesChoice<'_> {
         // A target before the first file of the series is looked for in its ancestors, newest first.
         let mut series = &self.series;
         for ancestor in self.ancestors.iter().rev() {
-            if is_before(series) {
+            if is_target_before(series) {
                 series = ancestor;
             }
         }
@@ -225,10 +248,10 @@ impl SeriesChoice<'_> {
         {
             series = &self.series;
         }
-        match series.plan(target, last.filter(|last| last.series == series.id())) {
+        match series.plan(target, newest_at_shutdown.filter(|file| file.series == series.id())) {
             Err(NotArchived::Nothing) if !self.ancestors.is_empty() => {
                 let reason = format!("the newest timeline, {}, has no complete base", series.id());
-                Err(needs_name(reason, &self.ancestors))
+                Err(needs_name_error(reason, &self.ancestors))
             }
             planned => planned,
         }
@@ -237,13 +260,13 @@ impl SeriesChoice<'_> {
     /// The restorable ranges of the ancestors and of the series, oldest first. Omits a range whose last entry a later file covers
     /// without continuing it, as after two simultaneous uploads, unless it is the newest of its series.
     pub fn spans(&self) -> Vec<RestorableSpan> {
-        let mut all = Vec::new();
+        let mut all_spans = Vec::new();
         for series in self.ancestors.iter().copied().chain([&self.series]) {
             let mut spans = series.spans();
             let newest = spans.pop();
-            all.extend(spans.into_iter().filter(|span| series.rival_of(span).is_none()));
-            all.extend(newest);
+            all_spans.extend(spans.into_iter().filter(|span| series.rival_of(span).is_none()));
+            all_spans.extend(newest);
         }
-        all
+        all_spans
     }
 }

@@ -15,13 +15,13 @@ use urd_wal::disk::make_directory;
 
 use super::catalogue::Catalogue;
 use super::file::{ArchiveOwner, Error};
+use super::file_name::{ArchiveFile, NOT_ENCRYPTED, SeriesId};
 use super::output::DraftFile;
-use super::piece::{ArchiveFile, NOT_ENCRYPTED, SeriesId};
 use super::uploader::{ArchiveStorage, FileTransfer, ListingScope};
 use super::{last, output};
 
-const LOCK: &str = "archive.lock";
-const OWNER: &str = "owner.json";
+const LOCK_FILE: &str = "archive.lock";
+const OWNER_FILE: &str = "owner.json";
 const OWNER_FORMAT: u32 = 1;
 
 /// Why a member cannot archive to a directory.
@@ -55,7 +55,7 @@ struct Record {
 pub struct ArchiveDirectory {
     path: PathBuf,
     /// The newest numbered file, if this member wrote to the directory last.
-    pub(super) own_numbered: Option<ArchiveFile>,
+    pub(super) newest_own_numbered: Option<ArchiveFile>,
     /// The open file `archive.lock`. Dropping it unlocks the directory.
     _lock: File,
 }
@@ -69,48 +69,50 @@ impl ArchiveDirectory {
             }
         };
         make_directory(path).map_err(unusable("make the archive directory"))?;
-        let former =
+        let former_owner =
             read_owner(path).map_err(|error| OpenArchiveError::Unusable(error, path.to_owned()))?;
-        let lock = path.join(LOCK);
+        let lock = path.join(LOCK_FILE);
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(lock);
         let lock = lock.map_err(unusable("open the lock file in"))?;
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Err(rustix::io::Errno::WOULDBLOCK) => {
                 let directory = path.to_owned();
-                return Err(match former {
-                    Some(theirs) if theirs != owner => {
-                        OpenArchiveError::OtherOwner { directory, theirs, own: owner }
+                return Err(match former_owner {
+                    Some(other_owner) if other_owner != owner => {
+                        OpenArchiveError::OtherOwner { directory, theirs: other_owner, own: owner }
                     }
                     _ => OpenArchiveError::InUse(directory),
                 });
             }
             locked => locked.map_err(|errno| unusable("lock")(errno.into()))?,
         }
-        if former != Some(owner) {
+        if former_owner != Some(owner) {
             write_owner(path, owner).map_err(unusable("write owner.json in"))?;
         }
         output::remove_drafts(path).map_err(unusable("remove incomplete files from"))?;
+        // The file `last` names the newest archive file of a stopped member. It would be stale while this one runs.
         last::remove(path).map_err(unusable("remove the file `last` from"))?;
         // Files of releases up to 0.2.0 have numbered names, which do not show their writer. `owner.json` does.
-        let mut own_numbered = None;
-        if former == Some(owner) {
+        let mut newest_own_numbered = None;
+        if former_owner == Some(owner) {
             let catalogue = Catalogue::read(path).map_err(unusable("list"))?;
-            own_numbered = catalogue.get(SeriesId::NUMBERED).map(|series| *series.newest());
+            newest_own_numbered = catalogue.get(SeriesId::NUMBERED).map(|series| *series.newest());
         }
-        Ok(Self { path: path.to_owned(), own_numbered, _lock: lock })
+        Ok(Self { path: path.to_owned(), newest_own_numbered, _lock: lock })
     }
 
     /// Lists the archive files in `scope` with their sizes in bytes. Skips a file that is removed meanwhile.
-    fn read(&self, scope: ListingScope) -> io::Result<Vec<(ArchiveFile, u64)>> {
-        let (prefix, bound) = scope.names();
+    fn list_files(&self, scope: ListingScope) -> io::Result<Vec<(ArchiveFile, u64)>> {
+        let (prefix, start_after) = scope.names();
         let mut listed = Vec::new();
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;
             let name = entry.file_name();
-            let name = name.to_str().filter(|name| name.starts_with(&prefix) && **name > *bound);
-            let Some(piece) = name.and_then(ArchiveFile::parse) else { continue };
+            let name =
+                name.to_str().filter(|name| name.starts_with(&prefix) && **name > *start_after);
+            let Some(file) = name.and_then(ArchiveFile::parse) else { continue };
             if let Some(metadata) = files::if_present(entry.metadata())? {
-                listed.push((piece, metadata.len()));
+                listed.push((file, metadata.len()));
             }
         }
         Ok(listed)
@@ -128,21 +130,22 @@ impl ArchiveStorage for ArchiveDirectory {
     }
 
     fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, Error> {
-        self.read(scope).map_err(Error::io("list", &self.path))
+        self.list_files(scope).map_err(Error::io("list", &self.path))
     }
 
-    fn put(&mut self, piece: &ArchiveFile, bytes: &[u8]) -> Result<u64, Error> {
-        let mut draft = DraftFile::begin(&self.path, *piece, 0)?;
+    /// Writes a whole file durably, first under a temporary name and without preallocation. Returns its size in bytes.
+    fn put(&mut self, file: &ArchiveFile, bytes: &[u8]) -> Result<u64, Error> {
+        let mut draft = DraftFile::begin(&self.path, *file, 0)?;
         draft.write(bytes)?;
         draft.finish()
     }
 
-    fn begin(&mut self, piece: &ArchiveFile, bytes: u64) -> Result<Box<dyn FileTransfer>, Error> {
-        Ok(Box::new(DraftFile::begin(&self.path, *piece, bytes)?))
+    fn begin(&mut self, file: &ArchiveFile, bytes: u64) -> Result<Box<dyn FileTransfer>, Error> {
+        Ok(Box::new(DraftFile::begin(&self.path, *file, bytes)?))
     }
 
-    fn remove(&mut self, piece: &ArchiveFile) -> Result<(), Error> {
-        let path = self.path.join(piece.name());
+    fn remove(&mut self, file: &ArchiveFile) -> Result<(), Error> {
+        let path = self.path.join(file.name());
         files::remove_if_present(&path).map_err(Error::io("remove", &path))
     }
 
@@ -154,8 +157,9 @@ impl ArchiveStorage for ArchiveDirectory {
     }
 }
 
+/// Reads from `owner.json` which member has last archived to `directory`. `None` if that file is missing.
 fn read_owner(directory: &Path) -> Result<Option<ArchiveOwner>, Error> {
-    let path = directory.join(OWNER);
+    let path = directory.join(OWNER_FILE);
     let bytes = files::if_present(fs::read(&path)).map_err(Error::io("read", &path))?;
     let Some(bytes) = bytes else { return Ok(None) };
     let record: Record =
@@ -168,11 +172,12 @@ fn read_owner(directory: &Path) -> Result<Option<ArchiveOwner>, Error> {
     Ok(Some(ArchiveOwner { cluster, member }))
 }
 
+/// Durably replaces `owner.json`, which names the member that archives to `directory`.
 fn write_owner(directory: &Path, owner: ArchiveOwner) -> io::Result<()> {
     let cluster_id = owner.cluster.0;
     let member_id = owner.member.0;
     let record = Record { format: OWNER_FORMAT, cluster_id, member_id };
-    files::write_and_rename(directory, OWNER, &serde_json::to_vec_pretty(&record)?)?;
+    files::write_and_rename(directory, OWNER_FILE, &serde_json::to_vec_pretty(&record)?)?;
     files::sync_path(directory)
 }
 
@@ -213,12 +218,12 @@ mod tests {
     fn a_damaged_owner_is_named() {
         let directory = tempfile::tempdir().unwrap();
         for (content, expected) in [("", "damaged"), ("{\"format\":1}", "damaged")] {
-            fs::write(directory.path().join(OWNER), content).unwrap();
+            fs::write(directory.path().join(OWNER_FILE), content).unwrap();
             let error = ArchiveDirectory::open(directory.path(), owner(1)).unwrap_err().to_string();
-            assert!(error.contains(expected) && error.contains(OWNER), "{error}");
+            assert!(error.contains(expected) && error.contains(OWNER_FILE), "{error}");
         }
         let newer = r#"{"format":2,"cluster_id":1,"member_id":1}"#;
-        fs::write(directory.path().join(OWNER), newer).unwrap();
+        fs::write(directory.path().join(OWNER_FILE), newer).unwrap();
         let error = ArchiveDirectory::open(directory.path(), owner(1)).unwrap_err().to_string();
         assert!(error.contains("archive format 2"), "{error}");
     }

@@ -26,7 +26,7 @@ use urd_base::numbers::{ByteReader, u32_at, u64_at};
 use urd_base::version::NEWER;
 use urd_store::Damage;
 
-use super::piece::{ArchiveFile, ArchiveFileKind, Moment};
+use super::file_name::{ArchiveFile, ArchiveFileKind, Moment};
 use super::time::UtcTime;
 
 const MAGIC: [u8; 8] = *b"urd-arch";
@@ -72,6 +72,7 @@ impl Error {
         }
     }
 
+    /// Converts this to an `io::Error`. An `Io` error loses its action and path.
     pub(super) fn into_source(self) -> io::Error {
         match self {
             Self::Io { source, .. } => source,
@@ -92,7 +93,7 @@ pub struct ArchiveOwner {
 }
 
 /// Placeholder for the unknown revision of entries that the member had applied before it restarted.
-pub(super) const UNKNOWN: Revision = Revision(0);
+pub(super) const UNKNOWN_REVISION: Revision = Revision(0);
 
 /// An applied raft entry, as the archive's log files store it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,6 +105,7 @@ pub struct ArchivedEntry {
     pub batch: Bytes,
 }
 
+/// The code for `kind` in a file's head.
 fn kind_number(kind: ArchiveFileKind) -> u32 {
     match kind {
         ArchiveFileKind::Log => 1,
@@ -111,62 +113,67 @@ fn kind_number(kind: ArchiveFileKind) -> u32 {
     }
 }
 
-/// The number that ties a file's head to its name.
-fn tag(piece: &ArchiveFile) -> u64 {
-    if piece.is_numbered() { piece.number } else { piece.link.0 }
+/// The number that ties a file's head to its name: the hash (link) of its last entry, or the number in a name of releases up to
+/// 0.2.0.
+fn head_tag(file: &ArchiveFile) -> u64 {
+    if file.is_numbered() { file.number } else { file.link.0 }
 }
 
 /// Joins the fields of a file's head or end, and appends their checksum.
 fn with_checksum(fields: &[&[u8]]) -> Vec<u8> {
-    let mut part = fields.concat();
-    part.extend(crc32fast::hash(&part).to_le_bytes());
-    part
+    let mut bytes = fields.concat();
+    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+    bytes
 }
 
-pub(super) fn encode_head(owner: ArchiveOwner, piece: &ArchiveFile) -> Vec<u8> {
-    let kind = kind_number(piece.kind).to_le_bytes();
+/// Encodes the header of an archive file. It repeats parts of the name, so that a reader notices a file with a wrong name.
+pub(super) fn encode_head(owner: ArchiveOwner, file: &ArchiveFile) -> Vec<u8> {
+    let kind = kind_number(file.kind).to_le_bytes();
     let numbers =
-        [owner.cluster.0, owner.member.0, tag(piece), piece.first.0].map(u64::to_le_bytes);
+        [owner.cluster.0, owner.member.0, head_tag(file), file.first_index.0].map(u64::to_le_bytes);
     with_checksum(&[&MAGIC, &FORMAT.to_le_bytes(), &kind, numbers.as_flattened()])
 }
 
 /// Checks that an archive file's header matches the file's name. Returns the cluster id and the member id in it.
 pub(super) fn decode_head(
     head: &[u8; HEAD_BYTES],
-    piece: &ArchiveFile,
-    file: &Path,
+    file: &ArchiveFile,
+    path: &Path,
 ) -> Result<ArchiveOwner, Error> {
+    // Offsets: magic 0, format 8, kind 12, cluster 16, member 24, tag 32, first index 40, CRC 48.
     if head[..8] != MAGIC {
-        return Err(Error::damaged(file, "it does not begin as a file of an archive"));
+        return Err(Error::damaged(path, "it does not begin as a file of an archive"));
     }
-    let found = u32_at(head, 8);
-    if found > FORMAT {
-        return Err(Error::Newer { file: file.to_owned(), found });
+    let format = u32_at(head, 8);
+    if format > FORMAT {
+        return Err(Error::Newer { file: path.to_owned(), found: format });
     }
     if u32_at(head, 48) != crc32fast::hash(&head[..48]) {
-        return Err(Error::damaged(file, "the checksum of its head is wrong"));
+        return Err(Error::damaged(path, "the checksum of its head is wrong"));
     }
-    let found = (u32_at(head, 12), u64_at(head, 32), Index(u64_at(head, 40)));
-    if found != (kind_number(piece.kind), tag(piece), piece.first) {
-        return Err(Error::damaged(file, "its head does not fit its name"));
+    let from_head = (u32_at(head, 12), u64_at(head, 32), Index(u64_at(head, 40)));
+    if from_head != (kind_number(file.kind), head_tag(file), file.first_index) {
+        return Err(Error::damaged(path, "its head does not fit its name"));
     }
     Ok(ArchiveOwner { cluster: ClusterId(u64_at(head, 16)), member: MemberId(u64_at(head, 24)) })
 }
 
-/// Appends a record with its batch to a log file.
-pub(super) fn append_record(file: &mut Vec<u8>, record: &ArchivedEntry) {
-    let length = u32::try_from(record.batch.len()).expect("invariant: an entry is a few MiB long");
+/// Appends an entry to a log file: the length of its batch of requests, a CRC, its index, term, revision and time, and the batch.
+pub(super) fn append_record(out: &mut Vec<u8>, record: &ArchivedEntry) {
+    let batch_bytes =
+        u32::try_from(record.batch.len()).expect("invariant: an entry is a few MiB long");
     let moment = encode_moment(record.moment, record.term);
-    file.put_u32_le(length);
-    file.put_u32_le(record_crc(length, moment.as_flattened(), &record.batch));
-    file.put_slice(moment.as_flattened());
-    file.put_slice(&record.batch);
+    out.put_u32_le(batch_bytes);
+    out.put_u32_le(record_crc(batch_bytes, moment.as_flattened(), &record.batch));
+    out.put_slice(moment.as_flattened());
+    out.put_slice(&record.batch);
 }
 
-fn record_crc(length: u32, moment: &[u8], batch: &[u8]) -> u32 {
+/// The CRC of a log file's record. It covers all other fields of the record.
+fn record_crc(batch_bytes: u32, encoded_moment: &[u8], batch: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
-    crc.update(&length.to_le_bytes());
-    crc.update(moment);
+    crc.update(&batch_bytes.to_le_bytes());
+    crc.update(encoded_moment);
     crc.update(batch);
     crc.finalize()
 }
@@ -175,9 +182,9 @@ fn encode_moment(moment: Moment, term: Term) -> [[u8; 8]; 4] {
     [moment.index.0, term.0, moment.revision.0.cast_unsigned(), moment.time.0].map(u64::to_le_bytes)
 }
 
-/// Decodes the index, term, revision and time at offset `at`. `None` if a number is out of range.
-fn read_moment(bytes: &[u8], at: usize) -> Option<(Moment, Term)> {
-    let [index, term, revision, time] = ByteReader(&bytes[at..]).numbers()?;
+/// Decodes the index, term, revision and time at `offset`. `None` if a number is out of range.
+fn read_moment(bytes: &[u8], offset: usize) -> Option<(Moment, Term)> {
+    let [index, term, revision, time] = ByteReader(&bytes[offset..]).numbers()?;
     if index.max(term).max(revision) > NUMBER_MAX {
         return None;
     }
@@ -186,7 +193,7 @@ fn read_moment(bytes: &[u8], at: usize) -> Option<(Moment, Term)> {
 }
 
 /// The length of the batch after the head of a record.
-pub(super) fn record_bytes(head: &[u8; RECORD_HEAD_BYTES]) -> u32 {
+pub(super) fn batch_length(head: &[u8; RECORD_HEAD_BYTES]) -> u32 {
     u32_at(head, 0)
 }
 
@@ -195,8 +202,9 @@ pub(super) fn decode_record(
     head: &[u8; RECORD_HEAD_BYTES],
     batch: Vec<u8>,
 ) -> Option<ArchivedEntry> {
+    // Offsets in the head: length of the batch 0, CRC 4, then index, term, revision and time from 8 on.
     let (moment, term) = read_moment(head, 8)?;
-    if u32_at(head, 4) != record_crc(record_bytes(head), &head[8..], &batch) {
+    if u32_at(head, 4) != record_crc(batch_length(head), &head[8..], &batch) {
         return None;
     }
     Some(ArchivedEntry { moment, term, batch: batch.into() })
@@ -208,10 +216,12 @@ pub(super) fn encode_end(records: u64, last: Moment, term: Term) -> Vec<u8> {
 }
 
 /// Decodes a log file's trailer: the record count, and the last record's index, term, revision and time. `None` if damaged.
-pub(super) fn decode_end(end: &[u8; END_BYTES]) -> Option<(u64, (Moment, Term))> {
-    let is_whole = end[..8] == END_MAGIC && u32_at(end, 48) == crc32fast::hash(&end[..48]);
-    if !is_whole {
+pub(super) fn decode_end(trailer: &[u8; END_BYTES]) -> Option<(u64, (Moment, Term))> {
+    // Offsets: magic 0, record count 8, the last record's four numbers 16, CRC 48.
+    let is_intact =
+        trailer[..8] == END_MAGIC && u32_at(trailer, 48) == crc32fast::hash(&trailer[..48]);
+    if !is_intact {
         return None;
     }
-    Some((u64_at(end, 8), read_moment(end, 16)?))
+    Some((u64_at(trailer, 8), read_moment(trailer, 16)?))
 }

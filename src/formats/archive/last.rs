@@ -9,13 +9,13 @@ use std::path::Path;
 
 use urd_base::files;
 
-use super::piece::ArchiveFile;
+use super::file_name::ArchiveFile;
 
 const LAST: &str = "last";
 
-/// Durably records in the file `last` that `piece` is the archive's newest file. `piece` must be durable already.
-pub(super) fn write(directory: &Path, piece: &ArchiveFile) -> io::Result<()> {
-    let line = piece.name() + "\n";
+/// Durably records in the file `last` that `file` is the archive's newest file. `file` must be durable already.
+pub(super) fn write(directory: &Path, file: &ArchiveFile) -> io::Result<()> {
+    let line = file.name() + "\n";
     files::write_and_sync(File::create(directory.join(LAST))?, line.as_bytes())?;
     files::sync_path(directory)
 }

@@ -34,7 +34,7 @@ impl EntryLink {
         Self(Self::of_proposal(self.0, index, term, batch).0 | (self.0 & MADE_UP))
     }
 
-    /// Whether two links for one index prove that the logs differ.
+    /// Whether two links (hashes of an entry) for one index prove that the logs differ. A link that was made up proves nothing.
     pub(super) fn contradicts(self, other: Self) -> bool {
         self != other && (self.0 | other.0) & MADE_UP == 0
     }
@@ -47,7 +47,7 @@ impl fmt::Display for EntryLink {
     }
 }
 
-/// Hashes the encoded id of a proposal. `None` for an entry without one.
+/// Hashes the encoded id of a raft proposal, in words of 8 bytes. `None` for the empty id of an entry without a proposal.
 pub(super) fn hash_proposal(id: &[u8]) -> Option<u64> {
     let (words, _) = id.as_chunks();
     if words.is_empty() {

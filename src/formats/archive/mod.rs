@@ -5,7 +5,7 @@
 //!   Without an archive this costs one branch for each entry.
 //! - The uploader writes to an [`ArchiveDirectory`], or to a [`bucket`] that a whole cluster shares (`--archive-url`).
 //!   [`ArchiveSource`] reads both.
-//! - `piece` defines the names of the files, and `file` their bytes. `output` and `input` write and read them.
+//! - `file_name` defines the names of the files, and `file` their bytes. `output` and `input` write and read them.
 //! - An archive may have the data of several clusters and timelines. [`catalogue`] groups the files into `series`, whose names
 //!   show which moments can be restored. `link` keeps copies of one cluster apart. [`choice`] finds the series that a restore
 //!   takes. `last` shows whether the newest files are missing.
@@ -25,11 +25,11 @@ pub mod changes;
 pub mod choice;
 mod directory;
 mod file;
+mod file_name;
 mod input;
 mod last;
 mod link;
 mod output;
-mod piece;
 mod queue;
 pub mod restore;
 mod series;

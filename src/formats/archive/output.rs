@@ -10,57 +10,67 @@ use urd_base::files::{create_private, remove_if_present, sync_path};
 use urd_base::limits::MIB;
 
 use super::file::Error;
-use super::piece::{ArchiveFile, ArchiveFileKind};
+use super::file_name::{ArchiveFile, ArchiveFileKind};
 use super::uploader::{FileTransfer, TransferProgress};
 
 /// The names of incomplete files.
 const LOG_DRAFT: &str = "log.new";
 const BASE_DRAFT: &str = "base.new";
 /// Bytes between two syncs of an archive file, so that a WAL write on the same disk never waits for a whole file.
-const FLUSH_BYTES: u64 = 4 * MIB as u64;
+const SYNC_INTERVAL_BYTES: u64 = 4 * MIB as u64;
 
 /// A file that is being written. It gets its name when it is complete. If it is dropped before, it is removed.
 pub(super) struct DraftFile {
     directory: PathBuf,
-    piece: ArchiveFile,
-    path: PathBuf,
-    file: BufWriter<File>,
-    bytes: u64,
-    unsynced: u64,
-    is_named: bool,
+    file: ArchiveFile,
+    draft_path: PathBuf,
+    writer: BufWriter<File>,
+    written_bytes: u64,
+    unsynced_bytes: u64,
+    has_final_name: bool,
 }
 
 impl DraftFile {
-    /// Begins a file in `directory`, and preallocates `bytes` where the file system can do that.
-    pub(super) fn begin(directory: &Path, piece: ArchiveFile, bytes: u64) -> Result<Self, Error> {
-        let name = if piece.kind == ArchiveFileKind::Base { BASE_DRAFT } else { LOG_DRAFT };
-        let path = directory.join(name);
+    /// Begins to write `file` in `directory`, under a temporary name. Preallocates `expected_bytes` where the file system can do
+    /// that.
+    pub(super) fn begin(
+        directory: &Path,
+        file: ArchiveFile,
+        expected_bytes: u64,
+    ) -> Result<Self, Error> {
+        let name = if file.kind == ArchiveFileKind::Base { BASE_DRAFT } else { LOG_DRAFT };
+        let draft_path = directory.join(name);
         // Only the file's owner may read it, because the archive contains password hashes.
-        let file = create_private(&path).map_err(Error::io("create", &path))?;
+        let created = create_private(&draft_path).map_err(Error::io("create", &draft_path))?;
         let draft = Self {
             directory: directory.to_owned(),
-            piece,
-            path,
-            file: BufWriter::new(file),
-            bytes: 0,
-            unsynced: 0,
-            is_named: false,
+            file,
+            draft_path,
+            writer: BufWriter::new(created),
+            written_bytes: 0,
+            unsynced_bytes: 0,
+            has_final_name: false,
         };
-        if bytes > 0
-            && let Err(errno @ (Errno::NOSPC | Errno::DQUOT)) =
-                rustix::fs::fallocate(draft.file.get_ref(), FallocateFlags::KEEP_SIZE, 0, bytes)
+        if expected_bytes > 0
+            && let Err(errno @ (Errno::NOSPC | Errno::DQUOT)) = rustix::fs::fallocate(
+                draft.writer.get_ref(),
+                FallocateFlags::KEEP_SIZE,
+                0,
+                expected_bytes,
+            )
         {
-            return Err(Error::io("reserve space for", &draft.path)(errno.into()));
+            return Err(Error::io("reserve space for", &draft.draft_path)(errno.into()));
         }
         Ok(draft)
     }
 
+    /// Appends `bytes`, and syncs every few MiB, so that a WAL write on the same disk never waits for a whole file.
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        for bytes in bytes.chunks(MIB) {
-            self.file.write_all(bytes).map_err(Error::io("write", &self.path))?;
-            self.bytes += bytes.len() as u64;
-            self.unsynced += bytes.len() as u64;
-            if self.unsynced >= FLUSH_BYTES {
+        for chunk in bytes.chunks(MIB) {
+            self.writer.write_all(chunk).map_err(Error::io("write", &self.draft_path))?;
+            self.written_bytes += chunk.len() as u64;
+            self.unsynced_bytes += chunk.len() as u64;
+            if self.unsynced_bytes >= SYNC_INTERVAL_BYTES {
                 self.sync()?;
             }
         }
@@ -68,27 +78,29 @@ impl DraftFile {
     }
 
     fn sync(&mut self) -> Result<(), Error> {
-        self.unsynced = 0;
-        let synced = self.file.flush().and_then(|()| self.file.get_ref().sync_data());
-        synced.map_err(Error::io("make durable", &self.path))
+        self.unsynced_bytes = 0;
+        let synced = self.writer.flush().and_then(|()| self.writer.get_ref().sync_data());
+        synced.map_err(Error::io("make durable", &self.draft_path))
     }
 
     /// Syncs a complete archive file, and gives it its final name. Returns the file's length.
     pub(super) fn finish(&mut self) -> Result<u64, Error> {
         self.sync()?;
         let directory = &self.directory;
-        let io = |action| Error::io(action, &self.path);
+        let io_error = |action| Error::io(action, &self.draft_path);
         // Releases preallocated space that was not used.
-        self.file.get_ref().set_len(self.bytes).map_err(io("cut"))?;
-        self.file.get_ref().sync_all().map_err(io("make durable"))?;
-        fs::rename(&self.path, directory.join(self.piece.name())).map_err(io("rename"))?;
-        self.is_named = true;
+        self.writer.get_ref().set_len(self.written_bytes).map_err(io_error("cut"))?;
+        self.writer.get_ref().sync_all().map_err(io_error("make durable"))?;
+        fs::rename(&self.draft_path, directory.join(self.file.name()))
+            .map_err(io_error("rename"))?;
+        self.has_final_name = true;
         sync_path(directory).map_err(Error::io("make durable the names in", directory))?;
-        Ok(self.bytes)
+        Ok(self.written_bytes)
     }
 }
 
 impl FileTransfer for DraftFile {
+    /// Writes the next part of the file. The last one also syncs the file, and gives it its final name.
     fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, Error> {
         self.write(part)?;
         if is_last {
@@ -106,9 +118,9 @@ impl FileTransfer for DraftFile {
 
 impl Drop for DraftFile {
     fn drop(&mut self) {
-        if !self.is_named {
+        if !self.has_final_name {
             // An error is ignored: the member's next start removes incomplete files.
-            fs::remove_file(&self.path).ok();
+            fs::remove_file(&self.draft_path).ok();
         }
     }
 }

@@ -10,32 +10,32 @@ use bytes::Bytes;
 use urd_base::ids::{Index, Revision, Term};
 use urd_base::queue;
 
-use super::file::UNKNOWN;
-use super::piece::Moment;
+use super::file::UNKNOWN_REVISION;
+use super::file_name::Moment;
 use super::time::UtcTime;
 use super::uploader::AppliedRecord;
 
 /// Once this many bytes are queued, the archiver takes them without waiting for the end of its pause.
 const ARCHIVE_QUEUE_WAKE_BYTES: usize = 4 << 20;
 /// Bytes that an entry takes in the queue, in addition to its batch.
-const ENTRY_BYTES: usize = 128;
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// The queue that carries applied entries from the log shard to the archiver. Clones share it.
 #[derive(Clone)]
 pub struct ArchiveQueue {
     pub(super) records: Arc<queue::WriterQueue<AppliedRecord>>,
     /// Index of the first raft entry that the archiver would need after a restart. 0 means none, since no entry has index 0.
-    pub(super) needed: Arc<AtomicU64>,
+    pub(super) first_needed_index: Arc<AtomicU64>,
 }
 
 impl ArchiveQueue {
     /// The first entry that the raft log must keep, so that a crash leaves no gap in the archive. `None` if it need keep none.
     pub fn needed(&self) -> Option<Index> {
-        Some(Index(self.needed.load(Relaxed))).filter(|index| index.0 > 0)
+        Some(Index(self.first_needed_index.load(Relaxed))).filter(|index| index.0 > 0)
     }
 
     /// Queues an applied entry. `revision` is the store's revision after the entry, if known. `proposal` is the encoded id of its
-    /// proposal, or empty.
+    /// proposal, or empty. A full queue drops the entry, and the archive then has a gap.
     pub fn push(
         &self,
         index: Index,
@@ -44,18 +44,19 @@ impl ArchiveQueue {
         proposal: &[u8],
         batch: Bytes,
     ) {
-        let bytes = batch.len() + ENTRY_BYTES;
-        let revision = revision.unwrap_or(UNKNOWN);
+        let queued_bytes = batch.len() + ENTRY_OVERHEAD_BYTES;
+        let revision = revision.unwrap_or(UNKNOWN_REVISION);
         let moment = Moment { index, revision, time: UtcTime::now() };
         let entry = AppliedRecord::new(moment, term, proposal, batch);
-        self.records.push(bytes, |records| records.push(entry));
+        self.records.push(queued_bytes, |records| records.push(entry));
     }
 
-    /// Takes all queued entries.
+    /// Takes all queued entries, and returns their bytes to the queue's budget.
     pub(super) fn take(&self) -> Vec<AppliedRecord> {
         let mut records = Vec::new();
         self.records.take(&mut records);
-        self.records.release(records.iter().map(|it| it.record.batch.len() + ENTRY_BYTES).sum());
+        self.records
+            .release(records.iter().map(|it| it.record.batch.len() + ENTRY_OVERHEAD_BYTES).sum());
         records
     }
 

@@ -11,7 +11,7 @@ use urd_wal::disk::Disk;
 
 use super::catalogue::{ArchiveFile, ArchiveFileKind, Moment, NotArchived, RestoreTarget, UNNAMED};
 use super::choice::choose;
-use super::file::{self, ArchiveOwner, ArchivedEntry, UNKNOWN};
+use super::file::{self, ArchiveOwner, ArchivedEntry, UNKNOWN_REVISION};
 use super::input::{ArchiveReader, LogReader};
 use super::time::UtcTime;
 use super::{ArchiveSource, link, output};
@@ -51,7 +51,7 @@ pub fn plan(
     archive: &ArchiveSource,
     target: RestoreTarget,
 ) -> Result<(ArchiveFile, Vec<ArchiveFile>), RestoreError> {
-    Ok(archive.choice()?.plan(target, archive.last())?)
+    Ok(archive.choice()?.plan(target, archive.newest_at_shutdown())?)
 }
 
 /// Checks that the archive has all files needed to restore its newest state. If it is a local directory, also checks that no file
@@ -60,7 +60,8 @@ pub fn check_files(archive: &ArchiveSource) -> Result<(), RestoreError> {
     if archive.directory().is_some() {
         check_lengths(archive)?;
     }
-    if archive.catalogue().pieces().next().is_none() {
+    // An empty archive lacks no file.
+    if archive.catalogue().files().next().is_none() {
         return Ok(());
     }
     // An archive that cannot be restored yet is no error while a base snapshot is being written. That snapshot may also have been
@@ -85,10 +86,10 @@ fn check_newest(archive: &ArchiveSource) -> Result<(), RestoreError> {
 
 /// Checks that no file of the archive is truncated: a log must have its trailer, and a base must end with a whole chunk.
 fn check_lengths(archive: &ArchiveSource) -> Result<(), RestoreError> {
-    for piece in archive.catalogue().pieces() {
-        let checked = archive.read(piece).and_then(|(mut reader, _)| match piece.kind {
-            ArchiveFileKind::Log => LogReader::new(reader, piece).map(drop),
-            ArchiveFileKind::Base => reader.skip_chunks(),
+    for file in archive.catalogue().files() {
+        let checked = archive.open_reader(file).and_then(|(mut reader, _)| match file.kind {
+            ArchiveFileKind::Log => LogReader::new(reader, file).map(drop),
+            ArchiveFileKind::Base => reader.check_chunk_lengths(),
         });
         match checked {
             // Skip a file that is gone: the running member has removed it as expired since the listing.
@@ -108,6 +109,7 @@ pub async fn restore<D: Disk>(
     disk: D,
 ) -> Result<Restored<D>, RestoreError> {
     let mut restored = replay(archive, target, disk).await?;
+    // Data of etcd or of an earlier release have no origin and timeline yet, from which the new timeline could branch off.
     if restored.store.members().history().is_none() {
         // All members that are restored from this cluster's archives must get the same origin.
         let origin = Origin::from_random(link::hash([restored.owner.cluster.0]));
@@ -126,7 +128,7 @@ pub async fn replay<D: Disk>(
     disk: D,
 ) -> Result<Restored<D>, RestoreError> {
     let (base, logs) = plan(archive, target)?;
-    let mut restored = Restored::of_base(archive, &base, disk).await?;
+    let mut restored = Restored::from_base(archive, &base, disk).await?;
     restored.apply_logs(archive, &logs, target, |_, _| Ok(true)).await?;
     restored.store.publish();
     Ok(restored)
@@ -134,55 +136,58 @@ pub async fn replay<D: Disk>(
 
 impl<D: Disk> Restored<D> {
     /// Begins a restore: imports the archive's base snapshot `base` into the empty directory `disk`.
-    pub(super) async fn of_base(
+    pub(super) async fn from_base(
         archive: &ArchiveSource,
         base: &ArchiveFile,
         disk: D,
     ) -> Result<Self, RestoreError> {
-        let (mut reader, owner) = archive.read(base)?;
+        let (mut reader, owner) = archive.open_reader(base)?;
         let mut import = SnapshotImport::new(disk.clone());
-        let named = |reader: &ArchiveReader, failure| match failure {
+        let name_damaged_file = |reader: &ArchiveReader, failure| match failure {
             EngineError::Refused(what) => RestoreError::File(reader.damaged(what)),
             failure => failure.into(),
         };
         while let Some(chunk) = reader.next_chunk()? {
-            import = import.write(&chunk).await.map_err(|it| named(&reader, it))?;
+            import = import.write(&chunk).await.map_err(|it| name_damaged_file(&reader, it))?;
         }
-        let incoming = import.finish().await.map_err(|it| named(&reader, it))?;
-        let store = Store::open(incoming.install().await?)?;
+        let imported = import.finish().await.map_err(|it| name_damaged_file(&reader, it))?;
+        let store = Store::open(imported.install().await?)?;
         if store.applied() != base.end.index {
             return Err(reader.damaged("it has another state than its name says").into());
         }
         Ok(Self { store, disk, moment: base.end, owner })
     }
 
-    /// Replays archived log files up to the restore's `target`, and calls `goes_on` with the time of each entry. Stops early if
-    /// `goes_on` returns false.
+    /// Replays archived log files up to the restore's `target`. After each entry, calls `should_continue` with the store and the
+    /// entry's time, and stops early if it returns false.
     pub(super) async fn apply_logs(
         &mut self,
         archive: &ArchiveSource,
         logs: &[ArchiveFile],
         target: RestoreTarget,
-        mut goes_on: impl FnMut(&Store, UtcTime) -> Checked<bool>,
+        mut should_continue: impl FnMut(&Store, UtcTime) -> Checked<bool>,
     ) -> Result<(), RestoreError> {
-        let until = match target {
+        let target_revision = match target {
             RestoreTarget::Revision(revision) => revision,
             RestoreTarget::Newest | RestoreTarget::Time(_) => Revision(i64::MAX),
         };
         for log in logs {
             let mut reader = self.open_log(archive, log)?;
             while let Some(record) = reader.next_record()? {
+                // The first log may begin before the base snapshot's last entry.
                 if record.moment.index <= self.store.applied() {
                     continue;
                 }
                 if matches!(target, RestoreTarget::Time(time) if record.moment.time > time) {
                     return Ok(());
                 }
-                let is_done =
-                    self.apply(&record, until)?.map_err(|what| reader.source.damaged(what))?;
-                if !goes_on(&self.store, record.moment.time)? || is_done {
+                let has_reached_target = self
+                    .apply(&record, target_revision)?
+                    .map_err(|what| reader.source.damaged(what))?;
+                if !should_continue(&self.store, record.moment.time)? || has_reached_target {
                     return Ok(());
                 }
+                // Write a checkpoint once many changes are in memory.
                 if self.store.engine().is_full() {
                     self.store.settle(&self.disk).await?;
                 }
@@ -197,7 +202,7 @@ impl<D: Disk> Restored<D> {
         archive: &ArchiveSource,
         log: &ArchiveFile,
     ) -> Result<LogReader, file::Error> {
-        let (source, owner) = archive.read(log)?;
+        let (source, owner) = archive.open_reader(log)?;
         let reader = LogReader::new(source, log)?;
         if owner != self.owner {
             return Err(reader.source.damaged("it belongs to another member than the base"));
@@ -205,9 +210,13 @@ impl<D: Disk> Restored<D> {
         Ok(reader)
     }
 
-    /// Replays an archived entry's requests, but stops at revision `until`. Returns true if that revision is reached. The inner
+    /// Replays an archived entry's requests, but stops at `target_revision`. Returns true if that revision is reached. The inner
     /// error describes an invalid entry; the outer one is damage in the store.
-    fn apply(&mut self, record: &ArchivedEntry, until: Revision) -> Checked<Result<bool, String>> {
+    fn apply(
+        &mut self,
+        record: &ArchivedEntry,
+        target_revision: Revision,
+    ) -> Checked<Result<bool, String>> {
         let ArchivedEntry { moment, term, batch } = record;
         let index = moment.index;
         if index != self.store.applied().next() || *term < self.store.term() {
@@ -217,24 +226,30 @@ impl<D: Disk> Restored<D> {
             Ok(batch) => batch,
             Err(error) => return Ok(Err(format!("entry {index}: {error}"))),
         };
-        let before = self.store.revision();
-        let is_done = self.store.apply_until(index, *term, &batch, until)?;
+        let revision_before = self.store.revision();
+        let has_reached_target = self.store.apply_until(index, *term, &batch, target_revision)?;
         let revision = self.store.revision();
-        if !is_done && moment.revision != UNKNOWN && revision != moment.revision {
+        if !has_reached_target && moment.revision != UNKNOWN_REVISION && revision != moment.revision
+        {
             return Ok(Err(format!(
                 "entry {index} leads to revision {revision}, not {}",
                 moment.revision
             )));
         }
         // Date the restored state by this entry, unless the target revision was reached before any of the entry's key changes.
-        let time = if is_done && revision == before { self.moment.time } else { moment.time };
+        let time = if has_reached_target && revision == revision_before {
+            self.moment.time
+        } else {
+            moment.time
+        };
         self.moment = Moment { revision, time, ..*moment };
-        Ok(Ok(is_done))
+        Ok(Ok(has_reached_target))
     }
 
     /// Ends a migration from etcd that is under way in the restored state, so that the store takes writes and its leases expire.
     /// Fails if the first copy of etcd's data was incomplete.
     fn end_migration(&mut self) -> Result<(), RestoreError> {
+        // A mirror is the state of a running migration. Its remaining steps are applied below as one more entry.
         let steps = match (self.store.mirror(), self.store.hold()) {
             (Some(&Mirror { revision, .. }), _) => vec![
                 Step::SetPhase(SetPhase { phase: Phase::Switching.into() }),

@@ -9,8 +9,8 @@ use std::fmt::Display;
 use thiserror::Error;
 use urd_base::ids::{Index, Revision};
 
+use super::file_name::{ArchiveFile, ArchiveFileKind, Descent, Moment, SeriesId, Standing};
 use super::link::EntryLink;
-use super::piece::{ArchiveFile, ArchiveFileKind, Descent, Moment, SeriesId, Standing};
 use super::time::UtcTime;
 
 /// The point in the store's history that a restore must reach.
@@ -35,7 +35,7 @@ pub struct RestorableSpan {
 
 impl RestorableSpan {
     pub fn begin(&self) -> Moment {
-        self.base().end
+        self.oldest_base().end
     }
 
     pub fn end(&self) -> Moment {
@@ -48,7 +48,7 @@ impl RestorableSpan {
         self.logs.last().copied().filter(|log| log.end.index > base.end.index).unwrap_or(base)
     }
 
-    fn base(&self) -> ArchiveFile {
+    fn oldest_base(&self) -> ArchiveFile {
         *self.bases.first().expect("invariant: a span has a base")
     }
 
@@ -62,7 +62,7 @@ impl RestorableSpan {
         is_before: impl Fn(Moment) -> bool,
     ) -> (ArchiveFile, Vec<ArchiveFile>) {
         let base = self.bases.iter().rev().find(|base| is_before(base.end));
-        let base = base.copied().unwrap_or(self.base());
+        let base = base.copied().unwrap_or(self.oldest_base());
         (base, self.logs_after(&base).to_vec())
     }
 }
@@ -83,14 +83,17 @@ pub enum NotArchived {
     )]
     Incomplete { reached: Moment, newest: Box<ArchiveFile> },
     /// The requested revision is outside of all ranges that can be restored.
-    #[error("revision {revision} is not in the archive, which has revisions {}", list(spans))]
+    #[error(
+        "revision {revision} is not in the archive, which has revisions {}",
+        format_ranges(spans)
+    )]
     Revision {
         revision: Revision,
         /// First and last revision of each range that can be restored.
         spans: Vec<(Revision, Revision)>,
     },
     /// The requested time is outside of all ranges that can be restored.
-    #[error("the state of {time} is not in the archive, which has times {}", list(spans))]
+    #[error("the state of {time} is not in the archive, which has times {}", format_ranges(spans))]
     Time {
         time: UtcTime,
         /// First and last time of each range that can be restored.
@@ -104,35 +107,38 @@ pub enum NotArchived {
     NeedsName { reason: String, timelines: Vec<String> },
 }
 
-fn list(spans: &[(impl Display, impl Display)]) -> String {
+fn format_ranges(spans: &[(impl Display, impl Display)]) -> String {
     let spans: Vec<_> = spans.iter().map(|(from, to)| format!("{from} to {to}")).collect();
     spans.join(", ")
 }
 
-/// The state after an entry, which files end with and logs begin with.
-type Node = (Index, EntryLink);
+/// An entry's index and link. A file ends with such an entry, and a log continues after one.
+type EntryId = (Index, EntryLink);
 
-fn end_of(piece: &ArchiveFile) -> Node {
-    (piece.end.index, piece.link)
+fn last_entry_of(file: &ArchiveFile) -> EntryId {
+    (file.end.index, file.link)
 }
 
-fn begin_of(log: &ArchiveFile) -> Node {
-    (Index(log.first.0.saturating_sub(1)), log.before)
+/// The entry that `log` continues.
+fn entry_before(log: &ArchiveFile) -> EntryId {
+    (Index(log.first_index.0.saturating_sub(1)), log.previous_link)
 }
 
 /// The sort key of files. A log sorts before a base snapshot that ends with the same entry.
 pub(super) type FileOrder =
     (u64, Index, ArchiveFileKind, UtcTime, EntryLink, Index, EntryLink, u32, Standing);
 
-pub(super) fn order(piece: &ArchiveFile) -> FileOrder {
-    let ArchiveFile { number, kind, first, end, link, before, keys, standing, .. } = *piece;
-    (number, end.index, kind, end.time, link, first, before, keys, standing)
+/// The key by which the files of a series are sorted: mainly by the last entry. It also identifies a file within its series.
+pub(super) fn order(file: &ArchiveFile) -> FileOrder {
+    let ArchiveFile { number, kind, first_index, end, link, previous_link, keys, standing, .. } =
+        *file;
+    (number, end.index, kind, end.time, link, first_index, previous_link, keys, standing)
 }
 
 /// The complete files of a series, ordered by their last entries. There is at least one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Series {
-    pub(super) pieces: Vec<ArchiveFile>,
+    pub(super) files: Vec<ArchiveFile>,
 }
 
 impl Series {
@@ -140,59 +146,65 @@ impl Series {
         self.newest().series
     }
 
-    pub fn pieces(&self) -> &[ArchiveFile] {
-        &self.pieces
+    pub fn files(&self) -> &[ArchiveFile] {
+        &self.files
     }
 
     /// The file with the last entry, whether it can be restored or not.
     pub fn newest(&self) -> &ArchiveFile {
-        self.pieces.last().expect("invariant: a series has a file")
+        self.files.last().expect("invariant: a series has a file")
     }
 
-    /// Where the series comes from. `None` if it has no base, or numbered names.
+    /// Where the series comes from, as the name of its oldest base (a snapshot) records it. `None` if it has no base, or has the
+    /// numbered names of releases up to 0.2.0.
     pub fn descent(&self) -> Option<Descent> {
         let base =
-            self.pieces.iter().find(|it| it.kind == ArchiveFileKind::Base && !it.is_numbered());
+            self.files.iter().find(|it| it.kind == ArchiveFileKind::Base && !it.is_numbered());
         base.map(|base| base.descent)
     }
 
     /// When the series began, as far as its files show.
-    pub fn since(&self) -> UtcTime {
-        let oldest = self.pieces.first().map(|oldest| oldest.end.time);
-        self.descent().map(|descent| descent.since).or(oldest).unwrap_or_default()
+    pub fn began_at(&self) -> UtcTime {
+        let oldest = self.files.first().map(|oldest| oldest.end.time);
+        self.descent().map(|descent| descent.began_at).or(oldest).unwrap_or_default()
     }
 
     /// The ranges of history that can be restored, ordered by their ends. Each is a base (a snapshot) with the logs that follow
     /// it without a gap, and ends with a file that no log continues.
     pub fn spans(&self) -> Vec<RestorableSpan> {
+        // The files of releases up to 0.2.0 have no hashes of entries, by which the other files are chained.
         if self.newest().is_numbered() {
             return self.numbered_spans();
         }
-        let reached = Reached::of(&self.pieces);
-        let continued: BTreeSet<Node> = reached.logs.values().map(|log| begin_of(log)).collect();
-        let nodes = reached.bases.keys().chain(reached.logs.keys());
-        let ends: BTreeSet<&Node> = nodes.filter(|node| !continued.contains(*node)).collect();
-        ends.into_iter().map(|end| reached.span_to(*end)).collect()
+        let restorable = RestorableFiles::of(&self.files);
+        let continued: BTreeSet<EntryId> =
+            restorable.logs.values().map(|log| entry_before(log)).collect();
+        let file_ends = restorable.bases.keys().chain(restorable.logs.keys());
+        let span_ends: BTreeSet<&EntryId> =
+            file_ends.filter(|entry| !continued.contains(*entry)).collect();
+        span_ends.into_iter().map(|end| restorable.span_to(*end)).collect()
     }
 
     /// The part of the series that leads to the file whose last entry has the hash `link`. `None` if that cannot be restored.
     pub(super) fn up_to(&self, link: EntryLink) -> Option<Self> {
-        let end = end_of(self.pieces.iter().find(|piece| piece.link == link)?);
-        let reached = Reached::of(&self.pieces);
-        if !reached.has(end) {
+        let last_entry = last_entry_of(self.files.iter().find(|file| file.link == link)?);
+        let restorable = RestorableFiles::of(&self.files);
+        if !restorable.can_restore(last_entry) {
             return None;
         }
-        let RestorableSpan { bases, logs } = reached.span_to(end);
-        let mut pieces = [bases, logs].concat();
-        pieces.sort_unstable_by_key(order);
-        Some(Self { pieces })
+        let RestorableSpan { bases, logs } = restorable.span_to(last_entry);
+        let mut files = [bases, logs].concat();
+        files.sort_unstable_by_key(order);
+        Some(Self { files })
     }
 
-    /// A file that goes past the end of `span` without continuing it. Two members have then uploaded at the same moment.
+    /// A file that covers the last index of `span`, but ends with another entry (its `link`, a hash, differs), and so does not
+    /// continue `span`. Two members have then uploaded at the same moment.
     pub fn rival_of(&self, span: &RestorableSpan) -> Option<&ArchiveFile> {
-        let end = span.newest();
-        self.pieces.iter().rfind(|other| {
-            other.link != end.link && (other.first..=other.end.index).contains(&end.end.index)
+        let last_file = span.newest();
+        self.files.iter().rfind(|other| {
+            other.link != last_file.link
+                && (other.first_index..=other.end.index).contains(&last_file.end.index)
         })
     }
 
@@ -200,23 +212,28 @@ impl Series {
     /// with the same number follow each other by their indexes alone.
     fn numbered_spans(&self) -> Vec<RestorableSpan> {
         let mut spans: Vec<RestorableSpan> = Vec::new();
-        for (place, base) in self.pieces.iter().enumerate() {
+        for (position, base) in self.files.iter().enumerate() {
             if base.kind != ArchiveFileKind::Base {
                 continue;
             }
+            // A base (a snapshot) within the previous range joins it. Any other begins a range, with the logs that follow it.
             if let Some(span) = spans.last_mut()
-                && span.base().number == base.number
+                && span.oldest_base().number == base.number
                 && span.end().index >= base.end.index
             {
                 span.bases.push(*base);
                 continue;
             }
             let mut logs = Vec::new();
-            let mut end = base.end.index;
-            for log in self.pieces.iter().skip(place) {
-                let is_log = log.kind == ArchiveFileKind::Log && log.number == base.number;
-                if is_log && log.first <= end.next() && log.end.index > end {
-                    end = log.end.index;
+            let mut end_index = base.end.index;
+            for log in self.files.iter().skip(position) {
+                let is_log_of_branch =
+                    log.kind == ArchiveFileKind::Log && log.number == base.number;
+                if is_log_of_branch
+                    && log.first_index <= end_index.next()
+                    && log.end.index > end_index
+                {
+                    end_index = log.end.index;
                     logs.push(*log);
                 }
             }
@@ -225,35 +242,42 @@ impl Series {
         spans
     }
 
-    /// The files that restore `target`: a base snapshot, and the logs after it. `last` is the series' newest file as of the
-    /// member's shutdown: if the series ends before it, files were lost.
+    /// The files that restore `target`: a base snapshot, and the logs after it. If the series ends before `newest_at_shutdown`,
+    /// the file that the member recorded when it stopped, files were lost. A file's `number` is its branch of history in releases
+    /// up to 0.2.0, and otherwise 0.
     pub fn plan(
         &self,
         target: RestoreTarget,
-        last: Option<ArchiveFile>,
+        newest_at_shutdown: Option<ArchiveFile>,
     ) -> Result<(ArchiveFile, Vec<ArchiveFile>), NotArchived> {
         let spans = self.spans();
-        let Some(newest) = spans.last() else { return Err(NotArchived::Nothing) };
+        let Some(newest_span) = spans.last() else { return Err(NotArchived::Nothing) };
         // Look for a file that ends after the newest restorable entry: it proves that the archive has a gap.
-        let reached = newest.end();
-        let is_later = |piece: &ArchiveFile| {
-            (piece.number, piece.end.index) > (newest.base().number, reached.index)
+        let restorable_end = newest_span.end();
+        let is_after_restorable = |file: &ArchiveFile| {
+            (file.number, file.end.index) > (newest_span.oldest_base().number, restorable_end.index)
         };
-        let later = [*self.newest()].into_iter().chain(last).filter(is_later).max_by_key(order);
-        let complete = match later {
-            Some(newest) => Err(NotArchived::Incomplete { reached, newest: Box::new(newest) }),
+        let file_after_gap = [*self.newest()]
+            .into_iter()
+            .chain(newest_at_shutdown)
+            .filter(is_after_restorable)
+            .max_by_key(order);
+        let completeness = match file_after_gap {
+            Some(newest) => {
+                Err(NotArchived::Incomplete { reached: restorable_end, newest: Box::new(newest) })
+            }
             None => Ok(()),
         };
         match target {
-            RestoreTarget::Newest => complete.map(|()| newest.files_from(|_| true)),
+            RestoreTarget::Newest => completeness.map(|()| newest_span.files_from(|_| true)),
             RestoreTarget::Revision(revision) => {
                 let bounds = |span: &RestorableSpan| (span.begin().revision, span.end().revision);
-                let number = self.number_of(revision);
-                let is_in = |span: &&RestorableSpan| {
-                    Some(span.base().number) == number
+                let branch_number = self.branch_number_at(revision);
+                let has_target = |span: &&RestorableSpan| {
+                    Some(span.oldest_base().number) == branch_number
                         && (bounds(span).0..=bounds(span).1).contains(&revision)
                 };
-                let span = spans.iter().rfind(is_in).ok_or_else(|| NotArchived::Revision {
+                let span = spans.iter().rfind(has_target).ok_or_else(|| NotArchived::Revision {
                     revision,
                     spans: spans.iter().map(bounds).collect(),
                 })?;
@@ -262,12 +286,14 @@ impl Series {
                 Ok(span.files_from(|base| base.revision < revision))
             }
             RestoreTarget::Time(time) => {
-                if time > reached.time {
-                    complete?;
+                if time > restorable_end.time {
+                    completeness?;
                 }
+                // A time after the end of the newest range gets its last state. A time in a gap between two ranges is an error.
                 let span = spans.iter().rfind(|span| span.begin().time <= time);
-                let is_in = |span: &&RestorableSpan| *span == newest || time <= span.end().time;
-                let span = span.filter(is_in).ok_or_else(|| NotArchived::Time {
+                let has_target =
+                    |span: &&RestorableSpan| *span == newest_span || time <= span.end().time;
+                let span = span.filter(has_target).ok_or_else(|| NotArchived::Time {
                     time,
                     spans: spans.iter().map(|span| (span.begin().time, span.end().time)).collect(),
                 })?;
@@ -278,52 +304,54 @@ impl Series {
 
     /// The highest `ArchiveFile::number`, a branch of history in releases up to 0.2.0, whose files span `revision`, even if some
     /// are missing: files with lower numbers have other data at that revision.
-    fn number_of(&self, revision: Revision) -> Option<u64> {
-        let mut numbers = self.pieces.chunk_by(|one, other| one.number == other.number);
-        let found = numbers.rfind(|pieces| {
-            pieces.iter().any(|piece| piece.end.revision <= revision)
-                && pieces.iter().any(|piece| piece.end.revision >= revision)
+    fn branch_number_at(&self, revision: Revision) -> Option<u64> {
+        let mut branches = self.files.chunk_by(|one, other| one.number == other.number);
+        let branch = branches.rfind(|files| {
+            files.iter().any(|file| file.end.revision <= revision)
+                && files.iter().any(|file| file.end.revision >= revision)
         });
-        Some(found?.first()?.number)
+        Some(branch?.first()?.number)
     }
 }
 
 /// The files that can be restored, by the states that they end with.
 #[derive(Default)]
-struct Reached<'a> {
-    bases: BTreeMap<Node, Vec<ArchiveFile>>,
-    logs: BTreeMap<Node, &'a ArchiveFile>,
+struct RestorableFiles<'a> {
+    bases: BTreeMap<EntryId, Vec<ArchiveFile>>,
+    logs: BTreeMap<EntryId, &'a ArchiveFile>,
 }
 
-impl<'a> Reached<'a> {
-    /// Finds the files that can be restored: each base (a snapshot), and each log that continues such a file. `pieces` must be
+impl<'a> RestorableFiles<'a> {
+    /// Finds the files that can be restored: each base (a snapshot), and each log that continues such a file. `files` must be
     /// ordered by their last entries.
-    fn of(pieces: &'a [ArchiveFile]) -> Self {
-        let mut reached = Self::default();
-        for piece in pieces {
-            if piece.kind == ArchiveFileKind::Base {
-                reached.bases.entry(end_of(piece)).or_default().push(*piece);
-            } else if reached.has(begin_of(piece)) {
-                reached.logs.insert(end_of(piece), piece);
+    fn of(files: &'a [ArchiveFile]) -> Self {
+        let mut restorable = Self::default();
+        for file in files {
+            if file.kind == ArchiveFileKind::Base {
+                restorable.bases.entry(last_entry_of(file)).or_default().push(*file);
+            } else if restorable.can_restore(entry_before(file)) {
+                restorable.logs.insert(last_entry_of(file), file);
             }
         }
-        reached
+        restorable
     }
 
-    fn has(&self, node: Node) -> bool {
-        self.logs.contains_key(&node) || self.bases.contains_key(&node)
+    /// Whether a restorable file ends with `entry`.
+    fn can_restore(&self, entry: EntryId) -> bool {
+        self.logs.contains_key(&entry) || self.bases.contains_key(&entry)
     }
 
-    /// The restorable range that ends at `node`, the index and hash of an entry. Follows the logs backwards, and collects the
-    /// bases on the way. A restorable file must end at `node`.
-    fn span_to(&self, mut node: Node) -> RestorableSpan {
+    /// The restorable range that ends at `entry`, the index and hash of an entry. Follows the logs backwards, and collects the
+    /// bases on the way. A restorable file must end at `entry`.
+    fn span_to(&self, mut entry: EntryId) -> RestorableSpan {
         let mut span = RestorableSpan { bases: Vec::new(), logs: Vec::new() };
         loop {
-            span.bases.extend(self.bases.get(&node).into_iter().flatten().rev());
-            let log = self.logs.get(&node).filter(|log| begin_of(log).0 < node.0);
+            span.bases.extend(self.bases.get(&entry).into_iter().flatten().rev());
+            // `.0` is the index. It must fall with each log, so that this loop ends.
+            let log = self.logs.get(&entry).filter(|log| entry_before(log).0 < entry.0);
             let Some(log) = log else { break };
             span.logs.push(**log);
-            node = begin_of(log);
+            entry = entry_before(log);
         }
         span.bases.reverse();
         span.logs.reverse();

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::bucket::{BucketAddress, BucketListing, PrivateKey, read_identities};
 use super::catalogue::{ArchiveFile, Catalogue, NotArchived, RestorableSpan, Standing};
-use super::choice::{SeriesChoice, choose, needs_name};
+use super::choice::{SeriesChoice, choose, needs_name_error};
 use super::file::{ArchiveOwner, Error};
 use super::input::{ArchiveReader, Input};
 use super::last;
@@ -17,7 +17,7 @@ use super::last;
 pub struct ArchiveSource {
     backend: Backend,
     /// The archive's newest file, as recorded at shutdown. `None` while the member runs, after a crash, and for object storage.
-    last: Option<ArchiveFile>,
+    recorded_newest: Option<ArchiveFile>,
     /// The name of the timeline to read. `None` for the default.
     pub(super) timeline: Option<String>,
 }
@@ -34,29 +34,34 @@ impl ArchiveSource {
         text.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/'))
     }
 
-    /// Opens the archive at `place`, a directory or a bucket's URL. `identity` is a file with the private keys to decrypt it.
-    pub fn open(place: &Path, identity: Option<&Path>) -> Result<Self, Error> {
-        let identities = identity.map(read_identities).transpose()?.unwrap_or_default();
-        if let Some(url) = place.to_str().filter(|text| Self::is_url(text)) {
+    /// Opens the archive at `location`, a directory or a bucket's URL. `identity_file` has the private keys to decrypt it.
+    pub fn open(location: &Path, identity_file: Option<&Path>) -> Result<Self, Error> {
+        let private_keys = identity_file.map(read_identities).transpose()?.unwrap_or_default();
+        if let Some(url) = location.to_str().filter(|text| Self::is_url(text)) {
             let invalid = |reason| Error::io("use", Path::new("the URL"))(io::Error::other(reason));
             let listing = BucketListing::of(&BucketAddress::parse(url).map_err(invalid)?)?;
             return Ok(Self {
-                backend: Backend::Bucket(Box::new(listing), identities),
-                last: None,
+                backend: Backend::Bucket(Box::new(listing), private_keys),
+                recorded_newest: None,
                 timeline: None,
             });
         }
         // A stopping member writes the name of its newest archive file to the file `last`. Read that before listing the
         // directory: otherwise it could name a file that is newer than the listing, and so seems to be missing.
-        let last = last::read(place);
-        let catalogue = Catalogue::read(place).map_err(Error::io("read the archive", place))?;
-        Ok(Self { backend: Backend::Directory(place.to_owned(), catalogue), last, timeline: None })
+        let recorded_newest = last::read(location);
+        let catalogue =
+            Catalogue::read(location).map_err(Error::io("read the archive", location))?;
+        Ok(Self {
+            backend: Backend::Directory(location.to_owned(), catalogue),
+            recorded_newest,
+            timeline: None,
+        })
     }
 
     /// An archive whose files are in memory.
     pub fn in_memory(files: Vec<(ArchiveFile, Bytes)>) -> Self {
-        let catalogue = files.iter().map(|(piece, _)| *piece).collect();
-        Self { backend: Backend::Memory(files, catalogue), last: None, timeline: None }
+        let catalogue = files.iter().map(|(file, _)| *file).collect();
+        Self { backend: Backend::Memory(files, catalogue), recorded_newest: None, timeline: None }
     }
 
     /// Reads the timeline with this name instead of the default.
@@ -70,14 +75,14 @@ impl ArchiveSource {
     pub fn choice(&self) -> Result<SeriesChoice<'_>, NotArchived> {
         let catalogue = self.catalogue();
         let choice = choose(catalogue, self.timeline.as_deref())?;
-        if let Some(last) = self.last()
-            && last.standing == Standing::Used
-            && catalogue.get(last.series).is_none()
+        if let Some(newest) = self.newest_at_shutdown()
+            && newest.standing == Standing::Used
+            && catalogue.get(newest.series).is_none()
             && self.timeline.is_none()
         {
             let reason =
-                format!("the archive lacks a file, {}, and its whole timeline", last.name());
-            return Err(needs_name(reason, &catalogue.series()));
+                format!("the archive lacks a file, {}, and its whole timeline", newest.name());
+            return Err(needs_name_error(reason, &catalogue.series()));
         }
         Ok(choice)
     }
@@ -87,12 +92,14 @@ impl ArchiveSource {
         self.choice().ok()?.series.spans().pop()
     }
 
-    /// The file that the newest state must reach. A name with a link asks for an earlier state.
-    pub(super) fn last(&self) -> Option<ArchiveFile> {
+    /// The newest file as the member recorded it when it stopped, which a restore of the newest state must reach. `None` also if
+    /// the user's timeline name has a third part, a link: that asks for an earlier state.
+    pub(super) fn newest_at_shutdown(&self) -> Option<ArchiveFile> {
         let has_link = self.timeline.as_ref().is_some_and(|name| name.split('-').count() > 2);
-        if has_link { None } else { self.last }
+        if has_link { None } else { self.recorded_newest }
     }
 
+    /// The files that the archive had when it was opened.
     pub fn catalogue(&self) -> &Catalogue {
         match &self.backend {
             Backend::Directory(_, catalogue) | Backend::Memory(_, catalogue) => catalogue,
@@ -100,6 +107,7 @@ impl ArchiveSource {
         }
     }
 
+    /// The archive's path, if it is a local directory.
     pub(super) fn directory(&self) -> Option<&Path> {
         match &self.backend {
             Backend::Directory(path, _) => Some(path),
@@ -108,18 +116,22 @@ impl ArchiveSource {
     }
 
     /// Opens a file, and checks its header. Returns a reader of the rest, and the cluster and member ids in the header.
-    pub(super) fn read(&self, piece: &ArchiveFile) -> Result<(ArchiveReader, ArchiveOwner), Error> {
-        let (path, file) = self.open_file(piece)?;
-        ArchiveReader::open(path, file, piece)
+    pub(super) fn open_reader(
+        &self,
+        file: &ArchiveFile,
+    ) -> Result<(ArchiveReader, ArchiveOwner), Error> {
+        let (path, input) = self.open_file(file)?;
+        ArchiveReader::open(path, input, file)
     }
 
-    fn open_file(&self, piece: &ArchiveFile) -> Result<(PathBuf, Box<dyn Input>), Error> {
+    /// Opens `file`. Returns its path or URL for error messages, and its content, which is decrypted if necessary.
+    fn open_file(&self, file: &ArchiveFile) -> Result<(PathBuf, Box<dyn Input>), Error> {
         match &self.backend {
-            Backend::Directory(directory, _) => read_file(directory, piece),
-            Backend::Bucket(listing, identities) => listing.open(piece, identities),
+            Backend::Directory(directory, _) => read_file(directory, file),
+            Backend::Bucket(listing, private_keys) => listing.open(file, private_keys),
             Backend::Memory(files, _) => {
-                let path = PathBuf::from(piece.name());
-                match files.iter().find(|(other, _)| other == piece) {
+                let path = PathBuf::from(file.name());
+                match files.iter().find(|(other, _)| other == file) {
                     Some((_, bytes)) => Ok((path, Box::new(Cursor::new(bytes.clone())))),
                     None => Err(Error::io("open", &path)(io::ErrorKind::NotFound.into())),
                 }
@@ -128,9 +140,9 @@ impl ArchiveSource {
     }
 }
 
-/// Opens the archive file `piece` in `directory`. Returns its path and its content.
-fn read_file(directory: &Path, piece: &ArchiveFile) -> Result<(PathBuf, Box<dyn Input>), Error> {
-    let path = directory.join(piece.name());
-    let file = File::open(&path).map_err(Error::io("open", &path))?;
-    Ok((path, Box::new(file)))
+/// Opens `file` in `directory`. Returns its path and its content.
+fn read_file(directory: &Path, file: &ArchiveFile) -> Result<(PathBuf, Box<dyn Input>), Error> {
+    let path = directory.join(file.name());
+    let opened = File::open(&path).map_err(Error::io("open", &path))?;
+    Ok((path, Box::new(opened)))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use urd_base::ids::Index;
 use urd_store::Damage;
 
-use super::piece::Moment;
+use super::file_name::Moment;
 use super::time::UtcTime;
 
 #[derive(Debug, Default)]
@@ -29,42 +29,42 @@ pub struct ArchiveStatus {
     /// The time of the newest entry that can be restored, in milliseconds since 1970.
     pub time: AtomicU64,
     /// Raft index of the newest entry that can be restored from the archive.
-    index: AtomicU64,
+    restorable_index: AtomicU64,
     /// Unix time in milliseconds up to which the archive has all applied entries. At first, the time of the archiver's start.
-    covered: AtomicU64,
-    /// The first value of `covered`.
-    started: AtomicU64,
+    complete_until_ms: AtomicU64,
+    /// The first value of `complete_until_ms`.
+    started_ms: AtomicU64,
 }
 
 impl ArchiveStatus {
     pub(super) fn start(&self, time: UtcTime) {
-        self.started.store(time.0, Relaxed);
-        self.covered.store(time.0, Relaxed);
+        self.started_ms.store(time.0, Relaxed);
+        self.complete_until_ms.store(time.0, Relaxed);
     }
 
-    /// Records the newest moment that can be restored. It is earlier than the last one if a file has vanished.
+    /// Sets the metrics to the newest moment that can be restored. It is earlier than the previous one if a file has vanished.
     pub(super) fn set_restorable(&self, newest: Option<Moment>) {
         let Moment { index, revision, time } = newest.unwrap_or_default();
         self.revision.store(revision.0, Relaxed);
         self.time.store(time.0, Relaxed);
-        // `covered` is the time up to which the archive has all entries. It goes back only if the restorable index does.
-        if self.index.swap(index.0, Relaxed) <= index.0 {
-            self.covered.fetch_max(time.0, Relaxed);
+        // The time up to which the archive has all entries goes back only if the restorable index does.
+        if self.restorable_index.swap(index.0, Relaxed) <= index.0 {
+            self.complete_until_ms.fetch_max(time.0, Relaxed);
         } else {
-            let covered = newest.map_or(self.started.load(Relaxed), |it| it.time.0);
-            self.covered.store(covered, Relaxed);
+            let complete_until_ms = newest.map_or(self.started_ms.load(Relaxed), |it| it.time.0);
+            self.complete_until_ms.store(complete_until_ms, Relaxed);
         }
     }
 
     /// `applied` was the member's applied index at `time`. If that entry is archived, marks the archive as complete up to `time`.
-    pub(super) fn compare(&self, applied: Index, time: UtcTime) {
-        if applied.0 <= self.index.load(Relaxed) {
-            self.covered.fetch_max(time.0, Relaxed);
+    pub(super) fn advance_if_archived(&self, applied: Index, time: UtcTime) {
+        if applied.0 <= self.restorable_index.load(Relaxed) {
+            self.complete_until_ms.fetch_max(time.0, Relaxed);
         }
     }
 
     /// The time span of changes that a restore would lose now.
     pub fn age(&self) -> Duration {
-        Duration::from_millis(UtcTime::now().0.saturating_sub(self.covered.load(Relaxed)))
+        Duration::from_millis(UtcTime::now().0.saturating_sub(self.complete_until_ms.load(Relaxed)))
     }
 }

@@ -10,7 +10,7 @@ const FORMAT: &str = "%FT%T%.3fZ";
 /// The format of times in the names of archive files.
 const COMPACT: &str = "%Y%m%dT%H%M%S%.3fZ";
 /// The end of the year 9999. Later times are printed as this one.
-const LAST: u64 = 253_402_300_799_999;
+const TIME_MAX_MS: u64 = 253_402_300_799_999;
 
 /// Milliseconds since 1970 in UTC, without leap seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,7 +26,7 @@ impl UtcTime {
     /// replace the `T`. Fails for times before 1970.
     pub fn parse(text: &str) -> Result<Self, String> {
         let time = DateTime::parse_from_rfc3339(&text.replacen(' ', "T", 1));
-        time.ok().and_then(|time| Self::of(time.to_utc())).ok_or_else(|| {
+        time.ok().and_then(|time| Self::from_date_time(time.to_utc())).ok_or_else(|| {
             format!(
                 "{text:?} is not a time; write it like 2026-03-01T12:00:00Z or 2026-03-01T13:00:00.5+01:00"
             )
@@ -35,29 +35,29 @@ impl UtcTime {
 
     /// Formats the time for the name of an archive file: `20260301T120000.000Z`.
     pub fn compact(self) -> String {
-        self.text(COMPACT)
+        self.format_as(COMPACT)
     }
 
     /// Parses a time as in file names: `20260301T120000.000Z`.
     pub(crate) fn parse_compact(text: &str) -> Option<Self> {
         let time = NaiveDateTime::parse_from_str(text, COMPACT).ok()?;
         // Accept only a text that prints back the same, because chrono also parses shorter forms.
-        Self::of(time.and_utc()).filter(|time| time.compact() == text)
+        Self::from_date_time(time.and_utc()).filter(|time| time.compact() == text)
     }
 
-    fn of(time: DateTime<Utc>) -> Option<Self> {
+    fn from_date_time(time: DateTime<Utc>) -> Option<Self> {
         u64::try_from(time.timestamp_millis()).ok().map(Self)
     }
 
-    fn text(self, format: &str) -> String {
-        let time = DateTime::from_timestamp_millis(self.0.min(LAST).cast_signed());
+    fn format_as(self, format: &str) -> String {
+        let time = DateTime::from_timestamp_millis(self.0.min(TIME_MAX_MS).cast_signed());
         time.unwrap_or_default().format(format).to_string()
     }
 }
 
 impl fmt::Display for UtcTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text(FORMAT))
+        f.write_str(&self.format_as(FORMAT))
     }
 }
 

@@ -56,6 +56,7 @@ impl BucketListing {
         match *address {}
     }
 
+    /// Cannot be called: in a build without buckets, `BucketAddress` has no values, so no listing exists.
     pub(super) fn open(
         &self,
         _: &ArchiveFile,

@@ -40,22 +40,23 @@ impl Style {
 }
 
 impl BucketAddress {
+    /// Parses `s3://BUCKET/PREFIX?endpoint=URL&region=NAME&style=STYLE`, in which only the bucket is required.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let form = "write it like s3://bucket/prefix";
+        let hint = "write it like s3://bucket/prefix";
         let rest =
-            text.strip_prefix(SCHEME).ok_or(format!("it does not begin with {SCHEME}: {form}"))?;
+            text.strip_prefix(SCHEME).ok_or(format!("it does not begin with {SCHEME}: {hint}"))?;
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
         if bucket.is_empty()
             || !bucket.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_".contains(&it))
         {
-            return Err(format!("the name of the bucket is not valid: {form}"));
+            return Err(format!("the name of the bucket is not valid: {hint}"));
         }
-        let parts = prefix.split('/').filter(|part| !part.is_empty());
-        if parts.clone().any(|part| part == "." || part == "..") {
+        let segments = prefix.split('/').filter(|segment| !segment.is_empty());
+        if segments.clone().any(|segment| segment == "." || segment == "..") {
             return Err("the prefix must not contain . or ..".to_owned());
         }
-        let prefix = parts.map(|part| format!("{part}/")).collect();
+        let prefix = segments.map(|segment| format!("{segment}/")).collect();
         let mut address =
             Self { bucket: bucket.to_owned(), prefix, endpoint: None, region: None, style: None };
         for parameter in query.split('&').filter(|it| !it.is_empty()) {
@@ -84,30 +85,35 @@ impl BucketAddress {
         let region = self.region.as_deref();
         let region = region.or_else(|| variables.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]));
         let region = region.unwrap_or(REGION_DEFAULT);
-        let given = self.endpoint.as_deref();
-        let given = given.or_else(|| variables.first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]));
+        let given_endpoint = self.endpoint.as_deref();
+        let given_endpoint = given_endpoint
+            .or_else(|| variables.first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]));
         // A bucket name with a dot goes into the path: AWS' certificates do not cover it as a host name.
-        let is_hosted = given.is_none() && !self.bucket.contains('.');
-        let style = self.style.unwrap_or(if is_hosted { Style::Virtual } else { Style::Path });
-        let endpoint = given.map_or_else(|| endpoint_of_aws("s3", region), str::to_owned);
-        let invalid = "the endpoint is not valid: write it like https://s3.example.com:9000";
+        let prefers_virtual_host = given_endpoint.is_none() && !self.bucket.contains('.');
+        let style =
+            self.style.unwrap_or(if prefers_virtual_host { Style::Virtual } else { Style::Path });
+        let endpoint = given_endpoint.map_or_else(|| endpoint_of_aws("s3", region), str::to_owned);
+        let invalid_endpoint =
+            "the endpoint is not valid: write it like https://s3.example.com:9000";
+        // An endpoint must have no user or password, because the address is printed.
         if endpoint.contains('@') {
-            return Err(invalid.to_owned());
+            return Err(invalid_endpoint.to_owned());
         }
-        let in_style = |style| {
+        let bucket_in_style = |style| {
             Bucket::new(endpoint.parse().ok()?, style, self.bucket.clone(), region.to_owned()).ok()
         };
-        let in_path = in_style(UrlStyle::Path).ok_or(invalid)?;
+        // Try the path style in any case, to tell an invalid endpoint from an invalid host name.
+        let path_style_bucket = bucket_in_style(UrlStyle::Path).ok_or(invalid_endpoint)?;
         match style {
-            Style::Path => Ok(in_path),
-            Style::Virtual => in_style(UrlStyle::VirtualHost).ok_or_else(|| {
+            Style::Path => Ok(path_style_bucket),
+            Style::Virtual => bucket_in_style(UrlStyle::VirtualHost).ok_or_else(|| {
                 "the bucket and the endpoint do not form a host name: add style=path".to_owned()
             }),
         }
     }
 
     /// The `s3://` URL of the object `name`, to show in error and log messages.
-    pub(in crate::archive) fn object(&self, name: &str) -> PathBuf {
+    pub(in crate::archive) fn object_url(&self, name: &str) -> PathBuf {
         format!("{SCHEME}{}/{}{name}", self.bucket, self.prefix).into()
     }
 }
@@ -115,15 +121,15 @@ impl BucketAddress {
 impl fmt::Display for BucketAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{SCHEME}{}", format!("{}/{}", self.bucket, self.prefix).trim_end_matches('/'))?;
-        let given = [
+        let parameters = [
             ("endpoint", self.endpoint.as_deref()),
             ("region", self.region.as_deref()),
             ("style", self.style.map(Style::name)),
         ];
-        let given = given.into_iter().filter_map(|(name, value)| Some((name, value?)));
-        given
+        let parameters = parameters.into_iter().filter_map(|(name, value)| Some((name, value?)));
+        parameters
             .zip(['?', '&', '&'])
-            .try_for_each(|((name, value), before)| write!(f, "{before}{name}={value}"))
+            .try_for_each(|((name, value), separator)| write!(f, "{separator}{name}={value}"))
     }
 }
 

@@ -59,22 +59,22 @@ pub(super) struct BucketClient {
 }
 
 /// An object in a listing.
-struct Listed {
+struct ListedObject {
     /// The key without the archive's prefix.
     name: String,
     bytes: u64,
-    tag: Option<String>,
+    etag: Option<String>,
 }
 
 /// One response of a listing.
-struct Page {
-    objects: Vec<Listed>,
+struct ListingPage {
+    objects: Vec<ListedObject>,
     /// The continuation token. `None` on the last page.
-    next: Option<String>,
+    next_token: Option<String>,
 }
 
 /// An S3 request before it is signed.
-struct Call<'a> {
+struct S3Request<'a> {
     /// The verb for error messages, such as "upload".
     action: &'static str,
     name: &'a str,
@@ -85,7 +85,8 @@ struct Call<'a> {
     body: &'a [u8],
 }
 
-impl Call<'_> {
+impl S3Request<'_> {
+    /// The presigned URL for `action`. The signature also covers this request's header, if it has one.
     fn sign<'b>(&self, mut action: impl S3Action<'b>) -> String {
         if let Some((name, value)) = &self.header {
             action.headers_mut().insert(*name, value.clone());
@@ -96,11 +97,13 @@ impl Call<'_> {
 
 impl BucketClient {
     pub(super) fn new(address: &BucketAddress) -> Result<Self, Error> {
-        Self::with(address, &Variables::of_process())
+        Self::with_variables(address, &Variables::of_process())
     }
 
-    fn with(address: &BucketAddress, variables: &Variables) -> Result<Self, Error> {
-        let start = || {
+    /// A client for the bucket at `address`. The environment `variables` supply the keys, the proxy, and parts that the address
+    /// omits.
+    fn with_variables(address: &BucketAddress, variables: &Variables) -> Result<Self, Error> {
+        let build = || {
             let bucket = address.resolve(variables)?;
             Ok::<_, HttpCause>(Self {
                 address: address.clone(),
@@ -110,69 +113,79 @@ impl BucketClient {
                 bucket,
             })
         };
-        start().map_err(io::Error::other).map_err(Error::io("use", &address.object("")))
+        build().map_err(io::Error::other).map_err(Error::io("use", &address.object_url("")))
     }
 
     /// A request for the object `name`, without a header and without a body.
-    fn call<'a>(&self, action: &'static str, name: &'a str, method: &'static str) -> Call<'a> {
-        Call { action, name, key: self.key(name), method, header: None, body: &[] }
+    fn request<'a>(
+        &self,
+        action: &'static str,
+        name: &'a str,
+        method: &'static str,
+    ) -> S3Request<'a> {
+        S3Request { action, name, key: self.object_key(name), method, header: None, body: &[] }
     }
 
     /// A PUT with `Content-MD5`, which the object store verifies. Buckets with object locks require it.
-    fn upload_call<'a>(&self, name: &'a str, body: &'a [u8]) -> Call<'a> {
+    fn upload_request<'a>(&self, name: &'a str, body: &'a [u8]) -> S3Request<'a> {
         let header = Some(("content-md5", BASE64_STANDARD.encode(Md5::digest(body))));
-        Call { header, body, ..self.call("upload", name, "PUT") }
+        S3Request { header, body, ..self.request("upload", name, "PUT") }
     }
 
-    fn key(&self, name: &str) -> String {
+    fn object_key(&self, name: &str) -> String {
         format!("{}{name}", self.address.prefix)
     }
 
-    /// Lists the names and sizes of the objects whose names begin with `beginning`, sorted by name. With `after`, lists only the
-    /// names that sort after it.
+    /// Lists the names and sizes of the objects whose names begin with `name_prefix`, sorted by name. With `after`, lists only
+    /// the names that sort after it.
     pub(super) fn list(
         &self,
-        beginning: &str,
+        name_prefix: &str,
         after: Option<&str>,
     ) -> Result<Vec<(String, u64)>, Error> {
-        let objects = self.list_beginning(beginning, after)?.into_iter();
+        let objects = self.list_objects(name_prefix, after)?.into_iter();
         Ok(objects
-            .filter(|it| it.name.starts_with(beginning))
+            .filter(|it| it.name.starts_with(name_prefix))
             .map(|it| (it.name, it.bytes))
             .collect())
     }
 
-    /// Lists the objects whose names begin with `beginning`, and have no slash after it.
-    fn list_beginning(&self, beginning: &str, after: Option<&str>) -> Result<Vec<Listed>, Error> {
-        let call = self.call("list", beginning, "GET");
-        let mut all = Vec::new();
+    /// Lists the objects whose names begin with `name_prefix` and have no slash after it, page by page. With `after`, lists only
+    /// the names that sort after it.
+    fn list_objects(
+        &self,
+        name_prefix: &str,
+        after: Option<&str>,
+    ) -> Result<Vec<ListedObject>, Error> {
+        let request = self.request("list", name_prefix, "GET");
+        let mut objects = Vec::new();
         let mut token = None::<String>;
         loop {
             let sign = |keys: &Credentials| {
                 let mut action = self.bucket.list_objects_v2(Some(keys));
-                action.with_prefix(&call.key);
+                action.with_prefix(&request.key);
                 action.with_delimiter("/");
                 match (&token, after) {
                     (Some(token), _) => action.with_continuation_token(token),
-                    (None, Some(after)) => action.with_start_after(self.key(after)),
+                    (None, Some(after)) => action.with_start_after(self.object_key(after)),
                     (None, None) => {}
                 }
-                call.sign(action)
+                request.sign(action)
             };
-            let page = self.send(&call, sign, |answer| self.read_page(&answer))?;
-            all.extend(page.objects);
-            if page.next.is_none() {
-                return Ok(all);
+            let page = self.send(&request, sign, |answer| self.read_page(&answer))?;
+            objects.extend(page.objects);
+            if page.next_token.is_none() {
+                return Ok(objects);
             }
-            if page.next == token {
-                return Err(self.unexpected(&call, "the listing repeats a page"));
+            if page.next_token == token {
+                return Err(self.invalid_response(&request, "the listing repeats a page"));
             }
-            token = page.next;
+            token = page.next_token;
         }
     }
 
     /// Parses one response of S3's `ListObjectsV2`. Skips keys outside of the archive's prefix.
-    fn read_page(&self, answer: &HttpAnswer) -> Result<Page, String> {
+    fn read_page(&self, answer: &HttpAnswer) -> Result<ListingPage, String> {
         let result = Element::parse_as("ListBucketResult", &answer.body)?;
         let is_encoded = result.value("EncodingType") == Some("url");
         let mut objects = Vec::new();
@@ -182,99 +195,115 @@ impl BucketClient {
             let bytes = object.value("Size").unwrap_or("0").parse();
             let bytes = bytes.or(Err("the size of an object is not a number"))?;
             if let Some(name) = key.strip_prefix(&self.address.prefix) {
-                let tag = object.value("ETag").map(str::to_owned);
-                objects.push(Listed { name: name.to_owned(), bytes, tag });
+                let etag = object.value("ETag").map(str::to_owned);
+                objects.push(ListedObject { name: name.to_owned(), bytes, etag });
             }
         }
         let token = result.value("NextContinuationToken").map(str::to_owned);
-        let next = match result.value("IsTruncated").map(str::to_ascii_lowercase).as_deref() {
+        let next_token = match result.value("IsTruncated").map(str::to_ascii_lowercase).as_deref() {
             Some("false" | "0") => None,
             Some(_) => Some(token.ok_or("the listing is truncated, and has no token to go on")?),
             None => token,
         };
-        Ok(Page { objects, next })
+        Ok(ListingPage { objects, next_token })
     }
 
     /// The object `name`, if the bucket has it. It is listed, because members need not have the right to get objects.
-    fn find(&self, name: &str) -> Result<Option<Listed>, Error> {
-        Ok(self.list_beginning(name, None)?.into_iter().find(|object| object.name == name))
+    fn find(&self, name: &str) -> Result<Option<ListedObject>, Error> {
+        Ok(self.list_objects(name, None)?.into_iter().find(|object| object.name == name))
     }
 
     /// Downloads a byte range of the object `name`, or less if the object ends earlier. `range` must not be empty.
     pub(super) fn get(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
         let header = Some(("range", format!("bytes={}-{}", range.start, range.end - 1)));
-        let call = Call { header, ..self.call("read", name, "GET") };
-        let sign = |keys: &Credentials| call.sign(self.bucket.get_object(Some(keys), &call.key));
-        let response = self.send(&call, sign, Ok)?;
+        let request = S3Request { header, ..self.request("read", name, "GET") };
+        let sign =
+            |keys: &Credentials| request.sign(self.bucket.get_object(Some(keys), &request.key));
+        let response = self.send(&request, sign, Ok)?;
         if response.status != StatusCode::PARTIAL_CONTENT && range.start > 0 {
-            return Err(self.unexpected(&call, "the store ignores ranges"));
+            return Err(self.invalid_response(&request, "the store ignores ranges"));
         }
         Ok(response.body)
     }
 
     /// Uploads the object `name` in one request. Succeeds only if an ETag or a listing confirms that the bucket has it.
     pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
-        let call = self.upload_call(name, bytes);
-        let sign = |keys: &Credentials| call.sign(self.bucket.put_object(Some(keys), &call.key));
-        let response = self.send(&call, sign, Ok)?;
-        if stored_tag(&response).is_some() {
+        let request = self.upload_request(name, bytes);
+        let sign =
+            |keys: &Credentials| request.sign(self.bucket.put_object(Some(keys), &request.key));
+        let response = self.send(&request, sign, Ok)?;
+        if confirming_etag(&response).is_some() {
             return Ok(());
         }
         // A proxy may have dropped the ETag. It may also have responded in place of the server.
         match self.find(name)? {
             Some(object) if object.bytes == bytes.len() as u64 => Ok(()),
-            _ => {
-                Err(self
-                    .unexpected(&call, "it does not confirm the object, and the bucket lacks it"))
-            }
+            _ => Err(self.invalid_response(
+                &request,
+                "it does not confirm the object, and the bucket lacks it",
+            )),
         }
     }
 
     pub(super) fn delete(&self, name: &str) -> Result<(), Error> {
-        let call = self.call("remove", name, "DELETE");
-        let sign = |keys: &Credentials| call.sign(self.bucket.delete_object(Some(keys), &call.key));
-        self.send(&call, sign, |_| Ok(()))
+        let request = self.request("remove", name, "DELETE");
+        let sign =
+            |keys: &Credentials| request.sign(self.bucket.delete_object(Some(keys), &request.key));
+        self.send(&request, sign, |_| Ok(()))
     }
 
     /// Begins a multipart upload, and returns its id.
-    pub(super) fn begin_parts(&self, name: &str) -> Result<String, Error> {
-        let call = self.call("upload", name, "POST");
+    pub(super) fn begin_multipart(&self, name: &str) -> Result<String, Error> {
+        let request = self.request("upload", name, "POST");
         let sign = |keys: &Credentials| {
-            call.sign(self.bucket.create_multipart_upload(Some(keys), &call.key))
+            request.sign(self.bucket.create_multipart_upload(Some(keys), &request.key))
         };
-        self.send(&call, sign, |answer| {
+        self.send(&request, sign, |answer| {
             let result = Element::parse(&answer.body)?;
             Ok(result.value("UploadId").ok_or("it has no UploadId")?.to_owned())
         })
     }
 
-    /// Uploads one part of the multipart upload `id`, and returns the part's ETag. Parts are numbered from 1.
+    /// Uploads one part of the multipart upload `upload_id`, and returns the part's ETag. Parts are numbered from 1.
     pub(super) fn put_part(
         &self,
         name: &str,
-        id: &str,
-        number: u16,
+        upload_id: &str,
+        part_number: u16,
         bytes: &[u8],
     ) -> Result<String, Error> {
-        let call = self.upload_call(name, bytes);
+        let request = self.upload_request(name, bytes);
         let sign = |keys: &Credentials| {
-            call.sign(self.bucket.upload_part(Some(keys), &call.key, number, id))
+            request.sign(self.bucket.upload_part(Some(keys), &request.key, part_number, upload_id))
         };
         // The completion fails if the server lacks a part with this tag.
-        self.send(&call, sign, |answer| {
+        self.send(&request, sign, |answer| {
             Ok(answer.header("etag").ok_or("it has no ETag")?.to_owned())
         })
     }
 
     /// Completes a multipart upload. S3 sends the status 200 before it begins with that, so only the body has the outcome.
-    pub(super) fn finish_parts(&self, name: &str, id: &str, tags: &[String]) -> Result<(), Error> {
-        let parts = || tags.iter().map(String::as_str);
-        let body = self.bucket.complete_multipart_upload(None, &self.key(name), id, parts()).body();
-        let call = Call { body: body.as_bytes(), ..self.call("upload", name, "POST") };
+    pub(super) fn complete_multipart(
+        &self,
+        name: &str,
+        upload_id: &str,
+        etags: &[String],
+    ) -> Result<(), Error> {
+        let part_etags = || etags.iter().map(String::as_str);
+        let body = self
+            .bucket
+            .complete_multipart_upload(None, &self.object_key(name), upload_id, part_etags())
+            .body();
+        let request = S3Request { body: body.as_bytes(), ..self.request("upload", name, "POST") };
         let sign = |keys: &Credentials| {
-            call.sign(self.bucket.complete_multipart_upload(Some(keys), &call.key, id, parts()))
+            request.sign(self.bucket.complete_multipart_upload(
+                Some(keys),
+                &request.key,
+                upload_id,
+                part_etags(),
+            ))
         };
-        let sent = self.send(&call, sign, |answer| {
+        let outcome = self.send(&request, sign, |answer| {
             let result = Element::parse(&answer.body)?;
             // Some servers call it `CompleteMultipartUploadResponse` or `CompleteMultipartUploadOutput`.
             if !result.name.starts_with("CompleteMultipartUpload")
@@ -285,48 +314,52 @@ impl BucketClient {
             Ok(())
         });
         // If the response to a successful attempt was lost, the server no longer knows the upload, but it has the object.
-        if sent.is_err() && self.has_joined(name, tags) { Ok(()) } else { sent }
+        if outcome.is_err() && self.has_completed_object(name, etags) { Ok(()) } else { outcome }
     }
 
-    /// Whether the bucket lists the object `name` with the ETag that follows from the ETags of its `parts`.
-    fn has_joined(&self, name: &str, parts: &[String]) -> bool {
-        let Some(expected) = joined_tag(parts) else { return false };
-        let listed = self.find(name).ok().flatten().and_then(|object| object.tag);
-        listed.is_some_and(|tag| tag.trim_matches('"').eq_ignore_ascii_case(&expected))
+    /// Whether the bucket lists the object `name` with the ETag that follows from `part_etags`, the ETags of its parts.
+    fn has_completed_object(&self, name: &str, part_etags: &[String]) -> bool {
+        let Some(expected_etag) = multipart_etag(part_etags) else { return false };
+        let listed_etag = self.find(name).ok().flatten().and_then(|object| object.etag);
+        listed_etag.is_some_and(|etag| etag.trim_matches('"').eq_ignore_ascii_case(&expected_etag))
     }
 
-    pub(super) fn abort_parts(&self, name: &str, id: &str) -> Result<(), Error> {
-        let call = self.call("abort the upload of", name, "DELETE");
+    /// Aborts a multipart upload, so that the server removes its parts.
+    pub(super) fn abort_multipart(&self, name: &str, upload_id: &str) -> Result<(), Error> {
+        let request = self.request("abort the upload of", name, "DELETE");
         let sign = |keys: &Credentials| {
-            call.sign(self.bucket.abort_multipart_upload(Some(keys), &call.key, id))
+            request.sign(self.bucket.abort_multipart_upload(Some(keys), &request.key, upload_id))
         };
-        self.send(&call, sign, |_| Ok(()))
+        self.send(&request, sign, |_| Ok(()))
     }
 
-    fn unexpected(&self, call: &Call<'_>, what: &str) -> Error {
-        let reason = io::Error::other(self.server.unexpected(what));
-        Error::io(call.action, &self.address.object(call.name))(reason)
+    fn invalid_response(&self, request: &S3Request<'_>, what: &str) -> Error {
+        let reason = io::Error::other(self.server.invalid_response(what));
+        Error::io(request.action, &self.address.object_url(request.name))(reason)
     }
 
-    /// Signs and sends a request, and gives a successful response to `read`. An error of `read` counts as transient.
+    /// Signs and sends a request, with retries, and gives a successful response to `parse_response`. An error of that function
+    /// counts as transient. `sign` returns the presigned URL.
     fn send<T>(
         &self,
-        call: &Call<'_>,
+        request: &S3Request<'_>,
         sign: impl Fn(&Credentials) -> String,
-        read: impl Fn(HttpAnswer) -> Result<T, String>,
+        parse_response: impl Fn(HttpAnswer) -> Result<T, String>,
     ) -> Result<T, Error> {
-        let body = Bytes::copy_from_slice(call.body);
-        let sent = self.retries.run(|| {
+        let body = Bytes::copy_from_slice(request.body);
+        let outcome = self.retries.run(|| {
             let url = sign(&self.keys.get()?);
-            let answer = self.server.send(call.method, &url, call.header.clone(), body.clone())?;
-            // The body of an object is not S3's own, whatever it looks like.
-            let is_object = call.header.as_ref().is_some_and(|header| header.0 == "range");
-            if let Some(refusal) = self.server.refusal(&answer, is_object) {
+            let answer =
+                self.server.send(request.method, &url, request.header.clone(), body.clone())?;
+            // Only a download has a range. Its body is the object's data, even if it looks like an error of S3.
+            let is_download = request.header.as_ref().is_some_and(|(name, _)| *name == "range");
+            if let Some(refusal) = self.server.refusal(&answer, is_download) {
                 return Err(self.classify_refusal(refusal, &answer));
             }
-            read(answer).map_err(|what| FailedAttempt::for_now(self.server.unexpected(&what)))
+            parse_response(answer)
+                .map_err(|what| FailedAttempt::transient(self.server.invalid_response(&what)))
         });
-        sent.map_err(Error::io(call.action, &self.address.object(call.name)))
+        outcome.map_err(Error::io(request.action, &self.address.object_url(request.name)))
     }
 
     /// Decides by S3's error code whether a refused request is retried, and adds advice to the error text. Discards temporary
@@ -355,22 +388,23 @@ impl BucketClient {
     }
 }
 
-/// The ETag with which S3 confirms a stored object. `None` if the response has another form than such a confirmation.
-fn stored_tag(answer: &HttpAnswer) -> Option<&str> {
+/// The ETag with which S3 confirms a stored object. `None` if the response has a body or the status 202, which such a
+/// confirmation never has.
+fn confirming_etag(answer: &HttpAnswer) -> Option<&str> {
     if answer.status == StatusCode::ACCEPTED || !answer.body.is_empty() {
         return None;
     }
-    answer.header("etag").filter(|tag| !tag.is_empty())
+    answer.header("etag").filter(|etag| !etag.is_empty())
 }
 
 /// S3's ETag of an object that was uploaded in parts: the MD5 of the parts' MD5s, and their number. `None` if the ETag of a part
 /// is not an MD5.
-fn joined_tag(parts: &[String]) -> Option<String> {
+fn multipart_etag(part_etags: &[String]) -> Option<String> {
     let mut hash = Md5::new();
-    for part in parts {
-        hash.update(u128::from_str_radix(part.trim_matches('"'), 16).ok()?.to_be_bytes());
+    for etag in part_etags {
+        hash.update(u128::from_str_radix(etag.trim_matches('"'), 16).ok()?.to_be_bytes());
     }
-    Some(format!("{:032x}-{}", u128::from_be_bytes(hash.finalize().into()), parts.len()))
+    Some(format!("{:032x}-{}", u128::from_be_bytes(hash.finalize().into()), part_etags.len()))
 }
 
 /// Decodes a key of a listing with `EncodingType` `url`, in which a space may be a plus.

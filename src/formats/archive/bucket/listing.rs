@@ -21,7 +21,7 @@ pub(super) const ENCRYPTED: &str = ".age";
 const BLOCK_BYTES: u64 = 8 << 20;
 
 /// The archive file that the object `name` holds. `None` for other objects.
-pub(super) fn piece_of(name: &str) -> Option<ArchiveFile> {
+pub(super) fn parse_object_name(name: &str) -> Option<ArchiveFile> {
     ArchiveFile::parse(name.strip_suffix(ENCRYPTED).unwrap_or(name))
 }
 
@@ -36,14 +36,15 @@ impl BucketListing {
     pub(in crate::archive) fn of(address: &BucketAddress) -> Result<Self, Error> {
         let client = BucketClient::new(address)?;
         let sizes: BTreeMap<String, u64> = client.list("", None)?.into_iter().collect();
-        let catalogue = sizes.keys().filter_map(|name| piece_of(name)).collect();
+        let catalogue = sizes.keys().filter_map(|name| parse_object_name(name)).collect();
         Ok(Self { client, catalogue, sizes })
     }
 
-    /// The name and the size in bytes of the bucket's object that holds the archive file `piece`.
-    fn object(&self, piece: &ArchiveFile) -> (String, u64) {
-        let encrypted = piece.name() + ENCRYPTED;
-        let name = if self.sizes.contains_key(&encrypted) { encrypted } else { piece.name() };
+    /// The name and the size in bytes of the bucket's object that holds `file`.
+    fn object_name_and_size(&self, file: &ArchiveFile) -> (String, u64) {
+        let encrypted_name = file.name() + ENCRYPTED;
+        let name =
+            if self.sizes.contains_key(&encrypted_name) { encrypted_name } else { file.name() };
         let bytes = self.sizes.get(&name).copied().unwrap_or(0);
         (name, bytes)
     }
@@ -51,20 +52,25 @@ impl BucketListing {
     /// Opens an archive file in the bucket. Returns its URL, and a reader that decrypts it if it is encrypted.
     pub(in crate::archive) fn open(
         &self,
-        piece: &ArchiveFile,
-        identities: &[PrivateKey],
+        file: &ArchiveFile,
+        private_keys: &[PrivateKey],
     ) -> Result<(std::path::PathBuf, Box<dyn Input>), Error> {
-        let (name, bytes) = self.object(piece);
-        let url = self.client.address.object(&name);
+        let (name, bytes) = self.object_name_and_size(file);
+        let url = self.client.address.object_url(&name);
         let is_encrypted = name.ends_with(ENCRYPTED);
-        let object =
-            Object { client: self.client.clone(), name, bytes, offset: 0, block: (0, Vec::new()) };
+        let object = ObjectReader {
+            client: self.client.clone(),
+            name,
+            object_bytes: bytes,
+            offset: 0,
+            block: (0, Vec::new()),
+        };
         if !is_encrypted {
             return Ok((url, Box::new(object)));
         }
-        let identities = identities.iter().map(|it| &**it as &dyn Identity);
-        let is_given = identities.len() > 0;
-        match Decryptor::new(object).and_then(|it| it.decrypt(identities)) {
+        let private_keys = private_keys.iter().map(|it| &**it as &dyn Identity);
+        let is_given = private_keys.len() > 0;
+        match Decryptor::new(object).and_then(|it| it.decrypt(private_keys)) {
             Ok(content) => Ok((url, Box::new(content))),
             Err(DecryptError::NoMatchingKeys) => Err(Error::NoKey { file: url, is_given }),
             Err(DecryptError::Io(error)) => Err(Error::reading(&url, error)),
@@ -86,37 +92,45 @@ pub(in crate::archive) fn read_identities(path: &Path) -> Result<Vec<PrivateKey>
 }
 
 /// Downloads an object in blocks, so that only one block is repeated after a broken connection.
-struct Object {
+struct ObjectReader {
     client: BucketClient,
     name: String,
-    bytes: u64,
+    object_bytes: u64,
     offset: u64,
     /// The most recently downloaded range of the object: its offset and its bytes.
     block: (u64, Vec<u8>),
 }
 
-impl Read for Object {
+impl Read for ObjectReader {
+    /// Reads from the block of the object that has the current offset. Downloads that block unless it is the cached one.
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        if self.offset >= self.bytes {
+        if self.offset >= self.object_bytes {
             return Ok(0);
         }
-        let begin = self.offset / BLOCK_BYTES * BLOCK_BYTES;
-        if self.block.0 != begin || self.block.1.is_empty() {
-            let block = self.client.get(&self.name, begin..self.bytes.min(begin + BLOCK_BYTES));
-            self.block = (begin, block.map_err(Error::into_source)?);
+        let block_start = self.offset / BLOCK_BYTES * BLOCK_BYTES;
+        // `block` is the cached block: its offset in the object, and its bytes.
+        if self.block.0 != block_start || self.block.1.is_empty() {
+            let block = self
+                .client
+                .get(&self.name, block_start..self.object_bytes.min(block_start + BLOCK_BYTES));
+            self.block = (block_start, block.map_err(Error::into_source)?);
         }
-        let read =
-            self.block.1.get((self.offset - begin) as usize..).unwrap_or_default().read(out)?;
-        self.offset += read as u64;
-        Ok(read)
+        let read_bytes = self
+            .block
+            .1
+            .get((self.offset - block_start) as usize..)
+            .unwrap_or_default()
+            .read(out)?;
+        self.offset += read_bytes as u64;
+        Ok(read_bytes)
     }
 }
 
-impl Seek for Object {
+impl Seek for ObjectReader {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         let offset = match to {
             SeekFrom::Start(offset) => Some(offset),
-            SeekFrom::End(by) => self.bytes.checked_add_signed(by),
+            SeekFrom::End(by) => self.object_bytes.checked_add_signed(by),
             SeekFrom::Current(by) => self.offset.checked_add_signed(by),
         };
         self.offset = offset.ok_or(io::ErrorKind::InvalidInput)?;

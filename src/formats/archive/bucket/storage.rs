@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use super::address::BucketAddress;
 use super::client::BucketClient;
-use super::listing::{ENCRYPTED, piece_of};
+use super::listing::{ENCRYPTED, parse_object_name};
 use super::upload::{Recipients, Upload};
 use crate::archive::file::Error;
-use crate::archive::piece::{ArchiveFile, NOT_ENCRYPTED};
+use crate::archive::file_name::{ArchiveFile, NOT_ENCRYPTED};
 use crate::archive::uploader::{ArchiveStorage, FileTransfer, ListingScope, TransferProgress};
 
 /// How long the uploader waits for a part before it looks for new entries again.
@@ -33,6 +33,7 @@ pub(in crate::archive) fn storage(
 }
 
 impl Bucket {
+    /// The bucket's client. It is made at its first use, so that a failure to make it is retried like a failed request.
     fn client(&mut self) -> Result<&BucketClient, Error> {
         let client = match self.client.take() {
             Some(client) => client,
@@ -53,39 +54,52 @@ impl ArchiveStorage for Bucket {
     }
 
     fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, Error> {
-        let (prefix, bound) = scope.names();
-        let after = if bound.is_empty() { None } else { Some(bound.as_str()) };
+        let (prefix, start_after) = scope.names();
+        let after = if start_after.is_empty() { None } else { Some(start_after.as_str()) };
         let listed = self.client()?.list(&prefix, after)?;
-        Ok(listed.into_iter().filter_map(|(name, bytes)| Some((piece_of(&name)?, bytes))).collect())
+        Ok(listed
+            .into_iter()
+            .filter_map(|(name, bytes)| Some((parse_object_name(&name)?, bytes)))
+            .collect())
     }
 
-    fn put(&mut self, piece: &ArchiveFile, bytes: &[u8]) -> Result<u64, Error> {
-        let mut upload = Upload::begin(self.client()?.clone(), &self.recipients, piece, 0);
+    /// Uploads a whole file, encrypted if there are recipients. Returns the object's size in bytes.
+    fn put(&mut self, file: &ArchiveFile, bytes: &[u8]) -> Result<u64, Error> {
+        let mut upload = Upload::begin(self.client()?.clone(), &self.recipients, file, 0);
         upload.write(bytes);
         upload.finish()
     }
 
     /// Uploads a base (a snapshot) with its own thread and connection, so that a slow part delays no log file.
-    fn begin(&mut self, piece: &ArchiveFile, bytes: u64) -> Result<Box<dyn FileTransfer>, Error> {
+    fn begin(
+        &mut self,
+        file: &ArchiveFile,
+        expected_bytes: u64,
+    ) -> Result<Box<dyn FileTransfer>, Error> {
         let client = BucketClient::new(&self.address)?;
         let recipients = self.recipients.clone();
-        let piece = *piece;
-        let (parts, next_parts) = mpsc::channel::<Part>();
-        let (results, outcomes) = mpsc::channel();
-        let work = move || {
-            let mut upload = Upload::begin(client, &recipients, &piece, bytes);
-            for part in next_parts {
+        let file = *file;
+        let (part_sender, part_receiver) = mpsc::channel::<Part>();
+        let (outcome_sender, outcomes) = mpsc::channel();
+        let upload_parts = move || {
+            let mut upload = Upload::begin(client, &recipients, &file, expected_bytes);
+            for part in part_receiver {
                 // Sending fails only if the transfer was dropped, and then the loop ends.
-                results.send(send(&mut upload, &part)).ok();
+                outcome_sender.send(upload_part(&mut upload, &part)).ok();
             }
         };
-        let spawned = urd_base::thread::spawn("urd-base", work);
-        spawned.map_err(Error::io("start a thread for", &self.address.object(&piece.name())))?;
-        Ok(Box::new(Background { parts: Some(parts), outcomes, state: State::Idle }))
+        let spawned = urd_base::thread::spawn("urd-base", upload_parts);
+        spawned.map_err(Error::io("start a thread for", &self.address.object_url(&file.name())))?;
+        Ok(Box::new(BackgroundUpload {
+            part_sender: Some(part_sender),
+            outcomes,
+            state: PartState::Idle,
+        }))
     }
 
-    fn remove(&mut self, piece: &ArchiveFile) -> Result<(), Error> {
-        let name = piece.name() + if piece.keys == NOT_ENCRYPTED { "" } else { ENCRYPTED };
+    /// Deletes the object of `file`, whose name has a suffix if it is encrypted. An object that is gone already is no error.
+    fn remove(&mut self, file: &ArchiveFile) -> Result<(), Error> {
+        let name = file.name() + if file.keys == NOT_ENCRYPTED { "" } else { ENCRYPTED };
         match self.client()?.delete(&name) {
             Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
@@ -99,7 +113,8 @@ struct Part {
     is_last: bool,
 }
 
-fn send(upload: &mut Upload, part: &Part) -> Result<TransferProgress, Error> {
+/// Adds `part` of a file to `upload`, and sends as much as fills whole parts of S3's multipart upload. The last one completes it.
+fn upload_part(upload: &mut Upload, part: &Part) -> Result<TransferProgress, Error> {
     upload.write(&part.bytes);
     if part.is_last {
         return upload.finish().map(TransferProgress::Whole);
@@ -109,42 +124,42 @@ fn send(upload: &mut Upload, part: &Part) -> Result<TransferProgress, Error> {
 }
 
 /// The uploader's side of a base that another thread uploads.
-struct Background {
+struct BackgroundUpload {
     /// `None` only while the transfer is dropped.
-    parts: Option<Sender<Part>>,
+    part_sender: Option<Sender<Part>>,
     outcomes: Receiver<Result<TransferProgress, Error>>,
-    state: State,
+    state: PartState,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum PartState {
     Idle,
     Sending,
     /// The thread has the current part, and has failed to send it.
     Failed,
 }
 
-impl FileTransfer for Background {
+impl FileTransfer for BackgroundUpload {
     /// Gives `part` to the uploading thread, unless it has it already, and waits up to `PART_WAIT` for the result.
     fn send(&mut self, part: &[u8], is_last: bool) -> Result<TransferProgress, Error> {
-        if self.state != State::Sending
-            && let Some(parts) = &self.parts
+        if self.state != PartState::Sending
+            && let Some(part_sender) = &self.part_sender
         {
             // After a failure the thread still has the bytes, so an empty part makes it try again.
-            let bytes = if self.state == State::Idle { part.to_vec() } else { Vec::new() };
+            let bytes = if self.state == PartState::Idle { part.to_vec() } else { Vec::new() };
             // If the thread has ended, the other channel reports that.
-            parts.send(Part { bytes, is_last }).ok();
-            self.state = State::Sending;
+            part_sender.send(Part { bytes, is_last }).ok();
+            self.state = PartState::Sending;
         }
         let outcome = match self.outcomes.recv_timeout(PART_WAIT) {
             Ok(outcome) => outcome,
             Err(RecvTimeoutError::Timeout) => return Ok(TransferProgress::Waiting),
             Err(RecvTimeoutError::Disconnected) => {
-                let ended = io::Error::new(io::ErrorKind::NotFound, "its thread has ended");
-                Err(Error::io("upload", Path::new("a base"))(ended))
+                let thread_ended = io::Error::new(io::ErrorKind::NotFound, "its thread has ended");
+                Err(Error::io("upload", Path::new("a base"))(thread_ended))
             }
         };
-        self.state = if outcome.is_ok() { State::Idle } else { State::Failed };
+        self.state = if outcome.is_ok() { PartState::Idle } else { PartState::Failed };
         outcome
     }
 
@@ -153,12 +168,12 @@ impl FileTransfer for Background {
     }
 }
 
-impl Drop for Background {
+impl Drop for BackgroundUpload {
     /// Tells the uploading thread to end. Unless it is in the middle of a part, waits a moment for it to remove its parts from
     /// the bucket, since the process may end next.
     fn drop(&mut self) {
-        self.parts = None;
-        if self.state != State::Sending {
+        self.part_sender = None;
+        if self.state != PartState::Sending {
             // The channel closes when the thread has dropped its upload.
             self.outcomes.recv_timeout(ABORT_WAIT).ok();
         }

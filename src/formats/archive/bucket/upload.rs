@@ -14,13 +14,15 @@ use crate::archive::file::Error;
 
 /// Smallest part size of a multipart upload. S3 takes 10,000 parts, each but the last of at least 5 MiB.
 const PART_BYTES_MIN: u64 = 8 << 20;
-const PARTS: u64 = 5_000;
+/// The number of parts for an object of its expected size, if that is large. It is half of S3's limit.
+const PARTS_PLANNED: u64 = 5_000;
 
 /// The public keys of `--archive-recipient`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recipients(Vec<String>);
 
 impl Recipients {
+    /// Takes the public keys of `--archive-recipient`. Fails unless `age` can encrypt for all of them together.
     pub fn parse(keys: &[String]) -> Result<Self, String> {
         let recipients = Self(keys.iter().map(|key| key.trim().to_owned()).collect());
         recipients.encryptor()?;
@@ -35,7 +37,7 @@ impl Recipients {
         #[expect(deprecated, reason = "age-keygen makes such keys unless it is given -pq")]
         let parse = |key: &String| -> Option<Box<dyn Recipient>> {
             match key.parse::<age::x25519::Recipient>() {
-                Ok(classic) => Some(Box::new(classic)),
+                Ok(x25519_key) => Some(Box::new(x25519_key)),
                 Err(_) => Some(Box::new(key.parse::<age::pq::Recipient>().ok()?)),
             }
         };
@@ -61,9 +63,9 @@ impl Recipients {
 
 /// Buffer for the bytes of an object that are not uploaded yet. The encryptor, if any, writes into it.
 #[derive(Clone, Default)]
-struct Pending(Rc<RefCell<Vec<u8>>>);
+struct PendingBytes(Rc<RefCell<Vec<u8>>>);
 
-impl Write for Pending {
+impl Write for PendingBytes {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.borrow_mut().write(bytes)
     }
@@ -77,35 +79,46 @@ impl Write for Pending {
 pub(super) struct Upload {
     client: BucketClient,
     name: String,
-    pending: Pending,
-    encrypting: Option<StreamWriter<Pending>>,
+    pending: PendingBytes,
+    encrypting_writer: Option<StreamWriter<PendingBytes>>,
     part_bytes: usize,
     /// The id of the multipart upload, and the ETags of the parts that were sent. `None` while no multipart upload is open.
-    parts: Option<(String, Vec<String>)>,
-    bytes: u64,
+    multipart: Option<(String, Vec<String>)>,
+    sent_bytes: u64,
 }
 
 const IN_MEMORY: &str = "invariant: a write to memory does not fail";
 
 impl Upload {
-    /// Begins the upload of the archive file `piece`. Its expected length, `bytes`, decides the multipart upload's part size.
+    /// Begins the upload of `file`, encrypted if there are `recipients`. `expected_bytes` decides the multipart upload's part
+    /// size.
     pub(super) fn begin(
         client: BucketClient,
         recipients: &Recipients,
-        piece: &ArchiveFile,
-        bytes: u64,
+        file: &ArchiveFile,
+        expected_bytes: u64,
     ) -> Self {
-        let pending = Pending::default();
+        let pending = PendingBytes::default();
         let encryptor = recipients.encryptor().expect("invariant: the keys were checked");
-        let encrypting = encryptor.map(|it| it.wrap_output(pending.clone()).expect(IN_MEMORY));
-        let name = piece.name() + if encrypting.is_some() { ENCRYPTED } else { "" };
-        let part_bytes = PART_BYTES_MIN.max(bytes / PARTS) as usize;
-        Self { client, name, pending, encrypting, part_bytes, parts: None, bytes: 0 }
+        let encrypting_writer =
+            encryptor.map(|it| it.wrap_output(pending.clone()).expect(IN_MEMORY));
+        let name = file.name() + if encrypting_writer.is_some() { ENCRYPTED } else { "" };
+        let part_bytes = PART_BYTES_MIN.max(expected_bytes / PARTS_PLANNED) as usize;
+        Self {
+            client,
+            name,
+            pending,
+            encrypting_writer,
+            part_bytes,
+            multipart: None,
+            sent_bytes: 0,
+        }
     }
 
+    /// Appends `bytes` to the pending bytes, encrypted if there are recipients. Sends nothing.
     pub(super) fn write(&mut self, bytes: &[u8]) {
-        match &mut self.encrypting {
-            Some(encrypting) => encrypting.write_all(bytes),
+        match &mut self.encrypting_writer {
+            Some(encrypting_writer) => encrypting_writer.write_all(bytes),
             None => self.pending.write_all(bytes),
         }
         .expect(IN_MEMORY);
@@ -120,46 +133,54 @@ impl Upload {
         Ok(())
     }
 
-    /// Uploads the first `bytes` pending bytes as the next part. The first part begins S3's multipart upload.
-    fn send_part(&mut self, bytes: usize) -> Result<(), Error> {
-        let (id, tags) = match &mut self.parts {
-            Some(parts) => parts,
-            none => none.insert((self.client.begin_parts(&self.name)?, Vec::new())),
+    /// Uploads the first `part_bytes` pending bytes as the next part. The first part begins S3's multipart upload.
+    fn send_part(&mut self, part_bytes: usize) -> Result<(), Error> {
+        let (upload_id, etags) = match &mut self.multipart {
+            Some(multipart) => multipart,
+            none => none.insert((self.client.begin_multipart(&self.name)?, Vec::new())),
         };
         let mut pending = self.pending.0.borrow_mut();
-        let number = u16::try_from(tags.len() + 1).unwrap_or(u16::MAX);
-        tags.push(self.client.put_part(&self.name, id, number, &pending[..bytes])?);
-        pending.drain(..bytes);
-        self.bytes += bytes as u64;
+        let part_number = u16::try_from(etags.len() + 1).unwrap_or(u16::MAX);
+        etags.push(self.client.put_part(
+            &self.name,
+            upload_id,
+            part_number,
+            &pending[..part_bytes],
+        )?);
+        pending.drain(..part_bytes);
+        self.sent_bytes += part_bytes as u64;
         Ok(())
     }
 
     /// Sends the pending bytes and completes the upload. Returns the object's size. May be called again after an error.
     pub(super) fn finish(&mut self) -> Result<u64, Error> {
-        if let Some(encrypting) = self.encrypting.take() {
-            encrypting.finish().expect(IN_MEMORY);
+        if let Some(encrypting_writer) = self.encrypting_writer.take() {
+            encrypting_writer.finish().expect(IN_MEMORY);
         }
         self.send_full_parts()?;
-        let rest = self.pending.0.borrow().len();
-        if self.parts.is_none() {
+        let pending_bytes = self.pending.0.borrow().len();
+        // An object that fits into one part needs no multipart upload.
+        if self.multipart.is_none() {
             self.client.put(&self.name, &self.pending.0.borrow())?;
-            return Ok(rest as u64);
+            return Ok(pending_bytes as u64);
         }
-        if rest > 0 {
-            self.send_part(rest)?;
+        if pending_bytes > 0 {
+            self.send_part(pending_bytes)?;
         }
-        if let Some((id, tags)) = &self.parts {
-            self.client.finish_parts(&self.name, id, tags)?;
+        if let Some((upload_id, etags)) = &self.multipart {
+            self.client.complete_multipart(&self.name, upload_id, etags)?;
         }
-        self.parts = None;
-        Ok(self.bytes)
+        // The upload is complete, so dropping it must not abort it.
+        self.multipart = None;
+        Ok(self.sent_bytes)
     }
 }
 
 impl Drop for Upload {
+    /// Aborts an unfinished multipart upload, so that its parts do not stay in the bucket. A failure is only logged.
     fn drop(&mut self) {
-        if let Some((id, _)) = self.parts.take()
-            && let Err(error) = self.client.abort_parts(&self.name, &id)
+        if let Some((upload_id, _)) = self.multipart.take()
+            && let Err(error) = self.client.abort_multipart(&self.name, &upload_id)
         {
             tracing::debug!("{error}");
         }

@@ -274,19 +274,18 @@ fn a_restarted_member_continues_the_archive() {
     lab.run(30);
     for _ in 0..5 {
         let archived: Vec<ArchiveFile> =
-            Catalogue::read(directory.path()).unwrap().pieces().copied().collect();
+            Catalogue::read(directory.path()).unwrap().files().copied().collect();
         lab.restart(directory.path(), settings(4));
         for _ in 0..10 {
             lab.entry();
         }
         lab.run(5);
-        let pieces =
-            Catalogue::read(directory.path()).unwrap().pieces().copied().collect::<Vec<_>>();
-        assert!(archived.iter().all(|piece| pieces.contains(piece)));
+        let files = Catalogue::read(directory.path()).unwrap().files().copied().collect::<Vec<_>>();
+        assert!(archived.iter().all(|file| files.contains(file)));
     }
     let catalogue = Catalogue::read(directory.path()).unwrap();
-    let is_base = |piece: &&ArchiveFile| piece.kind == ArchiveFileKind::Base;
-    assert_eq!(catalogue.pieces().filter(is_base).count(), 1);
+    let is_base = |file: &&ArchiveFile| file.kind == ArchiveFileKind::Base;
+    assert_eq!(catalogue.files().filter(is_base).count(), 1);
     assert_eq!(catalogue.spans().len(), 1);
     let middle = lab.store.revision().0 / 2;
     lab.check(directory.path(), middle);
@@ -316,7 +315,7 @@ fn a_vanished_base_is_replaced() {
     let mut lab = Lab::new(directory.path(), 9);
     lab.run(30);
     let catalogue = Catalogue::read(directory.path()).unwrap();
-    let base = catalogue.pieces().find(|piece| piece.kind == ArchiveFileKind::Base).unwrap();
+    let base = catalogue.files().find(|file| file.kind == ArchiveFileKind::Base).unwrap();
     fs::remove_file(directory.path().join(base.name())).unwrap();
     assert!(restored(directory.path(), RestoreTarget::Newest).is_err());
     lab.run(300);
@@ -332,12 +331,12 @@ fn damage_is_reported_without_a_panic() {
     let directory = tempfile::tempdir().unwrap();
     let mut lab = Lab::new(directory.path(), 7);
     lab.run(30);
-    let pieces = Catalogue::read(directory.path()).unwrap().pieces().copied().collect::<Vec<_>>();
-    let logs = pieces.iter().filter(|piece| piece.kind == ArchiveFileKind::Log).count();
-    assert!(logs > 2 && logs < pieces.len());
+    let files = Catalogue::read(directory.path()).unwrap().files().copied().collect::<Vec<_>>();
+    let logs = files.iter().filter(|file| file.kind == ArchiveFileKind::Log).count();
+    assert!(logs > 2 && logs < files.len());
     let mut rng = fastrand::Rng::with_seed(1);
-    for piece in &pieces {
-        let path = directory.path().join(piece.name());
+    for file in &files {
+        let path = directory.path().join(file.name());
         let whole = fs::read(&path).unwrap();
         for round in 0..12 {
             let mut bytes = whole.clone();
@@ -350,7 +349,7 @@ fn damage_is_reported_without_a_panic() {
             }
             fs::write(&path, bytes).unwrap();
             let error = restored(directory.path(), RestoreTarget::Newest).err();
-            let error = error.unwrap_or_else(|| panic!("{} round {round}", piece.name()));
+            let error = error.unwrap_or_else(|| panic!("{} round {round}", file.name()));
             assert!(!matches!(error, RestoreError::NotArchived(_)), "{error}");
         }
         fs::write(&path, whole).unwrap();
@@ -362,8 +361,8 @@ fn damage_is_reported_without_a_panic() {
 fn a_newer_format_is_reported() {
     let directory = tempfile::tempdir().unwrap();
     Lab::new(directory.path(), 8).run(5);
-    let pieces = Catalogue::read(directory.path()).unwrap().pieces().copied().collect::<Vec<_>>();
-    let path = directory.path().join(pieces[0].name());
+    let files = Catalogue::read(directory.path()).unwrap().files().copied().collect::<Vec<_>>();
+    let path = directory.path().join(files[0].name());
     let mut bytes = fs::read(&path).unwrap();
     bytes[8] = 9;
     fs::write(&path, bytes).unwrap();
@@ -371,18 +370,21 @@ fn a_newer_format_is_reported() {
     assert!(error.contains("archive format 9"), "{error}");
 }
 
-fn piece(kind: ArchiveFileKind, first: u64, last: u64) -> ArchiveFile {
+fn numbered_file(kind: ArchiveFileKind, first: u64, last: u64) -> ArchiveFile {
     let time = UtcTime(last * 1000);
     let end = Moment { index: Index(last), revision: Revision(last.cast_signed()), time };
-    ArchiveFile { number: 1, kind, first: Index(first), end, ..ArchiveFile::default() }
+    ArchiveFile { number: 1, kind, first_index: Index(first), end, ..ArchiveFile::default() }
 }
 
 #[test]
 fn names_are_read_back() {
-    for piece in [piece(ArchiveFileKind::Base, 7, 7), piece(ArchiveFileKind::Log, 1, 1 << 33)] {
-        assert_eq!(ArchiveFile::parse(&piece.name()), Some(piece));
+    for file in [
+        numbered_file(ArchiveFileKind::Base, 7, 7),
+        numbered_file(ArchiveFileKind::Log, 1, 1 << 33),
+    ] {
+        assert_eq!(ArchiveFile::parse(&file.name()), Some(file));
     }
-    let name = piece(ArchiveFileKind::Log, 8, 9).name();
+    let name = numbered_file(ArchiveFileKind::Log, 8, 9).name();
     for wrong in ["", "a.log", &name[1..], &name.replace("-000000000008", "-000000000010")] {
         assert_eq!(ArchiveFile::parse(wrong), None, "{wrong}");
     }
@@ -391,8 +393,8 @@ fn names_are_read_back() {
         series,
         number: 0,
         link: EntryLink(6),
-        before: EntryLink(4),
-        ..piece(ArchiveFileKind::Log, 8, 9)
+        previous_link: EntryLink(4),
+        ..numbered_file(ArchiveFileKind::Log, 8, 9)
     };
     let expected = "0000000000000000-0000000000000001-000000ab-000000000009-9-19700101T000009.000Z-0-\
                     0000000000000006-8-0-u-0000000000000004.log";
@@ -405,13 +407,13 @@ fn names_are_read_back() {
 #[test]
 fn a_missing_file_is_not_taken_for_the_end() {
     let all = [
-        piece(ArchiveFileKind::Base, 1, 1),
-        piece(ArchiveFileKind::Log, 2, 4),
-        piece(ArchiveFileKind::Log, 5, 6),
-        piece(ArchiveFileKind::Log, 7, 9),
+        numbered_file(ArchiveFileKind::Base, 1, 1),
+        numbered_file(ArchiveFileKind::Log, 2, 4),
+        numbered_file(ArchiveFileKind::Log, 5, 6),
+        numbered_file(ArchiveFileKind::Log, 7, 9),
     ];
     for missing in 1..all.len() {
-        let catalogue: Catalogue = all.into_iter().filter(|piece| *piece != all[missing]).collect();
+        let catalogue: Catalogue = all.into_iter().filter(|file| *file != all[missing]).collect();
         let plan = |target| choose(&catalogue, None)?.plan(target, Some(all[3]));
         let reached = all[missing - 1].end;
         for target in [RestoreTarget::Newest, RestoreTarget::Time(UtcTime(reached.time.0 + 1))] {
@@ -428,7 +430,7 @@ fn a_missing_file_is_not_taken_for_the_end() {
     }
 
     // A second timeline lacks its first log, or its base. The first one has the same revisions, with other data.
-    let second = all.map(|piece| ArchiveFile { number: 2, ..piece });
+    let second = all.map(|file| ArchiveFile { number: 2, ..file });
     for left in [[second[0], second[2]], [second[1], second[2]]] {
         let catalogue: Catalogue = all.into_iter().chain(left).collect();
         let catalogue = choose(&catalogue, None).unwrap();

@@ -27,12 +27,12 @@ fn series(
     let common = ArchiveFile { series, standing, ..ArchiveFile::default() };
     let descent = Descent {
         parent: Timeline::unless_zero(parent),
-        since: UtcTime(since),
+        began_at: UtcTime(since),
         ..Descent::default()
     };
     let base = ArchiveFile {
         kind: ArchiveFileKind::Base,
-        first: Index(since),
+        first_index: Index(since),
         end: end(since),
         link: EntryLink(2),
         descent,
@@ -41,9 +41,9 @@ fn series(
     vec![
         base,
         ArchiveFile {
-            first: Index(since + 1),
+            first_index: Index(since + 1),
             end: end(until),
-            before: EntryLink(2),
+            previous_link: EntryLink(2),
             link: EntryLink(4),
             ..common
         },
@@ -118,8 +118,8 @@ fn a_moment_before_the_branch_comes_from_the_parent() {
 
 #[test]
 fn during_an_upgrade_the_release_with_the_later_entry_counts() {
-    let rename = |pieces: Vec<ArchiveFile>, series, number| -> Vec<ArchiveFile> {
-        pieces.into_iter().map(|piece| ArchiveFile { series, number, ..piece }).collect()
+    let rename = |files: Vec<ArchiveFile>, series, number| -> Vec<ArchiveFile> {
+        files.into_iter().map(|file| ArchiveFile { series, number, ..file }).collect()
     };
     let numbered = |until| rename(used(10, 0, 1, until), SeriesId::NUMBERED, 1);
     let unnamed = || rename(used(10, UNNAMED.0, 11, 19), SeriesId::of(None, 5), 0);

@@ -10,19 +10,19 @@ use crate::archive::file::ArchivedEntry;
 use crate::archive::link::EntryLink;
 
 /// Estimated memory overhead of an entry, in addition to its payload.
-const ENTRY_BYTES: usize = 128;
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// Invariant: the indexes rise in both queues. They skip entries that a full queue has dropped, or that came in a snapshot.
 pub(super) struct Backlog {
     sizes: UploaderSizes,
     records: VecDeque<ArchivedEntry>,
     links: VecDeque<(Index, EntryLink)>,
-    pub(super) bytes: usize,
+    pub(super) memory_bytes: usize,
 }
 
 impl Backlog {
     pub(super) fn new(sizes: UploaderSizes) -> Self {
-        Self { sizes, records: VecDeque::new(), links: VecDeque::new(), bytes: 0 }
+        Self { sizes, records: VecDeque::new(), links: VecDeque::new(), memory_bytes: 0 }
     }
 
     /// Adds an applied entry with its link, the hash by which a member recognizes its entries in an archive. Ignores an entry
@@ -31,56 +31,64 @@ impl Backlog {
         let index = record.moment.index;
         let newest_record = self.records.back().map(|last| last.moment.index);
         let newest_link = self.links.back().copied();
-        if newest_record.max(newest_link.map(|(at, _)| at)) >= Some(index) {
+        if newest_record.max(newest_link.map(|(link_index, _)| link_index)) >= Some(index) {
             return;
         }
         // An entry without a proposal id derives its link from that of the entry before, if that is known.
         let link = match (proposal, newest_link) {
             (Some(id), _) => Some(EntryLink::of_proposal(id, index, record.term, &record.batch)),
-            (None, Some((at, before))) if at.next() == index => {
-                Some(before.next(index, record.term, &record.batch))
+            (None, Some((link_index, previous_link))) if link_index.next() == index => {
+                Some(previous_link.next(index, record.term, &record.batch))
             }
             (None, _) => None,
         };
         self.links.extend(link.map(|link| (index, link)));
-        self.bytes += record.batch.len() + ENTRY_BYTES;
+        self.memory_bytes += record.batch.len() + ENTRY_OVERHEAD_BYTES;
         self.records.push_back(record);
-        while self.bytes > self.sizes.backlog_bytes {
-            self.pop();
+        while self.memory_bytes > self.sizes.backlog_bytes {
+            self.drop_oldest();
         }
     }
 
-    fn pop(&mut self) {
-        self.bytes -= self.records.pop_front().map_or(0, |it| it.batch.len() + ENTRY_BYTES);
+    /// Drops the oldest entry. Links (hashes of entries) stay longer: up to `sizes.links` more of them than entries.
+    fn drop_oldest(&mut self) {
+        self.memory_bytes -=
+            self.records.pop_front().map_or(0, |it| it.batch.len() + ENTRY_OVERHEAD_BYTES);
         while self.links.len() > self.records.len() + self.sizes.links {
             self.links.pop_front();
         }
     }
 
-    /// Drops the entries up to `index`.
+    /// Drops the entries up to and including `index`.
     pub(super) fn drop_until(&mut self, index: Index) {
         while self.records.front().is_some_and(|first| first.moment.index <= index) {
-            self.pop();
+            self.drop_oldest();
         }
     }
 
     /// The entries from `index` on, up to the first one that is missing.
     pub(super) fn starting_at(&self, index: Index) -> impl Iterator<Item = &ArchivedEntry> {
-        let place = self.records.partition_point(|record| record.moment.index < index);
-        let expected = self.records.range(place..).zip(index.0..);
-        expected.take_while(|(record, at)| record.moment.index.0 == *at).map(|(record, _)| record)
+        let position = self.records.partition_point(|record| record.moment.index < index);
+        let with_expected_index = self.records.range(position..).zip(index.0..);
+        with_expected_index
+            .take_while(|(record, expected_index)| record.moment.index.0 == *expected_index)
+            .map(|(record, _)| record)
     }
 
+    /// The link of the entry `index`: the hash that identifies it in the archive. `None` if it is not known.
     pub(super) fn link(&self, index: Index) -> Option<EntryLink> {
-        let place = self.links.binary_search_by_key(&index, |(at, _)| *at).ok()?;
-        self.links.get(place).map(|(_, link)| *link)
+        let position =
+            self.links.binary_search_by_key(&index, |(link_index, _)| *link_index).ok()?;
+        self.links.get(position).map(|(_, link)| *link)
     }
 
-    /// Takes `link`, the hash that identifies an entry in the archive, for the entry `index` unless that has one. Then derives
-    /// the missing links of the entries after it: an entry without a proposal needs the link of the entry before.
-    pub(super) fn assume(&mut self, mut index: Index, mut link: EntryLink) {
-        while let Err(place) = self.links.binary_search_by_key(&index, |(at, _)| *at) {
-            self.links.insert(place, (index, link));
+    /// Gives the entry `index` this `link`, the hash that identifies it in the archive, unless it has one. Then derives the
+    /// missing links of the entries after it: an entry without a proposal needs the link of the entry before.
+    pub(super) fn set_link_if_unknown(&mut self, mut index: Index, mut link: EntryLink) {
+        while let Err(position) =
+            self.links.binary_search_by_key(&index, |(link_index, _)| *link_index)
+        {
+            self.links.insert(position, (index, link));
             index = index.next();
             let Some(record) = self.starting_at(index).next() else { return };
             link = link.next(index, record.term, &record.batch);
@@ -93,7 +101,7 @@ mod tests {
     use urd_base::ids::Term;
 
     use super::*;
-    use crate::archive::piece::Moment;
+    use crate::archive::file_name::Moment;
 
     fn entry(index: u64, proposal: &[u8]) -> AppliedRecord {
         let moment = Moment { index: Index(index), ..Moment::default() };
@@ -110,7 +118,7 @@ mod tests {
         let run = |backlog: &Backlog, index| backlog.starting_at(Index(index)).count();
         assert_eq!([2, 3, 5, 6].map(|index| run(&backlog, index)), [0, 2, 0, 3]);
         backlog.drop_until(Index(6));
-        assert_eq!(backlog.bytes, 400);
+        assert_eq!(backlog.memory_bytes, 400);
     }
 
     #[test]
@@ -124,7 +132,7 @@ mod tests {
         }
         assert_eq!(late.link(Index(3)), None);
         assert_eq!(late.link(Index(4)), early.link(Index(4)));
-        late.assume(Index(2), early.link(Index(2)).unwrap());
+        late.set_link_if_unknown(Index(2), early.link(Index(2)).unwrap());
         assert_eq!(late.link(Index(3)), early.link(Index(3)));
     }
 }

@@ -5,97 +5,103 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ownership::Evidence;
+use super::ownership::LogEvidence;
+use crate::archive::file_name::{ArchiveFile, ArchiveFileKind};
 use crate::archive::link::EntryLink;
-use crate::archive::piece::{ArchiveFile, ArchiveFileKind};
 use crate::archive::series::{FileOrder, Series, order};
 use crate::archive::time::UtcTime;
 
 /// Most removals that may fail after one check of the archive.
-const REFUSALS_MAX: u64 = 3;
+const FAILURES_MAX: u64 = 3;
 
 /// The expired files that wait for their removal.
 #[derive(Default)]
 pub(super) struct Removals {
     /// The next one is last.
     waiting: Vec<ArchiveFile>,
-    /// The expired files whose removal has failed, each with the value of `refusals` after its last attempt.
-    refused: BTreeMap<FileOrder, u64>,
+    /// The expired files whose removal has failed, each with the value of `failure_count` after its last attempt.
+    failed_files: BTreeMap<FileOrder, u64>,
     /// The links of the files that were last found expired. The files that led to them may be gone by now.
-    own: BTreeSet<EntryLink>,
-    refusals: u64,
+    expired_own_links: BTreeSet<EntryLink>,
+    failure_count: u64,
 }
 
 impl Removals {
-    /// The files of `series` that no restore to a moment after `old` needs. None expire unless `newest`, the member's own file at
-    /// the end of the series, can be restored. A file is the member's own if the member has applied its entries; others stay.
+    /// The files of `series` that no restore to a moment after `retention_start` needs. None expire unless `newest`, the member's
+    /// own file at the end of the series, can be restored. A file is the member's own if the member has applied its entries;
+    /// others stay. A span is a gapless range of bases (snapshots) and logs. `order` is a file's sort key, and identifies it.
     pub(super) fn expired(
         &self,
         series: &Series,
         newest: &ArchiveFile,
-        evidence: &Evidence<'_>,
-        old: UtcTime,
+        evidence: &LogEvidence<'_>,
+        retention_start: UtcTime,
     ) -> Vec<ArchiveFile> {
         let spans = series.spans();
-        let Some(current) = spans.iter().find(|span| span.newest().link == newest.link) else {
+        let Some(current_span) = spans.iter().find(|span| span.newest().link == newest.link) else {
             return Vec::new();
         };
-        let own = self.own_links(series, evidence);
-        let mut kept = BTreeSet::new();
-        let mut bases = current.bases.clone();
-        let mut repeated = BTreeSet::new();
-        for span in spans.iter().filter(|span| *span != current) {
-            let end = span.newest();
+        let own_links = self.own_links(series, evidence);
+        let mut needed_by_other_copy = BTreeSet::new();
+        let mut usable_bases = current_span.bases.clone();
+        let mut repeated_uploads = BTreeSet::new();
+        for span in spans.iter().filter(|span| *span != current_span) {
+            let last_file = span.newest();
             match series.rival_of(span) {
                 // Another copy of the cluster wrote the end of this range. Keep the files that restore it.
-                _ if !own.contains(&end.link) => {
+                _ if !own_links.contains(&last_file.link) => {
                     let (base, logs) = span.files_from(|_| true);
-                    kept.extend([&base].into_iter().chain(&logs).map(order));
+                    needed_by_other_copy.extend([&base].into_iter().chain(&logs).map(order));
                 }
                 // A log of the current range has the last entry of this one again, so its last file is a repeated upload.
-                Some(rival) if current.logs.contains(rival) => {
-                    repeated.insert(order(&end));
+                Some(rival) if current_span.logs.contains(rival) => {
+                    repeated_uploads.insert(order(&last_file));
                 }
                 Some(_) => {}
-                None => bases.extend(&span.bases),
+                None => usable_bases.extend(&span.bases),
             }
         }
-        let old_bases = bases.iter().filter(|base| base.end.time <= old);
-        let oldest_needed = old_bases.max_by_key(|base| order(base));
-        let is_old = |piece: &ArchiveFile| {
-            oldest_needed.is_some_and(|base| match piece.kind {
-                ArchiveFileKind::Log => piece.end.index <= base.end.index,
-                ArchiveFileKind::Base => order(piece) < order(base),
+        // The newest base from before the retention restores its first moment, so only the files before that base expire.
+        let old_bases = usable_bases.iter().filter(|base| base.end.time <= retention_start);
+        let oldest_needed_base = old_bases.max_by_key(|base| order(base));
+        let precedes_needed_base = |file: &ArchiveFile| {
+            oldest_needed_base.is_some_and(|base| match file.kind {
+                ArchiveFileKind::Log => file.end.index <= base.end.index,
+                ArchiveFileKind::Base => order(file) < order(base),
             })
         };
-        let is_expired = |piece: &&ArchiveFile| {
-            let is_free = own.contains(&piece.link) && !kept.contains(&order(piece));
-            is_free && (is_old(piece) || repeated.contains(&order(piece)))
+        let is_expired = |file: &&ArchiveFile| {
+            let may_remove =
+                own_links.contains(&file.link) && !needed_by_other_copy.contains(&order(file));
+            may_remove && (precedes_needed_base(file) || repeated_uploads.contains(&order(file)))
         };
-        series.pieces().iter().filter(is_expired).copied().collect()
+        series.files().iter().filter(is_expired).copied().collect()
     }
 
     /// The links (hashes of the last entries) of the files whose entries the member has applied. A file that an own file
     /// continues is an own one too.
-    fn own_links(&self, series: &Series, evidence: &Evidence<'_>) -> BTreeSet<EntryLink> {
-        let mut own = self.own.clone();
-        for piece in series.pieces().iter().rev() {
-            if own.contains(&piece.link) || evidence.is_own(piece) {
-                own.extend([piece.link, piece.before]);
+    fn own_links(&self, series: &Series, evidence: &LogEvidence<'_>) -> BTreeSet<EntryLink> {
+        // Begin with the files that were found expired before: the later files that proved them to be own ones may be gone.
+        let mut links = self.expired_own_links.clone();
+        for file in series.files().iter().rev() {
+            if links.contains(&file.link) || evidence.is_own(file) {
+                links.extend([file.link, file.previous_link]);
             }
         }
-        own
+        links
     }
 
     /// Sets the expired files that wait for their removal. Those whose removal has failed before come last, so that they do not
     /// hold up the others.
-    pub(super) fn replace(&mut self, mut pieces: Vec<ArchiveFile>) {
-        let orders: BTreeSet<FileOrder> = pieces.iter().map(order).collect();
-        self.refused.retain(|refused, _| orders.contains(refused));
-        pieces.sort_by_cached_key(|piece| self.refused.get(&order(piece)).copied());
-        pieces.reverse();
-        self.own = pieces.iter().map(|piece| piece.link).collect();
-        self.waiting = pieces;
+    pub(super) fn set_waiting(&mut self, mut files: Vec<ArchiveFile>) {
+        let sort_keys: BTreeSet<FileOrder> = files.iter().map(order).collect();
+        self.failed_files.retain(|sort_key, _| sort_keys.contains(sort_key));
+        files.sort_by_cached_key(|file| self.failed_files.get(&order(file)).copied());
+        // Files are taken from the end.
+        files.reverse();
+        // Remember that these files are the member's own, because the files that prove it may be removed first.
+        self.expired_own_links = files.iter().map(|file| file.link).collect();
+        self.waiting = files;
     }
 
     pub(super) fn clear(&mut self) {
@@ -106,15 +112,15 @@ impl Removals {
         self.waiting.pop()
     }
 
-    /// Records a failed removal. Returns whether no other file is known to be refused.
-    pub(super) fn record_refusal(&mut self, piece: &ArchiveFile) -> bool {
-        let is_first = self.refused.is_empty();
-        self.refusals += 1;
-        self.refused.insert(order(piece), self.refusals);
+    /// Records that the removal of `file` has failed. Returns true if no failed removal was on record before.
+    pub(super) fn record_failure(&mut self, file: &ArchiveFile) -> bool {
+        let is_first_failure = self.failed_files.is_empty();
+        self.failure_count += 1;
+        self.failed_files.insert(order(file), self.failure_count);
         // After a few failures, remove nothing until the next check of the archive.
-        if self.refusals.is_multiple_of(REFUSALS_MAX) {
+        if self.failure_count.is_multiple_of(FAILURES_MAX) {
             self.clear();
         }
-        is_first
+        is_first_failure
     }
 }

@@ -8,8 +8,8 @@ use urd_base::limits::{ARCHIVE_BASE_LOG_BYTES, MIB};
 use urd_store::View;
 
 use crate::archive::file::ArchivedEntry;
+use crate::archive::file_name::{ArchiveFile, Moment};
 use crate::archive::link::hash_proposal;
-use crate::archive::piece::{ArchiveFile, Moment};
 use crate::archive::time::UtcTime;
 
 #[derive(Clone, Debug)]

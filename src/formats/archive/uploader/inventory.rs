@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use super::storage::{ArchiveStorage, ListingScope};
 use crate::archive::catalogue::Catalogue;
 use crate::archive::file::Error;
-use crate::archive::piece::{ArchiveFile, SeriesId};
+use crate::archive::file_name::{ArchiveFile, SeriesId};
 use crate::archive::series::{FileOrder, order};
 
 #[derive(Default)]
 pub(super) struct Inventory {
     pub(super) catalogue: Catalogue,
-    sizes: BTreeMap<(SeriesId, FileOrder), u64>,
+    file_bytes: BTreeMap<(SeriesId, FileOrder), u64>,
 }
 
 impl Inventory {
-    /// Replaces what is known about the files in `scope`.
-    pub(super) fn list(
+    /// Lists the files in `scope` from `storage`, and replaces what was known about that scope.
+    pub(super) fn refresh(
         &mut self,
         storage: &mut dyn ArchiveStorage,
         scope: ListingScope,
@@ -25,39 +25,44 @@ impl Inventory {
         match scope {
             ListingScope::All => *self = Self::default(),
             ListingScope::From(series, index) => {
-                self.remove(series, |piece| piece.end.index >= index)
+                self.remove(series, |file| file.end.index >= index)
             }
         }
-        listed.sort_unstable_by_key(|(piece, _)| order(piece));
-        for (piece, bytes) in listed {
-            self.add(piece, bytes);
+        // Sorted files are appended to their series, so `add` moves no other files.
+        listed.sort_unstable_by_key(|(file, _)| order(file));
+        for (file, bytes) in listed {
+            self.add(file, bytes);
         }
         Ok(())
     }
 
-    pub(super) fn add(&mut self, piece: ArchiveFile, bytes: u64) {
-        self.catalogue.add(piece);
-        self.sizes.insert((piece.series, order(&piece)), bytes);
+    pub(super) fn add(&mut self, file: ArchiveFile, bytes: u64) {
+        self.catalogue.add(file);
+        self.file_bytes.insert((file.series, order(&file)), bytes);
     }
 
+    /// Forgets the files of `series` for which `is_gone` is true, and their sizes. The storage is not changed.
     pub(super) fn remove(&mut self, series: SeriesId, is_gone: impl Fn(&ArchiveFile) -> bool) {
-        self.catalogue.retain(series, |piece| {
-            let is_gone = is_gone(piece);
+        self.catalogue.retain(series, |file| {
+            let is_gone = is_gone(file);
             if is_gone {
-                self.sizes.remove(&(series, order(piece)));
+                self.file_bytes.remove(&(series, order(file)));
             }
             !is_gone
         });
     }
 
-    pub(super) fn bytes(&self, piece: &ArchiveFile) -> u64 {
-        self.sizes.get(&(piece.series, order(piece))).copied().unwrap_or(0)
+    pub(super) fn bytes_of(&self, file: &ArchiveFile) -> u64 {
+        self.file_bytes.get(&(file.series, order(file))).copied().unwrap_or(0)
     }
 
-    /// The base and the logs that restore `piece`, which is at the end of its series. `None` if one is missing.
-    pub(super) fn files_of(&self, piece: &ArchiveFile) -> Option<(ArchiveFile, Vec<ArchiveFile>)> {
-        let spans = self.catalogue.get(piece.series)?.spans();
-        let span = spans.iter().find(|span| span.newest().link == piece.link)?;
+    /// The newest base (a snapshot) and the logs after it that restore `file`, which ends its series. `None` if one is missing.
+    pub(super) fn files_to_restore(
+        &self,
+        file: &ArchiveFile,
+    ) -> Option<(ArchiveFile, Vec<ArchiveFile>)> {
+        let spans = self.catalogue.get(file.series)?.spans();
+        let span = spans.iter().find(|span| span.newest().link == file.link)?;
         Some(span.files_from(|_| true))
     }
 }

@@ -4,7 +4,7 @@ use urd_store::View;
 
 use super::backlog::Backlog;
 use crate::archive::catalogue::Catalogue;
-use crate::archive::piece::{ArchiveFile, SeriesId};
+use crate::archive::file_name::{ArchiveFile, SeriesId};
 use crate::archive::series::{RestorableSpan, Series};
 
 /// Whether the last entry of a file is in a member's log.
@@ -20,105 +20,125 @@ enum Verdict {
 
 /// Where the uploads of a member continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum ResumePoint {
     /// After the last entry of this file.
     After(ArchiveFile),
     /// The archive is ahead of the member. Either the member lags, or its directory is an older copy.
-    Behind,
+    ArchiveAhead,
     /// In a new series.
     NewSeries,
 }
 
 /// A member's evidence about its own log.
-pub(super) struct Evidence<'a> {
+pub(super) struct LogEvidence<'a> {
     pub(super) view: &'a View,
     pub(super) backlog: &'a Backlog,
     /// The newest file that has been proven to be the member's own. The backlog may have forgotten its link.
-    pub(super) proven: Option<&'a ArchiveFile>,
+    pub(super) newest_own_file: Option<&'a ArchiveFile>,
 }
 
-impl Evidence<'_> {
-    /// Whether the member has applied the last entry of the archive file `piece`. The link, a hash of that entry, decides as long
-    /// as the member knows its own. Numbered files, of releases up to 0.2.0, have no link.
-    fn judge(&self, piece: &ArchiveFile) -> Verdict {
-        let is_proven = self.proven.is_some_and(|proven| proven.link == piece.link);
-        match self.backlog.link(piece.end.index) {
-            _ if piece.is_numbered() => Verdict::Unproven,
-            Some(link) if link == piece.link => Verdict::Own,
-            Some(link) if link.contradicts(piece.link) => Verdict::Unproven,
-            _ if is_proven => Verdict::Own,
+impl LogEvidence<'_> {
+    /// Whether the member has applied the last entry of `file` (`Own`), may still get it (`Ahead`), or neither. The file's link,
+    /// a hash of that entry, decides if the member knows its link for that index. Numbered files, of releases up to 0.2.0, have
+    /// none.
+    fn judge_last_entry(&self, file: &ArchiveFile) -> Verdict {
+        let is_known_own = self.newest_own_file.is_some_and(|own_file| own_file.link == file.link);
+        match self.backlog.link(file.end.index) {
+            _ if file.is_numbered() => Verdict::Unproven,
+            Some(link) if link == file.link => Verdict::Own,
+            Some(link) if link.contradicts(file.link) => Verdict::Unproven,
+            _ if is_known_own => Verdict::Own,
             // Terms never fall in a log, so a later entry of an earlier term is one of another log.
-            _ if piece.end.index > self.view.applied() && piece.term >= self.view.term() => {
+            _ if file.end.index > self.view.applied() && file.term >= self.view.term() => {
                 Verdict::Ahead
             }
             _ => Verdict::Unproven,
         }
     }
 
-    pub(super) fn is_own(&self, piece: &ArchiveFile) -> bool {
-        self.judge(piece) == Verdict::Own
+    /// Whether the member is known to have applied the last entry of `file`.
+    pub(super) fn is_own(&self, file: &ArchiveFile) -> bool {
+        self.judge_last_entry(file) == Verdict::Own
     }
 
     /// The series of the member's timeline, in the order in which they began.
-    pub(super) fn related<'a>(&self, catalogue: &'a Catalogue) -> Vec<&'a Series> {
-        let own = SeriesId::of(self.view.members().history(), 0);
-        let mut all = catalogue.series();
-        all.retain(|series| series.id().has_timeline_of(own));
-        all
+    pub(super) fn series_of_own_timeline<'a>(&self, catalogue: &'a Catalogue) -> Vec<&'a Series> {
+        // The series number 0 is a placeholder: only origin and timeline are compared.
+        let own_timeline = SeriesId::of(self.view.members().history(), 0);
+        let mut all_series = catalogue.series();
+        all_series.retain(|series| series.id().has_timeline_of(own_timeline));
+        all_series
     }
 
     /// The member's newest own file in its timeline.
-    pub(super) fn newest_own(&self, catalogue: &Catalogue) -> Option<ArchiveFile> {
-        let newest = |series: &Series| series.pieces().iter().rfind(|it| self.is_own(it)).copied();
-        self.related(catalogue).into_iter().filter_map(newest).max_by_key(|piece| piece.end.index)
+    pub(super) fn find_newest_own(&self, catalogue: &Catalogue) -> Option<ArchiveFile> {
+        let newest = |series: &Series| series.files().iter().rfind(|it| self.is_own(it)).copied();
+        self.series_of_own_timeline(catalogue)
+            .into_iter()
+            .filter_map(newest)
+            .max_by_key(|file| file.end.index)
     }
 
-    /// Where the member may continue `series`: only after a file at its end whose last entry the member has applied. `Behind` if
-    /// the member may still get that entry. Otherwise another copy of the data may be using the series.
-    pub(super) fn place_in(&self, series: &Series) -> Place {
-        let end = series.newest().end.index;
-        let mut ends = series.pieces().iter().rev().take_while(|piece| piece.end.index == end);
-        match ends.find(|piece| self.is_own(piece)) {
-            Some(own) => Place::After(*own),
-            None if self.judge(series.newest()) == Verdict::Ahead => Place::Behind,
-            None => Place::NewSeries,
+    /// Where the member may continue `series`: only after a file at its end whose last entry the member has applied.
+    /// `ArchiveAhead` if the member may still get that entry. Otherwise `NewSeries`: another copy of the data may be using this
+    /// one.
+    pub(super) fn resume_point_in(&self, series: &Series) -> ResumePoint {
+        let end_index = series.newest().end.index;
+        let mut last_files =
+            series.files().iter().rev().take_while(|file| file.end.index == end_index);
+        match last_files.find(|file| self.is_own(file)) {
+            Some(own_file) => ResumePoint::After(*own_file),
+            None if self.judge_last_entry(series.newest()) == Verdict::Ahead => {
+                ResumePoint::ArchiveAhead
+            }
+            None => ResumePoint::NewSeries,
         }
     }
 
-    /// Where the member's uploads continue, among the series of its timeline: after its newest own file that ends one.
-    /// Without such a file, `Behind` if a series is ahead of the member, and else `NewSeries`.
-    pub(super) fn place(&self, catalogue: &Catalogue) -> Place {
-        let places = self.related(catalogue).into_iter().map(|series| self.place_in(series));
-        let rank = |place: &Place| match place {
-            Place::After(piece) => (Some(piece.end.index), true),
-            Place::Behind => (None, true),
-            Place::NewSeries => (None, false),
+    /// Where the member's uploads continue, among the series of its timeline: after the newest file that ends a series, and whose
+    /// last entry the member has applied. Without one, `ArchiveAhead` if a series is ahead of the member, and else `NewSeries`.
+    pub(super) fn resume_point(&self, catalogue: &Catalogue) -> ResumePoint {
+        let points = self
+            .series_of_own_timeline(catalogue)
+            .into_iter()
+            .map(|series| self.resume_point_in(series));
+        let rank = |point: &ResumePoint| match point {
+            ResumePoint::After(file) => (Some(file.end.index), true),
+            ResumePoint::ArchiveAhead => (None, true),
+            ResumePoint::NewSeries => (None, false),
         };
-        places.max_by_key(rank).unwrap_or(Place::NewSeries)
+        points.max_by_key(rank).unwrap_or(ResumePoint::NewSeries)
     }
 
     /// Where the member's uploads continue while `base` (a snapshot) is being uploaded: after it, unless its series has another
     /// end by now. `NewSeries` if the member has left that timeline. The series may have no file yet.
-    pub(super) fn place_after_base(&self, catalogue: &Catalogue, base: &ArchiveFile) -> Place {
+    pub(super) fn resume_point_after_base(
+        &self,
+        catalogue: &Catalogue,
+        base: &ArchiveFile,
+    ) -> ResumePoint {
         if !base.series.has_timeline_of(SeriesId::of(self.view.members().history(), 0)) {
-            return Place::NewSeries;
+            return ResumePoint::NewSeries;
         }
-        match catalogue.get(base.series).map(|series| self.place_in(series)) {
-            None => Place::After(*base),
-            Some(Place::After(piece)) if piece.end.index < base.end.index => Place::After(*base),
-            Some(place) => place,
+        match catalogue.get(base.series).map(|series| self.resume_point_in(series)) {
+            None => ResumePoint::After(*base),
+            Some(ResumePoint::After(file)) if file.end.index < base.end.index => {
+                ResumePoint::After(*base)
+            }
+            Some(point) => point,
         }
     }
 
     /// The newest file in `series` whose entries the member has applied, and that one private key restores: it and all files back
     /// to a base (a snapshot) are encrypted for the same keys.
-    pub(super) fn restorable(&self, series: &Series) -> Option<ArchiveFile> {
-        let from_base = |span: &RestorableSpan, base: &ArchiveFile| {
+    pub(super) fn newest_restorable(&self, series: &Series) -> Option<ArchiveFile> {
+        let newest_own_from = |span: &RestorableSpan, base: &ArchiveFile| {
             let logs = span.logs_after(base).iter().take_while(|log| log.keys == base.keys);
-            [base].into_iter().chain(logs).filter(|piece| self.is_own(piece)).last().copied()
+            [base].into_iter().chain(logs).filter(|file| self.is_own(file)).last().copied()
         };
-        let in_span =
-            |span: &RestorableSpan| span.bases.iter().rev().find_map(|base| from_base(span, base));
-        series.spans().iter().filter_map(in_span).max_by_key(|piece| piece.end.index)
+        let newest_in_span = |span: &RestorableSpan| {
+            span.bases.iter().rev().find_map(|base| newest_own_from(span, base))
+        };
+        series.spans().iter().filter_map(newest_in_span).max_by_key(|file| file.end.index)
     }
 }

@@ -23,46 +23,53 @@ pub(super) struct DueWork {
 /// The time at which each kind of work is due. At first all are.
 #[derive(Default)]
 pub(super) struct Schedule {
-    upload: Duration,
-    check: Duration,
-    survey: Duration,
+    next_upload_at: Duration,
+    next_check_at: Duration,
+    next_survey_at: Duration,
     /// When the last work began.
-    last: Duration,
+    last_work_at: Duration,
     /// After an error, the time before which nothing is tried.
-    retry: Option<Duration>,
+    retry_at: Option<Duration>,
 }
 
 impl Schedule {
     /// The work that is due: an upload, a check (a listing of the files that a restore needs), or a survey (a listing of all
     /// files). With `is_urgent`, an upload need not wait for its interval. `None` also during the pause after an error.
-    pub(super) fn due(&self, now: Duration, is_urgent: bool) -> Option<DueWork> {
+    pub(super) fn due_work(&self, now: Duration, is_urgent: bool) -> Option<DueWork> {
         if self.is_paused(now) {
             return None;
         }
-        let surveys = now >= self.survey;
+        let surveys = now >= self.next_survey_at;
         let work = DueWork {
-            uploads: now >= self.upload || is_urgent,
-            checks: now >= self.check || surveys,
+            uploads: now >= self.next_upload_at || is_urgent,
+            checks: now >= self.next_check_at || surveys,
             surveys,
         };
         if work.uploads || work.checks { Some(work) } else { None }
     }
 
+    /// Whether the pause after an error still lasts.
     pub(super) fn is_paused(&self, now: Duration) -> bool {
-        self.retry.is_some_and(|retry| now < retry)
+        self.retry_at.is_some_and(|retry_at| now < retry_at)
     }
 
-    pub(super) fn has_rested(&self, now: Duration) -> bool {
-        now >= self.last + ARCHIVE_RETRY_MIN
+    /// Whether the last work began at least `ARCHIVE_RETRY_MIN` ago.
+    pub(super) fn has_paused_since_last_work(&self, now: Duration) -> bool {
+        now >= self.last_work_at + ARCHIVE_RETRY_MIN
     }
 
     /// Schedules the next run of each kind of `work` that begins `now`. A check lists the files that a restore needs, a survey
     /// all.
-    pub(super) fn record(&mut self, work: DueWork, settings: &UploaderSettings, now: Duration) {
-        self.last = now;
-        self.retry = None;
+    pub(super) fn record_start(
+        &mut self,
+        work: DueWork,
+        settings: &UploaderSettings,
+        now: Duration,
+    ) {
+        self.last_work_at = now;
+        self.retry_at = None;
         if work.uploads {
-            self.upload = now + settings.interval;
+            self.next_upload_at = now + settings.interval;
         }
         if work.checks {
             // Files expire after a check, so a short retention needs more of them.
@@ -70,37 +77,38 @@ impl Schedule {
             if !settings.retention.is_zero() {
                 interval = interval.min(settings.retention.max(settings.interval));
             }
-            self.check = now + interval;
+            self.next_check_at = now + interval;
         }
         if work.surveys {
-            self.survey = now + SURVEY_INTERVAL;
+            self.next_survey_at = now + SURVEY_INTERVAL;
         }
     }
 
-    /// After an error a file may exist or not, so the next attempt checks first.
+    /// Pauses all work after an error, for half an upload interval within limits. An upload and a check (a listing) are due
+    /// afterwards, because a failed upload may have stored its file or not.
     pub(super) fn record_error(&mut self, settings: &UploaderSettings, now: Duration) {
-        self.retry =
+        self.retry_at =
             Some(now + (settings.interval / 2).clamp(ARCHIVE_RETRY_MIN, ARCHIVE_RETRY_MAX));
-        self.upload = now;
-        self.check = now;
+        self.next_upload_at = now;
+        self.next_check_at = now;
     }
 
     /// Makes an upload due at `time` at the latest.
     pub(super) fn upload_by(&mut self, time: Duration) {
-        self.upload = self.upload.min(time);
+        self.next_upload_at = self.next_upload_at.min(time);
     }
 
     /// Makes an upload due at once, even after an error.
     pub(super) fn upload_now(&mut self) {
-        self.upload = Duration::ZERO;
-        self.retry = None;
+        self.next_upload_at = Duration::ZERO;
+        self.retry_at = None;
     }
 
     pub(super) fn check_now(&mut self) {
-        self.check = Duration::ZERO;
+        self.next_check_at = Duration::ZERO;
     }
 
     pub(super) fn survey_now(&mut self) {
-        self.survey = Duration::ZERO;
+        self.next_survey_at = Duration::ZERO;
     }
 }

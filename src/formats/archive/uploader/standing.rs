@@ -6,15 +6,16 @@ use urd_store::command::{Batch, Command};
 use urd_store::{Checked, View};
 
 use super::inputs::{UploaderInput, UploaderRole};
-use super::ownership::Evidence;
+use super::ownership::LogEvidence;
 use crate::archive::catalogue::Catalogue;
 use crate::archive::file::ArchivedEntry;
-use crate::archive::piece::{ArchiveFile, Descent, SeriesId, Standing, UNNAMED};
+use crate::archive::file_name::{ArchiveFile, Descent, SeriesId, Standing, UNNAMED};
 use crate::archive::series::Series;
 use crate::archive::time::UtcTime;
 
 /// Whether clients have stored nothing. The user root does not count, because a flag can create it.
-fn is_empty(view: &View) -> Checked<bool> {
+fn is_store_empty(view: &View) -> Checked<bool> {
+    // With a limit of 0 leases, this only returns the id of the first one, if there is one.
     let has_leases = view.for_each_lease(LeaseId(i64::MIN), 0, |_, _| {})?.is_some();
     let has_users = view.auth().users().any(|user| &**user.name() != ROOT);
     let has_roles = view.auth().roles().any(|role| &**role.name() != ROOT);
@@ -27,7 +28,7 @@ fn is_empty(view: &View) -> Checked<bool> {
 
 /// Whether an entry has a request by which a client changes data. Members propose the others by themselves.
 fn is_write(record: &ArchivedEntry) -> bool {
-    let is_write = |command: &Command| match command {
+    let changes_data = |command: &Command| match command {
         Command::Put(_)
         | Command::CompressedPut(_)
         | Command::DeleteRange(_)
@@ -40,137 +41,161 @@ fn is_write(record: &ArchivedEntry) -> bool {
         Command::Auth(request) => !matches!(request, AuthRequest::Authenticate(_)),
         _ => false,
     };
-    Batch::decode(record.batch.clone()).is_ok_and(|batch| batch.commands().iter().any(is_write))
+    Batch::decode(record.batch.clone()).is_ok_and(|batch| batch.commands().iter().any(changes_data))
 }
 
-/// The standing of a log file with `records`, which ranks its series as the default of a restore. It is that of `before`, the
-/// file that the log continues, until a client writes.
+/// The standing of a log file with `records`, which ranks its series as the default of a restore. It is that of `previous`, the
+/// file that the log continues, until a client writes: then it is `Used`.
 pub(super) fn of_log(
-    before: &ArchiveFile,
+    previous: &ArchiveFile,
     records: &[ArchivedEntry],
     view: &View,
 ) -> Checked<Standing> {
-    if before.standing != Standing::Used && !is_empty(view)? && records.iter().any(is_write) {
+    if previous.standing != Standing::Used && !is_store_empty(view)? && records.iter().any(is_write)
+    {
         return Ok(Standing::Used);
     }
-    Ok(before.standing)
+    Ok(previous.standing)
 }
 
-/// The standing of a base of `view`, which continues `before`, perhaps after a gap.
-pub(super) fn of_base(before: &ArchiveFile, view: &View, writes: &Writes) -> Checked<Standing> {
-    let has_changed = before.standing == Standing::Empty
-        || view.revision() > before.end.revision
-        || writes.has_new();
-    Ok(if has_changed && !is_empty(view)? { Standing::Used } else { before.standing })
+/// The standing of a base (a snapshot) of `view`, which ranks its series as the default of a restore. It is that of `previous`,
+/// the file that the base continues, perhaps after a gap. It becomes `Used` if clients have changed the data since.
+pub(super) fn of_base(
+    previous: &ArchiveFile,
+    view: &View,
+    client_writes: &ClientWrites,
+) -> Checked<Standing> {
+    let has_changed = previous.standing == Standing::Empty
+        || view.revision() > previous.end.revision
+        || client_writes.has_write_since_start();
+    Ok(if has_changed && !is_store_empty(view)? { Standing::Used } else { previous.standing })
 }
 
 /// The writes of clients that this process has seen.
 #[derive(Default)]
-pub(super) struct Writes {
+pub(super) struct ClientWrites {
     /// The first term in which this process had a leader. Entries of earlier terms are replayed from its log.
     first_term: Option<Term>,
     /// The first write in the last term that had one.
-    newest: Option<(Term, Index)>,
+    newest_write: Option<(Term, Index)>,
 }
 
-impl Writes {
-    pub(super) fn record_term(&mut self, seen: &UploaderInput) {
-        if seen.role != UploaderRole::Unsettled && self.first_term.is_none() {
-            self.first_term = Some(seen.view.term());
+impl ClientWrites {
+    /// Records the first term in which this process has a leader. Writes of earlier terms are only replayed from its log.
+    pub(super) fn record_first_term(&mut self, input: &UploaderInput) {
+        if input.role != UploaderRole::Unsettled && self.first_term.is_none() {
+            self.first_term = Some(input.view.term());
         }
     }
 
-    /// Decodes entries only up to the first write of each term.
+    /// Records the term and index of `record` if it is the first write of a client in its term. Later entries of that term are
+    /// not decoded.
     pub(super) fn record(&mut self, record: &ArchivedEntry) {
-        if self.newest.is_none_or(|(term, _)| term < record.term) && is_write(record) {
-            self.newest = Some((record.term, record.moment.index));
+        if self.newest_write.is_none_or(|(term, _)| term < record.term) && is_write(record) {
+            self.newest_write = Some((record.term, record.moment.index));
         }
     }
 
-    fn has_new(&self) -> bool {
-        self.newest.zip(self.first_term).is_some_and(|((term, _), first)| term >= first)
+    /// Whether a client has written since this process first had a leader.
+    fn has_write_since_start(&self) -> bool {
+        self.newest_write
+            .zip(self.first_term)
+            .is_some_and(|((term, _), first_term)| term >= first_term)
     }
 
-    fn has_any_after(&self, index: Index) -> bool {
-        self.newest.is_some_and(|(_, at)| at > index)
+    fn has_write_after(&self, index: Index) -> bool {
+        self.newest_write.is_some_and(|(_, write_index)| write_index > index)
     }
 }
 
 /// A member's evidence when it begins a series.
-pub(super) struct Beginning<'a> {
-    pub(super) evidence: Evidence<'a>,
+pub(super) struct NewSeriesEvidence<'a> {
+    pub(super) log: LogEvidence<'a>,
     /// All files of the archive.
     pub(super) catalogue: &'a Catalogue,
-    pub(super) writes: &'a Writes,
+    pub(super) client_writes: &'a ClientWrites,
     /// Whether this member has archived to the numbered files, with an earlier release.
-    pub(super) follows_numbered: bool,
+    pub(super) wrote_numbered_files: bool,
 }
 
-impl Beginning<'_> {
+impl NewSeriesEvidence<'_> {
     /// Where a series that begins at `time` comes from: the timeline that the member's data have branched off, and the newest
     /// series whose last entry the member has applied.
     pub(super) fn descent(&self, time: UtcTime) -> Descent {
-        let view = self.evidence.view;
-        let mut descent = Descent { since: time, ..Descent::default() };
+        let view = self.log.view;
+        let mut descent = Descent { began_at: time, ..Descent::default() };
         if let Some(branch) = view.members().history().and_then(|history| history.parent()) {
             descent.parent = Some(branch.parent);
             descent.branch = branch.index;
-        } else if self.follows_numbered {
+        } else if self.wrote_numbered_files {
             // The member has archived with a release up to 0.2.0, whose files name no timeline.
             descent.parent = Some(UNNAMED);
             descent.branch = view.applied();
         }
-        let all = self.catalogue.series();
-        let followed = all.iter().filter(|series| self.evidence.is_own(series.newest()));
-        let followed = followed.max_by_key(|series| series.newest().end.index);
-        descent.follows = followed.map_or(0, |series| series.id().number);
+        let all_series = self.catalogue.series();
+        let applied_series = all_series.iter().filter(|series| self.log.is_own(series.newest()));
+        let applied_series = applied_series.max_by_key(|series| series.newest().end.index);
+        descent.followed_number = applied_series.map_or(0, |series| series.id().number);
         // The series must begin after all that its ancestors have by now, even if their clocks were ahead.
         let origin = SeriesId::of(view.members().history(), 0).origin;
-        for series in &all {
+        for series in &all_series {
             if series.id().origin == origin || Self::is_named_in(&descent, series) {
-                let end = series.newest().end.time.max(series.since());
-                descent.since = descent.since.max(UtcTime(end.0 + 1));
+                let last_time = series.newest().end.time.max(series.began_at());
+                descent.began_at = descent.began_at.max(UtcTime(last_time.0 + 1));
             }
         }
         descent
     }
 
+    /// Whether `descent`, which says where a new series comes from, refers to `series`: as the timeline that it branched off, or
+    /// as the series that it follows. The numbered files of releases up to 0.2.0 count as the timeline `UNNAMED`.
     fn is_named_in(descent: &Descent, series: &Series) -> bool {
         match series.id() {
             SeriesId::NUMBERED => descent.parent == Some(UNNAMED),
-            id => descent.parent == Some(id.timeline) || descent.follows == id.number,
+            id => descent.parent == Some(id.timeline) || descent.followed_number == id.number,
         }
     }
 
     /// The standing of a new series, which ranks it as the default of a restore. Data that come into an archive with other data
     /// are `Unused`, and so hide nothing, unless clients have written since or they include all of a used series.
     pub(super) fn standing(&self, descent: &Descent) -> Checked<Standing> {
-        if is_empty(self.evidence.view)? {
+        if is_store_empty(self.log.view)? {
             return Ok(Standing::Empty);
         }
-        let all = self.catalogue.series();
-        let is_first = all.iter().all(|series| series.newest().standing == Standing::Empty);
-        let mut used = all.iter().filter(|series| series.newest().standing == Standing::Used);
-        if is_first || self.writes.has_new() || used.any(|it| self.has_outgrown(it, descent)) {
+        let all_series = self.catalogue.series();
+        let are_others_empty =
+            all_series.iter().all(|series| series.newest().standing == Standing::Empty);
+        let mut used_series =
+            all_series.iter().filter(|series| series.newest().standing == Standing::Used);
+        if are_others_empty
+            || self.client_writes.has_write_since_start()
+            || used_series.any(|it| self.includes_all_of(it, descent))
+        {
             return Ok(Standing::Used);
         }
         Ok(Standing::Unused)
     }
 
-    /// Whether the member's data seem to include all of `series`, so that a restore of that one would lose writes.
-    fn has_outgrown(&self, series: &Series, descent: &Descent) -> bool {
-        let view = self.evidence.view;
+    /// Whether the member's data seem to include all of `series`, so that a restore of that one would lose writes. `descent` says
+    /// where the member's new series comes from.
+    fn includes_all_of(&self, series: &Series, descent: &Descent) -> bool {
+        let view = self.log.view;
         let end = series.newest().end;
         let id = series.id();
         if id.has_timeline_of(SeriesId::of(view.members().history(), 0)) {
-            // The numbers count only if the member lacks that entry's hash. With a matching one it would continue the series.
-            let is_unknown = self.evidence.backlog.link(end.index).is_none();
-            return is_unknown && view.applied() > end.index && view.revision() >= end.revision;
+            // Compare index and revision only if the member lacks that entry's hash. With a matching one it would continue the
+            // series.
+            let is_link_unknown = self.log.backlog.link(end.index).is_none();
+            return is_link_unknown
+                && view.applied() > end.index
+                && view.revision() >= end.revision;
         }
-        if descent.follows != 0 && descent.follows == id.number {
+        // The member has applied the last entry of `series`.
+        if descent.followed_number != 0 && descent.followed_number == id.number {
             return true;
         }
-        let has_all = Self::is_named_in(descent, series) && descent.branch >= end.index;
-        has_all && (self.follows_numbered || self.writes.has_any_after(descent.branch))
+        let branched_after_end = Self::is_named_in(descent, series) && descent.branch >= end.index;
+        branched_after_end
+            && (self.wrote_numbered_files || self.client_writes.has_write_after(descent.branch))
     }
 }

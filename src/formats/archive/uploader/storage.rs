@@ -3,7 +3,7 @@
 use urd_base::ids::Index;
 
 use crate::archive::file::Error;
-use crate::archive::piece::{ArchiveFile, SeriesId};
+use crate::archive::file_name::{ArchiveFile, SeriesId};
 
 /// The files that a listing must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,11 +14,11 @@ pub enum ListingScope {
 }
 
 impl ListingScope {
-    /// The beginning of the files' names, and a text that they sort after. Both may be empty.
+    /// The prefix that the names of the files in this scope have, and a text that they sort after. Both are empty for `All`.
     pub fn names(self) -> (String, String) {
         match self {
             Self::All => Default::default(),
-            Self::From(series, index) => (series.prefix(), series.bound(index)),
+            Self::From(series, index) => (series.name_prefix(), series.name_bound(index)),
         }
     }
 }
@@ -34,12 +34,12 @@ pub trait ArchiveStorage {
     fn list(&mut self, scope: ListingScope) -> Result<Vec<(ArchiveFile, u64)>, Error>;
 
     /// Stores a whole file, and returns its size. After an error the file may exist or not.
-    fn put(&mut self, piece: &ArchiveFile, bytes: &[u8]) -> Result<u64, Error>;
+    fn put(&mut self, file: &ArchiveFile, bytes: &[u8]) -> Result<u64, Error>;
 
     /// Begins to store a file of about `bytes` bytes in parts.
-    fn begin(&mut self, piece: &ArchiveFile, bytes: u64) -> Result<Box<dyn FileTransfer>, Error>;
+    fn begin(&mut self, file: &ArchiveFile, bytes: u64) -> Result<Box<dyn FileTransfer>, Error>;
 
-    fn remove(&mut self, piece: &ArchiveFile) -> Result<(), Error>;
+    fn remove(&mut self, file: &ArchiveFile) -> Result<(), Error>;
 
     /// Called once when the member stops, with the newest file that can be restored.
     fn close(&mut self, _newest: &ArchiveFile) {}

@@ -6,14 +6,14 @@ use std::time::Duration;
 use urd_base::ids::MemberId;
 use urd_store::Checked;
 
-use super::base::Base;
+use super::base::BaseUpload;
 use super::inputs::UploaderInput;
-use super::standing::{self, Beginning};
+use super::standing::{self, NewSeriesEvidence};
 use super::steps::Uploader;
 use crate::archive::catalogue::Catalogue;
 use crate::archive::file::{self, ArchiveOwner, ArchivedEntry, Error};
+use crate::archive::file_name::{ArchiveFile, ArchiveFileKind, Descent, Moment, SeriesId};
 use crate::archive::link::EntryLink;
-use crate::archive::piece::{ArchiveFile, ArchiveFileKind, Descent, Moment, SeriesId};
 use crate::archive::time::UtcTime;
 
 impl Uploader {
@@ -26,40 +26,43 @@ impl Uploader {
     /// missing, or if `newest` cannot be restored with the current keys.
     pub(super) fn continue_series(
         &mut self,
-        seen: &UploaderInput,
+        input: &UploaderInput,
         newest: ArchiveFile,
         are_logs_due: bool,
     ) -> Result<(), Error> {
-        let needs_base = self.base.is_none() && self.needs_base(&newest, seen.time);
+        let needs_base = self.base_upload.is_none() && self.needs_base(&newest, input.time);
         if !are_logs_due && !needs_base {
             return Ok(());
         }
-        let newest = self.upload_logs(seen, newest)?;
-        let has_gap = newest.end.index < seen.view.applied();
-        if self.base.is_some() || newest.end.index > seen.view.applied() {
+        let newest = self.upload_logs(input, newest)?;
+        let has_gap = newest.end.index < input.view.applied();
+        // No base begins while one is being uploaded, or while the archive is ahead of the member's view.
+        if self.base_upload.is_some() || newest.end.index > input.view.applied() {
             return Ok(());
         }
         // A stop has no time for a base that only saves space.
-        let is_wanted = !seen.is_ending && self.is_base_due(&newest, seen.time);
-        if !has_gap && !is_wanted && self.is_intact(&newest) {
+        let wants_base = !input.is_ending && self.is_base_due(&newest, input.time);
+        if !has_gap && !wants_base && self.is_restorable_with_current_keys(&newest) {
             return Ok(());
         }
-        let mut piece = self.base_of(seen, newest.series);
+        let mut base = self.describe_base(input, newest.series);
         // A restore takes the later one of two bases that end with the same entry.
-        piece.end.time = piece.end.time.max(UtcTime(newest.end.time.0 + 1));
-        piece.standing = standing::of_base(&newest, &seen.view, &self.writes)?;
+        base.end.time = base.end.time.max(UtcTime(newest.end.time.0 + 1));
+        // The name also has the series' rank as the default of a restore (standing), and where the series comes from (descent).
+        base.standing = standing::of_base(&newest, &input.view, &self.client_writes)?;
         let series = self.inventory.catalogue.get(newest.series);
-        piece.descent = match series.and_then(|series| series.descent()) {
+        base.descent = match series.and_then(|series| series.descent()) {
             Some(descent) => descent,
-            None => self.descent(seen, newest.series),
+            None => self.recompute_descent(input, newest.series),
         };
         if has_gap {
-            piece.first = newest.end.index.next();
-            piece.before = newest.link;
+            // The name records the first missing entry, and the hash (link) of the entry before it.
+            base.first_index = newest.end.index.next();
+            base.previous_link = newest.link;
         } else {
-            piece.link = newest.link;
+            base.link = newest.link;
         }
-        self.begin_base(seen, piece)?;
+        self.begin_base(input, base)?;
         if has_gap {
             tracing::warn!(after = %newest.end.index, "the archive has a gap; it continues with a new base");
             self.status.gaps.fetch_add(1, Relaxed);
@@ -68,45 +71,53 @@ impl Uploader {
     }
 
     fn needs_base(&self, newest: &ArchiveFile, time: UtcTime) -> bool {
-        !self.is_intact(newest) || self.is_base_due(newest, time)
+        !self.is_restorable_with_current_keys(newest) || self.is_base_due(newest, time)
     }
 
-    /// Whether `newest` can be restored with any one of the keys that this member encrypts for.
-    fn is_intact(&self, newest: &ArchiveFile) -> bool {
-        let keys = self.storage.keys();
-        let files = self.inventory.files_of(newest);
-        files.is_some_and(|(base, logs)| base.keys == keys && logs.iter().all(|it| it.keys == keys))
+    /// Whether the archive has a base (a snapshot) and logs that restore `newest`, all encrypted for this member's current public
+    /// keys.
+    fn is_restorable_with_current_keys(&self, newest: &ArchiveFile) -> bool {
+        let keys_checksum = self.storage.keys();
+        let files = self.inventory.files_to_restore(newest);
+        files.is_some_and(|(base, logs)| {
+            base.keys == keys_checksum && logs.iter().all(|it| it.keys == keys_checksum)
+        })
     }
 
     /// Whether the last base is too old, or the logs since then are too large or too many. Age matters because files expire only
     /// once a later base is older than the retention.
     fn is_base_due(&self, newest: &ArchiveFile, time: UtcTime) -> bool {
-        let Some((base, logs)) = self.inventory.files_of(newest) else { return false };
+        let Some((base, logs)) = self.inventory.files_to_restore(newest) else { return false };
         let sizes = self.settings.sizes;
         let retention = self.settings.retention;
-        let bytes: u64 = logs.iter().map(|log| self.inventory.bytes(log)).sum();
-        let age = Duration::from_millis(time.0.saturating_sub(base.end.time.0));
-        bytes >= self.inventory.bytes(&base).max(sizes.base_log_bytes)
+        let log_bytes: u64 = logs.iter().map(|log| self.inventory.bytes_of(log)).sum();
+        let base_age = Duration::from_millis(time.0.saturating_sub(base.end.time.0));
+        log_bytes >= self.inventory.bytes_of(&base).max(sizes.base_log_bytes)
             || logs.len() >= sizes.logs_max
-            || (!logs.is_empty() && !retention.is_zero() && age >= retention)
+            || (!logs.is_empty() && !retention.is_zero() && base_age >= retention)
     }
 
     /// Begins a new series of files with a base (a snapshot), because the member can continue none. Counts a gap if its timeline
     /// has a series already. The inventory must have all files of the archive.
-    pub(super) fn begin_series(&mut self, seen: &UploaderInput) -> Result<(), Error> {
-        self.base = None;
+    pub(super) fn begin_series(&mut self, input: &UploaderInput) -> Result<(), Error> {
+        self.base_upload = None;
+        // The number 0 is reserved for the files of releases up to 0.2.0.
         let number = (self.random.draw() as u32).max(1);
-        let series = SeriesId::of(seen.view.members().history(), number);
-        let mut piece = self.base_of(seen, series);
-        let beginning = self.beginning(seen, &self.inventory.catalogue);
-        piece.descent = beginning.descent(seen.time);
-        piece.standing = beginning.standing(&piece.descent)?;
-        let former =
-            beginning.evidence.related(beginning.catalogue).last().map(|series| series.id());
-        self.begin_base(seen, piece)?;
-        if let Some(former) = former {
+        let series = SeriesId::of(input.view.members().history(), number);
+        let mut base = self.describe_base(input, series);
+        let evidence = self.new_series_evidence(input, &self.inventory.catalogue);
+        // The name records where the series comes from (descent), and its rank as the default of a restore (standing).
+        base.descent = evidence.descent(input.time);
+        base.standing = evidence.standing(&base.descent)?;
+        let former_id = evidence
+            .log
+            .series_of_own_timeline(evidence.catalogue)
+            .last()
+            .map(|series| series.id());
+        self.begin_base(input, base)?;
+        if let Some(former_id) = former_id {
             tracing::warn!(
-                "the archive's timeline {former} ends with an entry that this member does not know: its files stay, and the \
+                "the archive's timeline {former_id} ends with an entry that this member does not know: its files stay, and the \
                  archive continues as {series}, with a new base"
             );
             self.status.gaps.fetch_add(1, Relaxed);
@@ -114,44 +125,51 @@ impl Uploader {
         Ok(())
     }
 
-    /// The descent of a series whose bases have all vanished, or were never completed.
-    fn descent(&self, seen: &UploaderInput, series: SeriesId) -> Descent {
-        let mut others = self.inventory.catalogue.clone();
-        others.retain(series, |_| false);
-        self.beginning(seen, &others).descent(seen.time)
+    /// Where `series` comes from, judged from the other series as for a new one. Only the names of bases (snapshots) record that,
+    /// and those of `series` have all vanished, or were never completed.
+    fn recompute_descent(&self, input: &UploaderInput, series: SeriesId) -> Descent {
+        let mut other_series = self.inventory.catalogue.clone();
+        other_series.retain(series, |_| false);
+        self.new_series_evidence(input, &other_series).descent(input.time)
     }
 
-    /// The evidence for a new series in an archive with the files of `catalogue`.
-    fn beginning<'a>(&'a self, seen: &'a UploaderInput, catalogue: &'a Catalogue) -> Beginning<'a> {
-        Beginning {
-            evidence: self.evidence(&seen.view),
+    /// The facts from which a member decides where a new series comes from, and how it ranks. `catalogue` has the archive's
+    /// files.
+    fn new_series_evidence<'a>(
+        &'a self,
+        input: &'a UploaderInput,
+        catalogue: &'a Catalogue,
+    ) -> NewSeriesEvidence<'a> {
+        NewSeriesEvidence {
+            log: self.log_evidence(&input.view),
             catalogue,
-            writes: &self.writes,
-            follows_numbered: self.follows_numbered(&seen.view),
+            client_writes: &self.client_writes,
+            wrote_numbered_files: self.wrote_numbered_files(&input.view),
         }
     }
 
     /// Describes a base (a snapshot) of the member's view as a file of `series`. The caller sets `standing` and `descent`.
-    fn base_of(&mut self, seen: &UploaderInput, series: SeriesId) -> ArchiveFile {
-        let index = seen.view.applied();
+    fn describe_base(&mut self, input: &UploaderInput, series: SeriesId) -> ArchiveFile {
+        let index = input.view.applied();
         // The name needs the link, a hash of the last entry. If the member does not know it, a random one takes its place.
-        self.backlog.assume(index, EntryLink::made_up(self.random.draw()));
+        self.backlog.set_link_if_unknown(index, EntryLink::made_up(self.random.draw()));
         ArchiveFile {
             series,
             kind: ArchiveFileKind::Base,
-            first: index,
-            end: Moment { index, revision: seen.view.revision(), time: seen.time },
-            term: seen.view.term(),
+            first_index: index,
+            end: Moment { index, revision: input.view.revision(), time: input.time },
+            term: input.view.term(),
             link: self.backlog.link(index).expect("invariant: it has just got one"),
             keys: self.storage.keys(),
             ..ArchiveFile::default()
         }
     }
 
-    fn begin_base(&mut self, seen: &UploaderInput, piece: ArchiveFile) -> Result<(), Error> {
-        let export = seen.view.export();
-        let transfer = self.storage.begin(&piece, export.bytes())?;
-        self.base = Some(Base::new(piece, self.owner(), export, transfer, seen.now));
+    /// Begins to upload a snapshot of the member's view as the file `base`. Later steps send its parts.
+    fn begin_base(&mut self, input: &UploaderInput, base: ArchiveFile) -> Result<(), Error> {
+        let export = input.view.export();
+        let transfer = self.storage.begin(&base, export.bytes())?;
+        self.base_upload = Some(BaseUpload::new(base, self.owner(), export, transfer, input.now));
         Ok(())
     }
 
@@ -159,61 +177,63 @@ impl Uploader {
     /// begin another timeline.
     pub(super) fn upload_logs(
         &mut self,
-        seen: &UploaderInput,
+        input: &UploaderInput,
         mut newest: ArchiveFile,
     ) -> Result<ArchiveFile, Error> {
-        while let Some((piece, bytes)) = self.next_log(seen, &newest)? {
-            let bytes = self.storage.put(&piece, &bytes)?;
-            self.inventory.add(piece, bytes);
-            self.record_own(piece);
-            newest = piece;
+        while let Some((log, bytes)) = self.encode_next_log(input, &newest)? {
+            let stored_bytes = self.storage.put(&log, &bytes)?;
+            self.inventory.add(log, stored_bytes);
+            self.record_archived(log);
+            newest = log;
         }
         Ok(newest)
     }
 
-    /// The log file that continues the file `before`, and its bytes: about `log_bytes` of entries, up to the member's view.
+    /// The log file that continues the file `previous`, and its bytes: about `log_bytes` of entries, up to the member's view.
     /// `None` if the backlog lacks the next entry, or the hash (link) of the last one.
-    fn next_log(
+    fn encode_next_log(
         &self,
-        seen: &UploaderInput,
-        before: &ArchiveFile,
+        input: &UploaderInput,
+        previous: &ArchiveFile,
     ) -> Checked<Option<(ArchiveFile, Vec<u8>)>> {
-        let first = before.end.index.next();
-        let mut end = before.end;
+        let first_index = previous.end.index.next();
+        let mut end = previous.end;
         let mut records: Vec<ArchivedEntry> = Vec::new();
-        let mut length = 0;
-        for record in self.backlog.starting_at(first) {
-            if length >= self.settings.sizes.log_bytes || record.moment.index > seen.view.applied()
+        let mut records_bytes = 0;
+        for record in self.backlog.starting_at(first_index) {
+            if records_bytes >= self.settings.sizes.log_bytes
+                || record.moment.index > input.view.applied()
             {
                 break;
             }
-            length += file::RECORD_HEAD_BYTES + record.batch.len();
+            records_bytes += file::RECORD_HEAD_BYTES + record.batch.len();
             let mut record = record.clone();
             // Keep the archive's times from going backwards: the clock of the former leader may be ahead.
             record.moment.time = record.moment.time.max(end.time);
+            // A record's revision is 0 if it is not known, so keep the highest.
             end = Moment { revision: record.moment.revision.max(end.revision), ..record.moment };
             records.push(record);
         }
-        let Some(last) = records.last() else { return Ok(None) };
+        let Some(last_record) = records.last() else { return Ok(None) };
         let Some(link) = self.backlog.link(end.index) else { return Ok(None) };
-        let piece = ArchiveFile {
-            series: before.series,
+        let log = ArchiveFile {
+            series: previous.series,
             kind: ArchiveFileKind::Log,
-            first,
+            first_index,
             end,
-            term: last.term,
+            term: last_record.term,
             link,
-            before: before.link,
+            previous_link: previous.link,
             keys: self.storage.keys(),
-            standing: standing::of_log(before, &records, &seen.view)?,
+            standing: standing::of_log(previous, &records, &input.view)?,
             ..ArchiveFile::default()
         };
-        let mut bytes = Vec::with_capacity(file::HEAD_BYTES + length + file::END_BYTES);
-        bytes.extend(file::encode_head(self.owner(), &piece));
+        let mut bytes = Vec::with_capacity(file::HEAD_BYTES + records_bytes + file::END_BYTES);
+        bytes.extend(file::encode_head(self.owner(), &log));
         for record in &records {
             file::append_record(&mut bytes, record);
         }
-        bytes.extend(file::encode_end(records.len() as u64, end, piece.term));
-        Ok(Some((piece, bytes)))
+        bytes.extend(file::encode_end(records.len() as u64, end, log.term));
+        Ok(Some((log, bytes)))
     }
 }

@@ -20,18 +20,19 @@ pub(super) enum AccessKeys {
 }
 
 impl AccessKeys {
-    /// The first source that `variables` configure. `region` is the bucket's.
+    /// The first source of AWS keys that the environment `variables` configure: keys in variables, a web identity, or else a
+    /// credentials file. `region` is the bucket's.
     pub(super) fn of(variables: &Variables, region: &str) -> Result<Self, HttpCause> {
-        if let Some(keys) = keys(|name| variables.get(&name.to_ascii_uppercase())) {
+        if let Some(keys) = credentials_from(|name| variables.get(&name.to_ascii_uppercase())) {
             return Ok(Self::Variables(keys));
         }
         if let Some(identity) = WebIdentity::of(variables, region)? {
             return Ok(Self::WebIdentity(Box::new(identity)));
         }
-        let at_home = || Some(format!("{}/.aws/credentials", variables.get("HOME")?));
+        let path_in_home = || Some(format!("{}/.aws/credentials", variables.get("HOME")?));
         let path = variables.get("AWS_SHARED_CREDENTIALS_FILE").map(str::to_owned);
         let profile = variables.get("AWS_PROFILE").unwrap_or("default").to_owned();
-        Ok(Self::File { path: path.or_else(at_home).unwrap_or_default(), profile })
+        Ok(Self::File { path: path.or_else(path_in_home).unwrap_or_default(), profile })
     }
 
     /// The keys for the next request.
@@ -40,7 +41,7 @@ impl AccessKeys {
             Self::Variables(keys) => Ok(keys.clone()),
             Self::WebIdentity(identity) => identity.keys(),
             Self::File { path, profile } => read_profile(path, profile).map_err(|reason| {
-                FailedAttempt::for_good(format!(
+                FailedAttempt::permanent(format!(
                     "there are no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_ROLE_ARN and \
                      AWS_WEB_IDENTITY_TOKEN_FILE, or AWS_SHARED_CREDENTIALS_FILE ({path}: {reason})"
                 ))
@@ -58,31 +59,35 @@ impl AccessKeys {
 
 fn read_profile(path: &str, profile: &str) -> Result<Credentials, String> {
     let text = fs::read_to_string(path).map_err(|error| error.to_string())?;
-    keys(|name| setting(&text, profile, name)).ok_or_else(|| format!("no keys in [{profile}]"))
+    credentials_from(|name| ini_value(&text, profile, name))
+        .ok_or_else(|| format!("no keys in [{profile}]"))
 }
 
-fn keys<'a>(get: impl Fn(&str) -> Option<&'a str>) -> Option<Credentials> {
+/// Builds AWS credentials from the values that `look_up` returns for their lower-case names. `None` without a key id or a secret.
+fn credentials_from<'a>(look_up: impl Fn(&str) -> Option<&'a str>) -> Option<Credentials> {
     // Trim the AWS credentials, because a secret that was made from a file often ends with a line feed.
-    let get = |name| get(name).map(str::trim);
-    let key = get("aws_access_key_id")?;
-    let secret = get("aws_secret_access_key")?;
-    Some(match get("aws_session_token") {
+    let look_up = |name| look_up(name).map(str::trim);
+    let key = look_up("aws_access_key_id")?;
+    let secret = look_up("aws_secret_access_key")?;
+    Some(match look_up("aws_session_token") {
         Some(token) => Credentials::new_with_token(key, secret, token),
         None => Credentials::new(key, secret),
     })
 }
 
 /// Looks up the value of the key `name` under `[section]` in the text of an INI file.
-fn setting<'a>(text: &'a str, section: &str, name: &str) -> Option<&'a str> {
+fn ini_value<'a>(text: &'a str, section: &str, name: &str) -> Option<&'a str> {
     let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-    let is_head = |line: &&str| {
+    let is_section_header = |line: &&str| {
         line.strip_prefix('[')
             .and_then(|it| it.split_once(']'))
-            .is_some_and(|it| it.0.trim() == section)
+            .is_some_and(|(header, _)| header.trim() == section)
     };
-    let own =
-        lines.skip_while(|line| !is_head(line)).skip(1).take_while(|line| !line.starts_with('['));
-    let mut pairs = own.filter_map(|line| line.split_once('='));
+    let section_lines = lines
+        .skip_while(|line| !is_section_header(line))
+        .skip(1)
+        .take_while(|line| !line.starts_with('['));
+    let mut pairs = section_lines.filter_map(|line| line.split_once('='));
     pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
 
@@ -94,8 +99,8 @@ mod tests {
     fn a_file_has_the_keys_of_each_profile() {
         let text = "\u{feff}[other]\r\naws_access_key_id=a\r\n; remark\r\n[ default ]\r\nAWS_ACCESS_KEY_ID = b\r\n\
                     aws_secret_access_key = c= \r\n";
-        let found = keys(|name| setting(text, "default", name)).unwrap();
+        let found = credentials_from(|name| ini_value(text, "default", name)).unwrap();
         assert_eq!((found.key(), found.secret(), found.token()), ("b", "c=", None));
-        assert!(keys(|name| setting(text, "other", name)).is_none());
+        assert!(credentials_from(|name| ini_value(text, "other", name)).is_none());
     }
 }

@@ -5,7 +5,7 @@ use std::{io, thread};
 
 use urd_base::mutex::Mutex;
 
-const ATTEMPTS: u32 = 4;
+const ATTEMPTS_MAX: u32 = 4;
 /// The longest pause before the first retry of a request. It doubles with each retry; jitter shortens a pause by up to half.
 const BACKOFF: Duration = Duration::from_millis(200);
 /// Time since a request has begun, after which no attempt begins.
@@ -28,11 +28,12 @@ pub(super) struct FailedAttempt {
 }
 
 impl FailedAttempt {
-    pub(super) fn for_now(reason: String) -> Self {
-        Self { is_transient: true, ..Self::for_good(reason) }
+    pub(super) fn transient(reason: String) -> Self {
+        Self { is_transient: true, ..Self::permanent(reason) }
     }
 
-    pub(super) fn for_good(reason: String) -> Self {
+    /// A failure that no retry can mend.
+    pub(super) fn permanent(reason: String) -> Self {
         Self {
             reason,
             code: String::new(),
@@ -56,46 +57,48 @@ struct Pause {
 pub(super) struct Retries(Mutex<Option<Pause>>);
 
 impl Retries {
-    /// Calls `attempt` until it succeeds, fails for good, or the attempts or the time are used up.
+    /// Calls `attempt` until it succeeds, fails permanently, or the attempts or the time are used up. Keeps a pause that the
+    /// server has asked for with `Retry-After`.
     pub(super) fn run<T>(&self, attempt: impl Fn() -> Result<T, FailedAttempt>) -> io::Result<T> {
-        let end = Instant::now() + RETRY_TIME;
+        let deadline = Instant::now() + RETRY_TIME;
         let mut attempts = 0;
         loop {
-            self.wait_for_pause(end)?;
+            self.wait_for_pause(deadline)?;
             attempts += 1;
-            let failed = match attempt() {
+            let failure = match attempt() {
                 Ok(result) => return Ok(result),
-                Err(failed) => failed,
+                Err(failure) => failure,
             };
-            if failed.is_transient
-                && let Some(time) = failed.retry_after
+            if failure.is_transient
+                && let Some(pause) = failure.retry_after
             {
-                self.begin_pause(time, &failed.reason);
+                self.begin_pause(pause, &failure.reason);
             }
-            if !failed.is_transient || attempts == ATTEMPTS || Instant::now() >= end {
-                return Err(io::Error::new(failed.kind, failed.reason));
+            if !failure.is_transient || attempts == ATTEMPTS_MAX || Instant::now() >= deadline {
+                return Err(io::Error::new(failure.kind, failure.reason));
             }
             // The first pause is between half and all of `BACKOFF`, and each further one is twice as long.
             thread::sleep((BACKOFF * (1 << attempts)).mul_f64((1.0 + fastrand::f64()) / 4.0));
         }
     }
 
-    fn begin_pause(&self, time: Duration, reason: &str) {
-        let until = Instant::now() + time.min(RETRY_AFTER_MAX);
+    /// Delays all requests to this server by `pause_time`, up to a limit, as its `Retry-After` asks. `reason` is its error text.
+    fn begin_pause(&self, pause_time: Duration, reason: &str) {
+        let until = Instant::now() + pause_time.min(RETRY_AFTER_MAX);
         let pause = Pause { until, reason: reason.to_owned() };
         *self.0.lock() = Some(pause);
     }
 
-    /// Sleeps for the rest of the pause, if there is one. Fails at once if it lasts beyond `end`.
-    fn wait_for_pause(&self, end: Instant) -> io::Result<()> {
+    /// Sleeps for the rest of the pause that the server has asked for, if any. Fails at once if it lasts beyond `deadline`.
+    fn wait_for_pause(&self, deadline: Instant) -> io::Result<()> {
         let pause = self.0.lock().clone();
         let Some(Pause { until, reason }) = pause else { return Ok(()) };
-        let rest = until.saturating_duration_since(Instant::now());
-        if until > end {
-            let seconds = rest.as_secs();
+        let remaining = until.saturating_duration_since(Instant::now());
+        if until > deadline {
+            let seconds = remaining.as_secs();
             return Err(io::Error::other(format!("{reason}; it asks to wait for {seconds} s")));
         }
-        thread::sleep(rest);
+        thread::sleep(remaining);
         Ok(())
     }
 }

@@ -44,14 +44,14 @@ impl BucketServer {
             return Err("the URL must not have a user or a password".into());
         }
         let proxy = variables.first(&PROXY_VARIABLES).unwrap_or_default();
-        let exceptions = variables.first(&["NO_PROXY", "no_proxy"]).unwrap_or_default();
+        let no_proxy = variables.first(&["NO_PROXY", "no_proxy"]).unwrap_or_default();
         let route =
-            Route::to(url, proxy, exceptions, || Ok(web_client(&authorities(variables)?)?))?;
+            Route::to(url, proxy, no_proxy, || Ok(web_client(&ca_certificates(variables)?)?))?;
         let agent = HttpAgent::start(route, TIMEOUTS, LIMITS)?;
         Ok(Self { origin: format!("{scheme}://{authority}"), agent })
     }
 
-    /// Sends a request once. Any response is a success.
+    /// Sends a request once. Any response is `Ok`, whatever its status. A failure to get one is transient.
     pub(super) fn send(
         &self,
         method: &'static str,
@@ -67,14 +67,14 @@ impl BucketServer {
             headers.extend(header);
             Ok::<_, HttpCause>(self.agent.send(HttpRequest { method, path, headers, body })?)
         };
-        exchange().map_err(|cause| FailedAttempt::for_now(format!("{}: {cause}", self.origin)))
+        exchange().map_err(|cause| FailedAttempt::transient(format!("{}: {cause}", self.origin)))
     }
 
     /// The error that `answer` reports, if any. S3 may report one in the body of a response with the status 200. With
-    /// `is_object`, such a body is data, and is not examined.
-    pub(super) fn refusal(&self, answer: &HttpAnswer, is_object: bool) -> Option<FailedAttempt> {
+    /// `is_download`, such a body is an object's data, and is not examined.
+    pub(super) fn refusal(&self, answer: &HttpAnswer, is_download: bool) -> Option<FailedAttempt> {
         let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
-        if status.is_success() && is_object {
+        if status.is_success() && is_download {
             return None;
         }
         let root = Element::parse(&answer.body).unwrap_or_default();
@@ -83,46 +83,47 @@ impl BucketServer {
         }
         // STS wraps its error in an `ErrorResponse`.
         let error = root.child("Error").unwrap_or(&root);
-        let quote = |name| -> String {
+        let shortened_field = |name| -> String {
             error.value(name).unwrap_or_default().chars().take(QUOTED_CHARS_MAX).collect()
         };
-        let code = quote("Code");
-        let reason = format!("{} responds {status}: {code} {}", self.origin, quote("Message"));
+        let code = shortened_field("Code");
+        let reason =
+            format!("{} responds {status}: {code} {}", self.origin, shortened_field("Message"));
         let retry_after = retry_after(answer);
         let is_transient = status.is_success()
             || status.is_server_error()
             || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status)
             || retry_after.is_some();
-        Some(FailedAttempt { code, is_transient, retry_after, ..FailedAttempt::for_good(reason) })
+        Some(FailedAttempt { code, is_transient, retry_after, ..FailedAttempt::permanent(reason) })
     }
 
     /// The error text for a successful response that lacks what it must have.
-    pub(super) fn unexpected(&self, what: &str) -> String {
+    pub(super) fn invalid_response(&self, what: &str) -> String {
         format!("the response of {} is invalid: {what}", self.origin)
     }
 }
 
 /// The server's time when it has sent `answer`, or else this machine's. A time in the response is relative to that clock.
-pub(super) fn time_of(answer: &HttpAnswer) -> DateTime<Utc> {
-    answer.header("date").and_then(date).unwrap_or_else(Utc::now)
+pub(super) fn server_time(answer: &HttpAnswer) -> DateTime<Utc> {
+    answer.header("date").and_then(parse_http_date).unwrap_or_else(Utc::now)
 }
 
-fn date(text: &str) -> Option<DateTime<Utc>> {
+fn parse_http_date(text: &str) -> Option<DateTime<Utc>> {
     let parsed = DATE_FORMS.iter().find_map(|form| NaiveDateTime::parse_from_str(text, form).ok());
     Some(parsed?.and_utc())
 }
 
-/// The pause that the header `Retry-After` asks for, in seconds or as a date.
+/// The pause that the header `Retry-After` asks for, in seconds or as a date. A date counts from the server's time.
 fn retry_after(answer: &HttpAnswer) -> Option<Duration> {
     let text = answer.header("retry-after")?;
     match text.parse() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
-        Err(_) => (date(text)? - time_of(answer)).to_std().ok(),
+        Err(_) => (parse_http_date(text)? - server_time(answer)).to_std().ok(),
     }
 }
 
 /// The certificates in `AWS_CA_BUNDLE`, or else the system's CAs.
-fn authorities(variables: &Variables) -> Result<Vec<Vec<u8>>, String> {
+fn ca_certificates(variables: &Variables) -> Result<Vec<Vec<u8>>, String> {
     let Some(path) = variables.get("AWS_CA_BUNDLE") else {
         return Ok(Vec::from_iter(pem::system_authorities()));
     };
@@ -130,9 +131,9 @@ fn authorities(variables: &Variables) -> Result<Vec<Vec<u8>>, String> {
     // OpenSSL also reads the labels `X509 CERTIFICATE` and `TRUSTED CERTIFICATE`, and a file with a byte order mark.
     let blocks = pem::PemFile::parse(text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text)).blocks;
     let certificates = blocks.into_iter().filter(|block| block.label.ends_with(pem::CERTIFICATE));
-    let found: Vec<_> = certificates.map(|block| block.contents).collect();
-    if found.is_empty() {
+    let encoded_certificates: Vec<_> = certificates.map(|block| block.contents).collect();
+    if encoded_certificates.is_empty() {
         return Err(format!("AWS_CA_BUNDLE {path} has no certificate: it must be a PEM file"));
     }
-    Ok(found)
+    Ok(encoded_certificates)
 }

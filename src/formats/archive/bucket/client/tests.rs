@@ -44,7 +44,7 @@ impl Mock {
     fn client(&self, variables: &[(&str, &str)]) -> BucketClient {
         let address = BucketAddress::parse(&format!("s3://b/p q?endpoint={}", self.url)).unwrap();
         let owned = variables.iter().map(|(name, value)| (name.to_string(), value.to_string()));
-        BucketClient::with(&address, &Variables(owned.collect())).unwrap()
+        BucketClient::with_variables(&address, &Variables(owned.collect())).unwrap()
     }
 
     fn requests(&self) -> Vec<String> {
@@ -135,7 +135,7 @@ fn a_put_counts_when_the_server_confirms_the_object() {
 #[test]
 fn a_completion_counts_when_the_server_confirms_the_object() {
     let finish = |responses| {
-        Mock::start(responses).client(&KEYS).finish_parts("a", "id", &[PART_TAG.to_owned()])
+        Mock::start(responses).client(&KEYS).complete_multipart("a", "id", &[PART_TAG.to_owned()])
     };
     let whole = " <CompleteMultipartUploadResult><ETag>1</ETag></CompleteMultipartUploadResult>";
     finish(vec![refusal(200, "", "InternalError"), ok(whole)]).unwrap();

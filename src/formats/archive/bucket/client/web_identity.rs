@@ -14,13 +14,13 @@ use urd_client::http1::{HttpAnswer, HttpCause};
 use super::super::address::endpoint_of_aws;
 use super::super::variables::Variables;
 use super::retry::FailedAttempt;
-use super::server::{BucketServer, time_of};
+use super::server::{BucketServer, server_time};
 use super::xml::Element;
 
 /// The longest life of STS' keys. Keys that claim a longer one are renewed as if they had this one.
-const LIFE_MAX: Duration = Duration::from_secs(12 * 3600);
+const KEY_LIFETIME_MAX: Duration = Duration::from_secs(12 * 3600);
 /// The error codes of STS after which a retry may succeed, although the status is 400.
-const TRANSIENT: [&str; 3] = ["IDPCommunicationError", "InvalidIdentityToken", "Throttling"];
+const TRANSIENT_CODES: [&str; 3] = ["IDPCommunicationError", "InvalidIdentityToken", "Throttling"];
 /// So many characters of a token are enough to recognize it in a server's error text.
 const TOKEN_MARK_CHARS: usize = 16;
 
@@ -41,14 +41,15 @@ struct Session {
 }
 
 impl WebIdentity {
-    /// `None` unless `variables` name a role and a token's file.
+    /// The settings for getting temporary keys from AWS' STS. `None` unless the environment `variables` name a role and a token
+    /// file.
     pub(super) fn of(variables: &Variables, region: &str) -> Result<Option<Self>, HttpCause> {
         let Some(role) = variables.get("AWS_ROLE_ARN") else { return Ok(None) };
         let Some(token_file) = variables.get("AWS_WEB_IDENTITY_TOKEN_FILE") else {
             return Ok(None);
         };
-        let given = variables.first(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"]);
-        let url = given.map_or_else(|| endpoint_of_aws("sts", region), str::to_owned);
+        let given_url = variables.first(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"]);
+        let url = given_url.map_or_else(|| endpoint_of_aws("sts", region), str::to_owned);
         let server = BucketServer::at(&url, variables)
             .map_err(|cause| format!("the endpoint of STS (AWS_ENDPOINT_URL_STS): {cause}"))?;
         Ok(Some(Self {
@@ -63,26 +64,27 @@ impl WebIdentity {
 
     /// Keys that have not expired. Blocks while it renews them.
     pub(super) fn keys(&self) -> Result<Credentials, FailedAttempt> {
-        let mut current = self.session.lock();
-        if let Some(session) = &*current
+        let mut cached_session = self.session.lock();
+        if let Some(session) = &*cached_session
             && Instant::now() < session.renew_at
         {
             return Ok(session.keys.clone());
         }
-        let failed = match self.assume_role() {
-            Ok(session) => return Ok(current.insert(session).keys.clone()),
-            Err(failed) => failed,
+        let failure = match self.assume_role() {
+            Ok(session) => return Ok(cached_session.insert(session).keys.clone()),
+            Err(failure) => failure,
         };
         let now = Instant::now();
-        let Some(session) = current.as_mut().filter(|session| now < session.expires_at) else {
-            return Err(failed);
+        let Some(session) = cached_session.as_mut().filter(|session| now < session.expires_at)
+        else {
+            return Err(failure);
         };
-        let rest = session.expires_at - now;
+        let remaining_life = session.expires_at - now;
         // The old keys still work. Try again after an eighth of their remaining life, and not with every request.
-        session.renew_at = now + rest / 8;
+        session.renew_at = now + remaining_life / 8;
         tracing::warn!(
-            error = failed.reason,
-            seconds_left = rest.as_secs(),
+            error = failure.reason,
+            seconds_left = remaining_life.as_secs(),
             "cannot renew the keys for the bucket"
         );
         Ok(session.keys.clone())
@@ -108,15 +110,17 @@ impl WebIdentity {
         let asked_at = Instant::now();
         let answer = self.server.send("POST", &self.url, Some(header), form.into())?;
         if let Some(mut refusal) = self.server.refusal(&answer, false) {
-            let reason = before_token(&refusal.reason, &token);
+            // The server's error text may quote the token, which must not be logged.
+            let reason = cut_before_token(&refusal.reason, &token);
             refusal.reason = format!("assume the role {}: {reason}", self.role);
-            refusal.is_transient |= TRANSIENT.contains(&refusal.code.as_str());
+            refusal.is_transient |= TRANSIENT_CODES.contains(&refusal.code.as_str());
             return Err(refusal);
         }
         read_session(&answer, asked_at)
-            .map_err(|what| FailedAttempt::for_now(self.server.unexpected(&what)))
+            .map_err(|what| FailedAttempt::transient(self.server.invalid_response(&what)))
     }
 
+    /// Reads the pod's token for STS from its file, which Kubernetes replaces from time to time.
     fn read_token(&self) -> Result<String, FailedAttempt> {
         let reason = match fs::read_to_string(&self.token_file) {
             Ok(text) if text.trim().is_empty() => "it is empty".to_owned(),
@@ -124,12 +128,12 @@ impl WebIdentity {
             Err(error) => error.to_string(),
         };
         let path = &self.token_file;
-        Err(FailedAttempt::for_good(format!("read AWS_WEB_IDENTITY_TOKEN_FILE {path}: {reason}")))
+        Err(FailedAttempt::permanent(format!("read AWS_WEB_IDENTITY_TOKEN_FILE {path}: {reason}")))
     }
 }
 
 /// The part of a server's error text before it quotes the token, which must not be logged.
-fn before_token<'a>(text: &'a str, token: &str) -> &'a str {
+fn cut_before_token<'a>(text: &'a str, token: &str) -> &'a str {
     let mark: String = token.chars().take(TOKEN_MARK_CHARS).collect();
     text.split_once(&mark).map_or(text, |(before, _)| before)
 }
@@ -148,6 +152,7 @@ fn read_session(answer: &HttpAnswer, asked_at: Instant) -> Result<Session, Strin
     );
     let expiration = DateTime::parse_from_rfc3339(value("Expiration")?);
     let expiration = expiration.or(Err("its Expiration is not a time"))?.to_utc();
-    let life = (expiration - time_of(answer)).to_std().unwrap_or_default().min(LIFE_MAX);
-    Ok(Session { keys, renew_at: asked_at + life / 2, expires_at: asked_at + life })
+    let lifetime =
+        (expiration - server_time(answer)).to_std().unwrap_or_default().min(KEY_LIFETIME_MAX);
+    Ok(Session { keys, renew_at: asked_at + lifetime / 2, expires_at: asked_at + lifetime })
 }

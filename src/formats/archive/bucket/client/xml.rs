@@ -18,33 +18,34 @@ pub(super) struct Element {
 }
 
 impl Element {
-    /// The root of a document. Fails if the document is incomplete. No error quotes it, since it may have keys.
+    /// The root of an XML document. Fails if the document is incomplete. No error quotes it, since it may have AWS keys.
     pub(super) fn parse(body: &[u8]) -> Result<Self, String> {
         let text = String::from_utf8_lossy(body);
         // A server may send spaces before the declaration, to keep the connection open while it works.
         let text = text.trim_start_matches('\u{feff}').trim_start();
-        let mut open: Vec<Self> = Vec::new();
-        let mut elements = 0;
+        let mut open_elements: Vec<Self> = Vec::new();
+        let mut element_count = 0;
         for token in Tokenizer::from(text) {
             match token.map_err(|error| format!("its XML is invalid at {}", error.pos()))? {
                 Token::ElementStart { local, .. } => {
-                    elements += 1;
-                    if open.len() == DEPTH_MAX || elements > ELEMENTS_MAX {
+                    element_count += 1;
+                    if open_elements.len() == DEPTH_MAX || element_count > ELEMENTS_MAX {
                         return Err("its XML has too many elements".to_owned());
                     }
-                    open.push(Self { name: local.to_string(), ..Self::default() });
+                    open_elements.push(Self { name: local.to_string(), ..Self::default() });
                 }
+                // The `>` of a start tag. The next arm has `/>` and end tags.
                 Token::ElementEnd { end: ElementEnd::Open, .. } => {}
                 Token::ElementEnd { end, .. } => {
-                    let Some(ended) = open.pop() else { break };
+                    let Some(ended) = open_elements.pop() else { break };
                     if matches!(end, ElementEnd::Close(_, name) if name.as_str() != ended.name) {
                         break;
                     }
-                    let Some(parent) = open.last_mut() else { return Ok(ended) };
+                    let Some(parent) = open_elements.last_mut() else { return Ok(ended) };
                     parent.children.push(ended);
                 }
-                Token::Text { text } => append(&mut open, &unescape(&text)),
-                Token::Cdata { text, .. } => append(&mut open, &text),
+                Token::Text { text } => append_text(&mut open_elements, &unescape(&text)),
+                Token::Cdata { text, .. } => append_text(&mut open_elements, &text),
                 _ => {}
             }
         }
@@ -75,8 +76,8 @@ impl Element {
 }
 
 /// Appends text to the innermost open element.
-fn append(open: &mut [Element], text: &str) {
-    if let Some(element) = open.last_mut() {
+fn append_text(open_elements: &mut [Element], text: &str) {
+    if let Some(element) = open_elements.last_mut() {
         element.text.push_str(text);
     }
 }

@@ -1,8 +1,8 @@
 //! The names of an archive's files. Every decision about an archive follows from them, so a listing needs no private key.
 //!
 //! ```text
-//! log     SERIES-END-first-KEYS-STANDING-before.log
-//! base    SERIES-END-first-KEYS-STANDING-before-parent-branch-follows-since.base
+//! log     SERIES-END-first-KEYS-STANDING-previous.log
+//! base    SERIES-END-first-KEYS-STANDING-previous-parent-branch-followed-began.base
 //! SERIES  origin-timeline-number                     hexadecimal
 //! END     index-revision-time-term-link              after the last entry
 //! ```
@@ -68,7 +68,8 @@ impl SeriesId {
     /// All files with numbered names.
     pub const NUMBERED: Self = Self { origin: Origin(0), timeline: Timeline(0), number: 0 };
 
-    /// The id of the series `number` for data with this `history`, their origin and timeline. Without a timeline it is `UNNAMED`.
+    /// The id of the series `number` for data with the origin and the timeline in `history`. Data without a history, or whose
+    /// timeline is still pending, get the timeline `UNNAMED`.
     pub fn of(history: Option<&ClusterHistory>, number: u32) -> Self {
         match history {
             Some(ClusterHistory { origin, timeline, .. }) if *timeline != Timeline::PENDING => {
@@ -78,18 +79,19 @@ impl SeriesId {
         }
     }
 
+    /// Whether both series have the same origin and timeline. Their numbers may differ.
     pub fn has_timeline_of(self, other: Self) -> bool {
         self.origin == other.origin && self.timeline == other.timeline
     }
 
-    /// The beginning of the names of its files.
-    pub fn prefix(self) -> String {
+    /// The prefix of the names of this series' files.
+    pub fn name_prefix(self) -> String {
         format!("{}-{}-{:08x}-", self.origin, self.timeline, self.number)
     }
 
     /// A text that sorts before the names of its files that end at `index` or later, and after the names of its other files.
-    pub fn bound(self, index: Index) -> String {
-        format!("{}{:012}", self.prefix(), index.0)
+    pub fn name_bound(self, index: Index) -> String {
+        format!("{}{:012}", self.name_prefix(), index.0)
     }
 }
 
@@ -102,6 +104,7 @@ impl Default for SeriesId {
 /// Writes the name by which a user chooses the series.
 impl fmt::Display for SeriesId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The files of releases up to 0.2.0 have no timeline, so their series has a fixed name.
         if *self == Self::NUMBERED {
             return f.write_str("earlier");
         }
@@ -124,6 +127,7 @@ pub enum Standing {
 impl Standing {
     const ALL: [Self; 3] = [Self::Empty, Self::Unused, Self::Used];
 
+    /// The letter for this standing in a file's name.
     fn letter(self) -> &'static str {
         match self {
             Self::Empty => "e",
@@ -141,12 +145,12 @@ pub struct Descent {
     /// The parent's last entry that the series' timeline has too.
     pub branch: Index,
     /// The number of another series whose last entry the first member of this series had applied, or 0.
-    pub follows: u32,
+    pub followed_number: u32,
     /// When the series began.
-    pub since: UtcTime,
+    pub began_at: UtcTime,
 }
 
-/// A file of an archive, as its name describes it. A numbered name has only `number`, `kind`, `first` and `end`.
+/// A file of an archive, as its name describes it. A numbered name has only `number`, `kind`, `first_index` and `end`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ArchiveFile {
     pub series: SeriesId,
@@ -154,7 +158,7 @@ pub struct ArchiveFile {
     pub number: u64,
     pub kind: ArchiveFileKind,
     /// Index of a log's first entry. For a base after a gap, the first entry that is missing; for other bases, `end.index`.
-    pub first: Index,
+    pub first_index: Index,
     /// Index, revision and time of the file's last entry.
     pub end: Moment,
     /// The term of the last entry.
@@ -162,7 +166,7 @@ pub struct ArchiveFile {
     /// The link of the last entry.
     pub link: EntryLink,
     /// The link of the file that this one continues. A base has one only after a gap; otherwise it is 0.
-    pub before: EntryLink,
+    pub previous_link: EntryLink,
     /// A checksum of the public keys for which the file is encrypted, or 0 if it is not encrypted.
     pub keys: u32,
     pub standing: Standing,
@@ -171,14 +175,15 @@ pub struct ArchiveFile {
 }
 
 impl ArchiveFile {
+    /// Whether a release up to 0.2.0 has written the file. Its name then has a number in place of a timeline and of links.
     pub fn is_numbered(&self) -> bool {
         self.series == SeriesId::NUMBERED
     }
 
-    /// The file's name, which has all its fields, so that a listing alone describes an archive. A numbered file has the shorter
-    /// form of releases up to 0.2.0.
+    /// The file's name, which has all its fields, so that a listing alone describes an archive. A link is a hash that identifies
+    /// an entry. A numbered file has the shorter form of releases up to 0.2.0.
     pub fn name(&self) -> String {
-        let Self { series, number, first, term, link, before, keys, .. } = self;
+        let Self { series, number, first_index, term, link, previous_link, keys, .. } = self;
         let index = self.end.index;
         let revision = self.end.revision.0;
         let time = self.end.time.compact();
@@ -186,20 +191,22 @@ impl ArchiveFile {
             let kind = if self.kind == ArchiveFileKind::Base { BASE } else { LOG };
             return format!(
                 "{number:04}-{:012}-{:012}-{revision:012}-{time}.{kind}",
-                first.0, index.0
+                first_index.0, index.0
             );
         }
         let standing = self.standing.letter();
-        let bound = series.bound(index);
-        let common = format!("{bound}-{revision}-{time}-{term}-{link}-{first}-{keys:x}-{standing}");
+        let series_and_index = series.name_bound(index);
+        let common = format!(
+            "{series_and_index}-{revision}-{time}-{term}-{link}-{first_index}-{keys:x}-{standing}"
+        );
         match self.kind {
-            ArchiveFileKind::Log => format!("{common}-{before}.{LOG}"),
+            ArchiveFileKind::Log => format!("{common}-{previous_link}.{LOG}"),
             ArchiveFileKind::Base => {
-                let Descent { parent, branch, follows, since } = self.descent;
+                let Descent { parent, branch, followed_number, began_at } = self.descent;
                 let parent = parent.map_or(0, |parent| parent.0);
                 format!(
-                    "{common}-{before}-{parent:x}-{branch}-{follows:x}-{}.{BASE}",
-                    since.compact()
+                    "{common}-{previous_link}-{parent:x}-{branch}-{followed_number:x}-{}.{BASE}",
+                    began_at.compact()
                 )
             }
         }
@@ -207,83 +214,86 @@ impl ArchiveFile {
 
     /// Parses a file name. `None` if it is not one of an archive.
     pub fn parse(name: &str) -> Option<Self> {
-        let (stem, kind) = name.rsplit_once('.')?;
-        let kind = match kind {
+        let (stem, extension) = name.rsplit_once('.')?;
+        let kind = match extension {
             BASE => ArchiveFileKind::Base,
             LOG => ArchiveFileKind::Log,
             _ => return None,
         };
-        let fields = || Fields(stem.split('-'));
-        let piece = fields().numbered(kind).or_else(|| fields().linked(kind))?;
-        // A file is opened by the name that its piece prints, so no other spelling counts.
-        if piece.first > piece.end.index || piece.name() != name {
+        let fields = || NameFields(stem.split('-'));
+        // Try the numbered form of releases up to 0.2.0, and then the current form.
+        let file = fields().parse_numbered(kind).or_else(|| fields().parse_linked(kind))?;
+        // A file is opened by the name that `name()` makes from its fields, so no other spelling is accepted.
+        if file.first_index > file.end.index || file.name() != name {
             return None;
         }
-        Some(piece)
+        Some(file)
     }
 }
 
 /// The parts of a name that are not read yet.
-struct Fields<'a>(Split<'a, char>);
+struct NameFields<'a>(Split<'a, char>);
 
-impl Fields<'_> {
-    fn decimal(&mut self) -> Option<u64> {
+impl NameFields<'_> {
+    fn next_decimal(&mut self) -> Option<u64> {
         self.0.next()?.parse().ok().filter(|number| *number <= NUMBER_MAX)
     }
 
-    fn hexadecimal(&mut self) -> Option<u64> {
+    fn next_hexadecimal(&mut self) -> Option<u64> {
         u64::from_str_radix(self.0.next()?, 16).ok()
     }
 
-    fn short(&mut self) -> Option<u32> {
-        self.hexadecimal()?.try_into().ok()
+    fn next_hexadecimal_u32(&mut self) -> Option<u32> {
+        self.next_hexadecimal()?.try_into().ok()
     }
 
-    fn time(&mut self) -> Option<UtcTime> {
+    fn next_time(&mut self) -> Option<UtcTime> {
         UtcTime::parse_compact(self.0.next()?)
     }
 
-    fn moment(&mut self) -> Option<Moment> {
-        let index = Index(self.decimal()?);
-        let revision = Revision(self.decimal()?.cast_signed());
-        Some(Moment { index, revision, time: self.time()? })
+    /// Parses the next three fields of a file's name: index, revision and time.
+    fn next_moment(&mut self) -> Option<Moment> {
+        let index = Index(self.next_decimal()?);
+        let revision = Revision(self.next_decimal()?.cast_signed());
+        Some(Moment { index, revision, time: self.next_time()? })
     }
 
     /// Parses a name of releases up to 0.2.0: `number-first-index-revision-time`. A base's first entry must be its last.
-    fn numbered(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
-        let number = self.decimal()?;
-        let first = Index(self.decimal()?);
-        let end = self.moment()?;
-        if kind != ArchiveFileKind::Log && first != end.index {
+    fn parse_numbered(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
+        let number = self.next_decimal()?;
+        let first_index = Index(self.next_decimal()?);
+        let end = self.next_moment()?;
+        if kind != ArchiveFileKind::Log && first_index != end.index {
             return None;
         }
-        Some(ArchiveFile { number, kind, first, end, ..ArchiveFile::default() })
+        Some(ArchiveFile { number, kind, first_index, end, ..ArchiveFile::default() })
     }
 
-    /// Parses a name in the form that `ArchiveFile::name` writes today. It has links: hashes of the file's last entry and of the
-    /// entry that the file continues.
-    fn linked(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
-        let origin = Origin(self.hexadecimal()?);
-        let timeline = Timeline::unless_zero(self.hexadecimal()?)?;
-        let series = SeriesId { origin, timeline, number: self.short()? };
-        let mut piece = ArchiveFile { series, kind, end: self.moment()?, ..ArchiveFile::default() };
-        piece.term = Term(self.decimal()?);
-        piece.link = EntryLink(self.hexadecimal()?);
-        piece.first = Index(self.decimal()?);
-        piece.keys = self.short()?;
+    /// Parses a name in the current form of `ArchiveFile::name`. It has links: hashes of the file's last entry and of the entry
+    /// that the file continues. The descent, which only a base (a snapshot) has, says where its series comes from.
+    fn parse_linked(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
+        let origin = Origin(self.next_hexadecimal()?);
+        let timeline = Timeline::unless_zero(self.next_hexadecimal()?)?;
+        let series = SeriesId { origin, timeline, number: self.next_hexadecimal_u32()? };
+        let mut file =
+            ArchiveFile { series, kind, end: self.next_moment()?, ..ArchiveFile::default() };
+        file.term = Term(self.next_decimal()?);
+        file.link = EntryLink(self.next_hexadecimal()?);
+        file.first_index = Index(self.next_decimal()?);
+        file.keys = self.next_hexadecimal_u32()?;
         let letter = self.0.next()?;
-        piece.standing = Standing::ALL.into_iter().find(|it| it.letter() == letter)?;
-        piece.before = EntryLink(self.hexadecimal()?);
+        file.standing = Standing::ALL.into_iter().find(|it| it.letter() == letter)?;
+        file.previous_link = EntryLink(self.next_hexadecimal()?);
         if kind == ArchiveFileKind::Base {
-            piece.descent.parent = Timeline::unless_zero(self.hexadecimal()?);
-            piece.descent.branch = Index(self.decimal()?);
-            piece.descent.follows = self.short()?;
-            piece.descent.since = self.time()?;
+            file.descent.parent = Timeline::unless_zero(self.next_hexadecimal()?);
+            file.descent.branch = Index(self.next_decimal()?);
+            file.descent.followed_number = self.next_hexadecimal_u32()?;
+            file.descent.began_at = self.next_time()?;
         }
         // The number 0 is reserved for the files of releases up to 0.2.0.
         if series.number == 0 {
             return None;
         }
-        Some(piece)
+        Some(file)
     }
 }
