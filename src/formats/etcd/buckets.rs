@@ -97,22 +97,25 @@ impl ChangeKey {
     const SEPARATOR: u8 = b'_';
     const DELETION: u8 = b't';
 
-    /// Decodes a key of the bucket `key`. `None` if it is invalid.
+    /// Decodes a key of etcd's bucket `key`: main revision (8 bytes), `_`, sub revision (8 bytes), and `t` for a deletion. `None`
+    /// if it is invalid.
     pub fn decode(key: &[u8]) -> Option<Self> {
         let (main, rest) = key.split_first_chunk()?;
         let (separator, rest) = rest.split_first()?;
-        let (sub, mark) = rest.split_first_chunk()?;
+        let (sub, suffix) = rest.split_first_chunk()?;
         let main = i64::from_be_bytes(*main);
         let sub = i64::from_be_bytes(*sub);
-        let is_deletion = mark == [Self::DELETION];
-        let is_sound = *separator == Self::SEPARATOR && main >= 0 && sub >= 0;
-        let is_known = is_deletion || mark.is_empty();
-        if !is_sound || !is_known {
+        let is_deletion = suffix == [Self::DELETION];
+        let are_numbers_valid = *separator == Self::SEPARATOR && main >= 0 && sub >= 0;
+        let is_suffix_valid = is_deletion || suffix.is_empty();
+        if !are_numbers_valid || !is_suffix_valid {
             return None;
         }
         Some(Self { main: Revision(main), sub, is_deletion })
     }
 
+    /// Appends the key as etcd's bucket `key` has it: main revision (8 bytes), `_`, sub revision (8 bytes), and `t` for a
+    /// deletion.
     pub fn encode(self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.main.0.to_be_bytes());
         out.push(Self::SEPARATOR);
@@ -123,15 +126,15 @@ impl ChangeKey {
     }
 }
 
-/// Decodes a key and its value in the bucket `key`.
+/// Decodes a key and its value in etcd's bucket named `key`: the revision of a change, and its `KeyValue` message.
 pub(super) fn decode_change<'a>(
     key: &[u8],
     value: &'a [u8],
 ) -> Result<(ChangeKey, KeyValue<'a>), Error> {
-    let at = ChangeKey::decode(key).ok_or_else(|| refused(KEY, key, "not a revision"))?;
+    let change_key = ChangeKey::decode(key).ok_or_else(|| refused(KEY, key, "not a revision"))?;
     let record =
         KeyValue::decode(value).ok_or_else(|| refused(KEY, key, "not a KeyValue message"))?;
-    Ok((at, record))
+    Ok((change_key, record))
 }
 
 /// An `mvccpb.KeyValue` that borrows its key and value from the database.

@@ -1,4 +1,4 @@
-//! Builds a store from a database piece by piece, while etcd goes on changing that database.
+//! Builds a store from a database in portions, while etcd goes on changing that database.
 //!
 //! The bucket `key` has all changes in the order of revisions. etcd appends to it, and only a compaction removes from it. So a
 //! conversion reads on after its last change. It may keep changes that etcd has removed since, because the store compacts them
@@ -21,12 +21,12 @@ use super::{Error, restore};
 pub struct Conversion {
     loader: Loader,
     /// The key of the last added change in the bucket `key`. Empty before the first.
-    last: Vec<u8>,
+    last_change_key: Vec<u8>,
     /// The revision up to which all changes are added.
-    complete: Revision,
-    /// The database's compacted revision when the first piece was read. `None` before that.
-    first_compacted: Option<Revision>,
-    compacted: Revision,
+    complete_revision: Revision,
+    /// The database's compacted revision when the first changes were read. `None` before that.
+    first_compacted_revision: Option<Revision>,
+    compacted_revision: Revision,
 }
 
 /// Consecutive changes, copied from one state of a database.
@@ -41,7 +41,7 @@ pub struct CopiedChanges {
     /// The database's newest revision.
     revision: Revision,
     /// The revision of the last compaction that has begun, or -1.
-    compacted: Revision,
+    compacted_revision: Revision,
     is_compacting: bool,
 }
 
@@ -60,13 +60,15 @@ impl From<Error> for ConversionFailure {
 }
 
 impl Conversion {
+    /// Begins with an empty store. `orphans` are the keys that an earlier attempt has found to name a missing lease: they get
+    /// none. A compacted revision of -1 means no compaction.
     pub fn new(orphans: Orphans) -> Self {
         Self {
             loader: Loader::new(Engine::new(), orphans),
-            last: Vec::new(),
-            complete: Revision(0),
-            first_compacted: None,
-            compacted: Revision(-1),
+            last_change_key: Vec::new(),
+            complete_revision: Revision(0),
+            first_compacted_revision: None,
+            compacted_revision: Revision(-1),
         }
     }
 
@@ -77,74 +79,80 @@ impl Conversion {
 
     /// The revision up to which all changes are added.
     pub fn complete(&self) -> Revision {
-        self.complete
+        self.complete_revision
     }
 
-    /// The revision up to which the engine may compact, if there is one.
+    /// The revision up to which the engine may compact: that of etcd's last compaction, once all changes up to it are added.
+    /// `None` before that, or if etcd has not compacted.
     pub fn compactable(&self) -> Option<u64> {
-        if self.compacted > self.complete {
+        if self.compacted_revision > self.complete_revision {
             return None;
         }
-        u64::try_from(self.compacted.0).ok()
+        u64::try_from(self.compacted_revision.0).ok()
     }
 
-    /// Copies the next changes: at least one, and otherwise about `bytes`.
-    pub fn read(&self, database: &Database, bytes: usize) -> Result<CopiedChanges, Error> {
+    /// Copies the changes after the last added one from etcd's bucket `key`: about `budget_bytes`, and at least one if there is
+    /// any.
+    pub fn read(&self, database: &Database, budget_bytes: usize) -> Result<CopiedChanges, Error> {
         let position = restore::position(database, 0)?;
-        let finished = restore::compaction(database, meta::FINISHED_COMPACTION)?;
-        let mut piece = CopiedChanges {
+        let finished_compaction =
+            restore::compaction_revision(database, meta::FINISHED_COMPACTION)?;
+        let mut copied = CopiedChanges {
             bytes: Vec::new(),
             lengths: Vec::new(),
             is_last: true,
             revision: position.revision,
-            compacted: position.compacted.unwrap_or(Revision(-1)),
-            is_compacting: finished != position.compacted,
+            compacted_revision: position.compacted.unwrap_or(Revision(-1)),
+            is_compacting: finished_compaction != position.compacted,
         };
-        let Some(bucket) = database.bucket(buckets::KEY.as_bytes())? else { return Ok(piece) };
-        for entry in bucket.entries_from(&self.last) {
+        let Some(bucket) = database.bucket(buckets::KEY.as_bytes())? else { return Ok(copied) };
+        for entry in bucket.entries_from(&self.last_change_key) {
             let (key, value) = entry?;
-            if key == self.last {
+            if key == self.last_change_key {
                 continue;
             }
-            if !piece.bytes.is_empty() && piece.bytes.len() >= bytes {
-                piece.is_last = false;
+            if !copied.bytes.is_empty() && copied.bytes.len() >= budget_bytes {
+                copied.is_last = false;
                 break;
             }
-            piece.bytes.extend_from_slice(key);
-            piece.bytes.extend_from_slice(value);
-            piece.lengths.push([key.len(), value.len()]);
+            copied.bytes.extend_from_slice(key);
+            copied.bytes.extend_from_slice(value);
+            copied.lengths.push([key.len(), value.len()]);
         }
-        Ok(piece)
+        Ok(copied)
     }
 
     /// Adds the changes that `Conversion::read` has returned last. Fails as `Outdated` if etcd's revision has gone back, or if a
     /// compaction has run beyond the added revisions: it may have removed a deletion, whose key would then stay.
-    pub fn add(&mut self, piece: &CopiedChanges) -> Result<(), ConversionFailure> {
-        let first_compacted = *self.first_compacted.get_or_insert(piece.compacted);
-        let is_unchanged = piece.compacted == first_compacted && !piece.is_compacting;
-        let is_intact = piece.compacted <= self.complete || is_unchanged;
-        if !is_intact || piece.revision < self.complete {
+    pub fn add(&mut self, copied: &CopiedChanges) -> Result<(), ConversionFailure> {
+        let first_compacted =
+            *self.first_compacted_revision.get_or_insert(copied.compacted_revision);
+        let has_no_new_compaction =
+            copied.compacted_revision == first_compacted && !copied.is_compacting;
+        let has_missed_nothing =
+            copied.compacted_revision <= self.complete_revision || has_no_new_compaction;
+        if !has_missed_nothing || copied.revision < self.complete_revision {
             return Err(ConversionFailure::Outdated(self.loader.orphans().clone()));
         }
-        self.compacted = piece.compacted;
-        let mut rest = &piece.bytes[..];
-        for &[key_bytes, value_bytes] in &piece.lengths {
-            let (record, later) = rest.split_at(key_bytes + value_bytes);
+        self.compacted_revision = copied.compacted_revision;
+        let mut unread = &copied.bytes[..];
+        for &[key_bytes, value_bytes] in &copied.lengths {
+            let (record, after_record) = unread.split_at(key_bytes + value_bytes);
             let (key, value) = record.split_at(key_bytes);
-            rest = later;
-            key.clone_into(&mut self.last);
+            unread = after_record;
+            key.clone_into(&mut self.last_change_key);
             let Some(change) = restore::change(key, value)? else { continue };
             self.loader.add::<Error>(&change).map_err(Error::from)?;
             // This revision may have further changes, so only the one before is complete.
-            self.complete = self.complete.max(Revision(change.revision.0 - 1));
+            self.complete_revision = self.complete_revision.max(Revision(change.revision.0 - 1));
         }
-        if piece.is_last {
-            self.complete = piece.revision;
+        if copied.is_last {
+            self.complete_revision = copied.revision;
         }
         Ok(())
     }
 
-    /// Checks that each live key has its lease. `contents` must come from the same state of the database as the last piece.
+    /// Checks that each live key has its lease. `contents` must come from the same state of the database as the last changes.
     pub fn check_leases(&self, contents: &ImportedTables) -> Result<(), ConversionFailure> {
         let orphans = self.loader.find_orphans(contents).map_err(Error::from)?;
         orphans.map_or(Ok(()), |it| Err(ConversionFailure::Outdated(it)))
@@ -152,8 +160,8 @@ impl Conversion {
 
     /// Adds the remaining changes and the small tables of a database that does not change any more.
     pub fn finish(mut self, database: &Database) -> Result<Store, ConversionFailure> {
-        let piece = self.read(database, usize::MAX)?;
-        self.add(&piece)?;
+        let copied = self.read(database, usize::MAX)?;
+        self.add(&copied)?;
         let contents = restore::contents(database)?;
         self.check_leases(&contents)?;
         let position = restore::position(database, 0)?;

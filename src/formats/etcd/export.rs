@@ -1,6 +1,6 @@
 //! Exports a view of the store as an etcd snapshot: a database, followed by its SHA-256.
 //!
-//! Only one piece is in memory at a time. [`ExportPlan`] computes the length of every leaf page, then [`EtcdExport`] makes the
+//! Only one chunk is in memory at a time. [`ExportPlan`] computes the length of every leaf page, then [`EtcdExport`] makes the
 //! file from its first byte to its last.
 //!
 //! The file has everything that etcd's own snapshot has, except the cluster version: restored members agree on it again, and
@@ -30,14 +30,14 @@ pub const STORAGE_VERSION: &str = "3.6.0";
 
 /// Size limit of a bbolt leaf page in the exported database. A leaf with a single larger key-value exceeds it.
 const LEAF_BYTES: u64 = 64 * 1024;
-/// Length limit of a piece of the snapshot's stream. Many gRPC clients accept messages of up to 4 MiB.
-const PIECE_BYTES_MAX: usize = 1024 * 1024;
+/// Length limit of a chunk of the snapshot's stream. Many gRPC clients accept messages of up to 4 MiB.
+const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 /// Length of the longest key in the bucket `key`.
 const CHANGE_KEY_BYTES: u64 = 18;
 
 /// The source of a bucket's entries.
 #[derive(Clone, Debug)]
-enum Source {
+enum BucketSource {
     Changes,
     Table(ExportedTable),
     /// The bbolt bucket's keys and values are given as a list, sorted by key.
@@ -46,23 +46,23 @@ enum Source {
 
 /// A bucket of the snapshot, with the sizes of its leaf pages as far as they are computed.
 #[derive(Debug)]
-struct Measured {
+struct PlannedBucket {
     name: &'static str,
-    source: Source,
+    source: BucketSource,
     leaves: Vec<Leaf>,
 }
 
 /// A leaf page that is not encoded yet.
 struct PlannedLeaf {
     leaf: Leaf,
-    source: Source,
+    source: BucketSource,
 }
 
 /// The whole snapshot of `view`, in memory.
 pub fn to_bytes(view: View) -> io::Result<BytesMut> {
     let mut whole = BytesMut::new();
-    ExportPlan::new(view).write_pieces(|piece| {
-        whole.extend_from_slice(piece);
+    ExportPlan::new(view).write_chunks(|chunk| {
+        whole.extend_from_slice(chunk);
         Ok(())
     })?;
     Ok(whole)
@@ -72,9 +72,9 @@ pub fn to_bytes(view: View) -> io::Result<BytesMut> {
 #[derive(Debug)]
 pub struct ExportPlan {
     view: View,
-    changes: HistoryMeasure,
+    history_measure: HistoryMeasure,
     /// The snapshot's buckets, sorted by name.
-    buckets: Vec<Measured>,
+    buckets: Vec<PlannedBucket>,
     /// Position in `buckets` of the first bbolt bucket for which the sizes of the leaf pages are not all computed yet.
     next_bucket: usize,
     /// The key in `next_bucket` at which the computation of leaf sizes continues.
@@ -82,31 +82,32 @@ pub struct ExportPlan {
 }
 
 impl ExportPlan {
-    /// Begins a snapshot of `view`.
+    /// Begins an etcd snapshot of `view`: lists its bbolt buckets, sorted by name, each with the source of its entries. The two
+    /// buckets `urd` and `urdHistory` are Urd's own.
     pub fn new(view: View) -> Self {
-        let bucket = |name, source| Measured { name, source, leaves: Vec::new() };
+        let bucket = |name, source| PlannedBucket { name, source, leaves: Vec::new() };
         let listed = |mut entries: Vec<_>| {
             entries.sort();
-            Source::Listed(entries.into())
+            BucketSource::Listed(entries.into())
         };
         let mut buckets = vec![
-            bucket(buckets::ALARM, listed(alarms(&view))),
-            bucket(buckets::AUTH, listed(auth(&view))),
-            bucket(buckets::AUTH_ROLES, Source::Table(ExportedTable::Roles)),
-            bucket(buckets::AUTH_USERS, Source::Table(ExportedTable::Users)),
+            bucket(buckets::ALARM, listed(alarm_entries(&view))),
+            bucket(buckets::AUTH, listed(auth_entries(&view))),
+            bucket(buckets::AUTH_ROLES, BucketSource::Table(ExportedTable::Roles)),
+            bucket(buckets::AUTH_USERS, BucketSource::Table(ExportedTable::Users)),
             bucket(buckets::CLUSTER, listed(Vec::new())),
-            bucket(buckets::KEY, Source::Changes),
-            bucket(buckets::LEASE, Source::Table(ExportedTable::Leases)),
-            bucket(buckets::MEMBERS, listed(members(&view))),
-            bucket(buckets::MEMBERS_REMOVED, listed(removed_members(&view))),
-            bucket(buckets::META, listed(meta(&view))),
-            bucket(buckets::URD, Source::Table(ExportedTable::V2)),
+            bucket(buckets::KEY, BucketSource::Changes),
+            bucket(buckets::LEASE, BucketSource::Table(ExportedTable::Leases)),
+            bucket(buckets::MEMBERS, listed(member_entries(&view))),
+            bucket(buckets::MEMBERS_REMOVED, listed(removed_member_entries(&view))),
+            bucket(buckets::META, listed(meta_entries(&view))),
+            bucket(buckets::URD, BucketSource::Table(ExportedTable::V2)),
         ];
         if let Some(entries) = history::entries(&view) {
             buckets.push(bucket(buckets::URD_HISTORY, listed(entries)));
         }
-        let changes = HistoryMeasure::new(view.clone(), LEAF_BYTES);
-        Self { view, changes, buckets, next_bucket: 0, next_key: Vec::new() }
+        let history_measure = HistoryMeasure::new(view.clone(), LEAF_BYTES);
+        Self { view, history_measure, buckets, next_bucket: 0, next_key: Vec::new() }
     }
 
     /// Omits Urd's own buckets, for an etcd data directory. That has v2's keys in a `.snap` file: etcd updates them only there,
@@ -116,31 +117,33 @@ impl ExportPlan {
         self
     }
 
-    /// Adds up the sizes of about `records` more records. Returns true once the snapshot's length is known.
+    /// Adds up the sizes of about `records` more records, and so plans the bbolt leaf pages of the current bucket. Returns true
+    /// once the snapshot's length is known.
     pub fn step(&mut self, records: usize) -> Checked<bool> {
         let Some(bucket) = self.buckets.get_mut(self.next_bucket) else { return Ok(true) };
-        let Measured { source, leaves, .. } = bucket;
+        let PlannedBucket { source, leaves, .. } = bucket;
         let is_measured = match source {
-            Source::Changes => self.changes.step(records)?.is_some_and(|blocks| {
+            // The changes come as blocks, one for each leaf, once all of them are measured.
+            BucketSource::Changes => self.history_measure.step(records)?.is_some_and(|blocks| {
                 leaves.extend(blocks.iter().map(leaf_of_block));
                 true
             }),
-            Source::Listed(entries) => {
+            BucketSource::Listed(entries) => {
                 for (key, value) in entries.iter() {
-                    add(leaves, key, value.len());
+                    add_to_leaves(leaves, key, value.len());
                 }
                 true
             }
-            Source::Table(table) => {
-                let mut left = records;
-                let from = std::mem::take(&mut self.next_key);
-                self.view.for_each_entry(*table, &from, |key, record| {
-                    if left == 0 {
+            BucketSource::Table(table) => {
+                let mut records_left = records;
+                let from_key = std::mem::take(&mut self.next_key);
+                self.view.for_each_entry(*table, &from_key, |key, record| {
+                    if records_left == 0 {
                         self.next_key = key.to_vec();
                         return false;
                     }
-                    left -= 1;
-                    add(leaves, key, value(*table, key, record).len());
+                    records_left -= 1;
+                    add_to_leaves(leaves, key, etcd_value(*table, key, record).len());
                     true
                 })?;
                 self.next_key.is_empty()
@@ -157,62 +160,64 @@ impl ExportPlan {
         assert!(self.next_bucket == self.buckets.len(), "the snapshot is measured");
         let buckets = self.buckets.iter().map(|it| Bucket { name: it.name, leaves: &it.leaves });
         let layout = Layout::new(&Vec::from_iter(buckets));
-        let mut planned = VecDeque::new();
-        for Measured { source, leaves, .. } in self.buckets {
-            planned.extend(
+        let mut planned_leaves = VecDeque::new();
+        for PlannedBucket { source, leaves, .. } in self.buckets {
+            planned_leaves.extend(
                 leaves.into_iter().map(|leaf| PlannedLeaf { leaf, source: source.clone() }),
             );
         }
         EtcdExport {
             view: self.view,
-            planned,
+            planned_leaves,
             next_page: (layout.head.len() / PAGE_BYTES) as u64,
-            ready: layout.head.freeze(),
-            remaining: layout.bytes,
+            encoded_bytes: layout.head.freeze(),
+            remaining_bytes: layout.bytes,
             hash: Context::new(&SHA256),
         }
     }
 
-    /// Computes the snapshot's layout in one go, and then calls `write` with each piece of its stream.
-    pub(super) fn write_pieces(
+    /// Computes the snapshot's layout in one go, and then calls `write` with each chunk of its stream.
+    pub(super) fn write_chunks(
         mut self,
         mut write: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        let failed = |damage: Box<Damage>| io::Error::other(damage.with_remedy());
-        while !self.step(1 << 16).map_err(failed)? {}
+        let to_io_error = |damage: Box<Damage>| io::Error::other(damage.with_remedy());
+        while !self.step(1 << 16).map_err(to_io_error)? {}
         let mut export = self.finish();
-        while let Some(bytes) = export.next_bytes() {
-            let mut piece = BytesMut::with_capacity(bytes);
-            export.write_next(&mut piece).map_err(failed)?;
-            write(&piece)?;
+        while let Some(chunk_bytes) = export.next_bytes() {
+            let mut chunk = BytesMut::with_capacity(chunk_bytes);
+            export.write_next(&mut chunk).map_err(to_io_error)?;
+            write(&chunk)?;
         }
         Ok(())
     }
 }
 
+/// The planned bbolt leaf for a block of consecutive changes. Each key counts with the greatest possible length.
 fn leaf_of_block(block: &ChangeBlock) -> Leaf {
     Leaf {
-        first_key: change_key(block.first).into(),
+        first_key: encode_change_key(block.first).into(),
         entries: block.changes,
         bytes: block.bytes + CHANGE_KEY_BYTES * block.changes as u64,
     }
 }
 
-fn change_key(ChangePlace { main, sub, is_deletion }: ChangePlace) -> Vec<u8> {
+/// The key of a change in etcd's bucket `key`.
+fn encode_change_key(ChangePlace { main, sub, is_deletion }: ChangePlace) -> Vec<u8> {
     let mut key = Vec::with_capacity(CHANGE_KEY_BYTES as usize);
     ChangeKey { main, sub: sub.into(), is_deletion }.encode(&mut key);
     key
 }
 
-/// Decodes a key that [`change_key`] made.
-fn change_place(key: &[u8]) -> ChangePlace {
+/// Decodes a key that [`encode_change_key`] made.
+fn decode_change_key(key: &[u8]) -> ChangePlace {
     let key = ChangeKey::decode(key).expect("invariant: it was encoded here");
     let sub = u32::try_from(key.sub).expect("invariant: it was encoded here");
     ChangePlace { main: key.main, sub, is_deletion: key.is_deletion }
 }
 
 /// Counts a key-value towards the last planned bbolt leaf page, or towards a new leaf if it does not fit there.
-fn add(leaves: &mut Vec<Leaf>, key: &[u8], value_bytes: usize) {
+fn add_to_leaves(leaves: &mut Vec<Leaf>, key: &[u8], value_bytes: usize) {
     let bytes = (key.len() + value_bytes) as u64;
     match leaves.last_mut() {
         Some(last) if last.bytes + bytes <= LEAF_BYTES && last.entries + 1 < ENTRIES_MAX => {
@@ -223,8 +228,8 @@ fn add(leaves: &mut Vec<Leaf>, key: &[u8], value_bytes: usize) {
     }
 }
 
-/// The value in etcd's bucket for a record of the store.
-fn value<'a>(table: ExportedTable, key: &[u8], record: &'a [u8]) -> Cow<'a, [u8]> {
+/// The value in etcd's bucket for a record of the store. Only leases have another encoding in etcd; their key is their id.
+fn etcd_value<'a>(table: ExportedTable, key: &[u8], record: &'a [u8]) -> Cow<'a, [u8]> {
     if table != ExportedTable::Leases {
         return Cow::Borrowed(record);
     }
@@ -237,81 +242,86 @@ fn value<'a>(table: ExportedTable, key: &[u8], record: &'a [u8]) -> Cow<'a, [u8]
 pub struct EtcdExport {
     view: View,
     /// The leaves of all buckets that remain, in the order of the file.
-    planned: VecDeque<PlannedLeaf>,
+    planned_leaves: VecDeque<PlannedLeaf>,
     /// The page number of the next leaf.
     next_page: u64,
     /// Encoded bytes that wait to be sent: the pages before the first leaf, a leaf that is too long for one message, or the hash.
-    ready: Bytes,
+    encoded_bytes: Bytes,
     /// Bytes of the exported database that are not written yet, without the final SHA-256.
-    remaining: u64,
+    remaining_bytes: u64,
     /// The running SHA-256 of the exported bytes.
     hash: Context,
 }
 
 impl EtcdExport {
-    /// Length of the next piece of the snapshot's stream. `None` at the end.
+    /// Length of the next chunk of the snapshot's stream: bytes that are encoded already, or else as many whole leaves as fit. A
+    /// leaf that is longer than a chunk is split. `None` at the end.
     pub fn next_bytes(&self) -> Option<usize> {
-        if !self.ready.is_empty() {
-            return Some(self.ready.len().min(PIECE_BYTES_MAX));
+        if !self.encoded_bytes.is_empty() {
+            return Some(self.encoded_bytes.len().min(CHUNK_BYTES_MAX));
         }
-        let mut bytes = 0;
-        for PlannedLeaf { leaf, .. } in &self.planned {
-            let next = leaf.page_bytes() as usize;
-            if bytes + next > PIECE_BYTES_MAX {
-                return Some(if bytes == 0 { PIECE_BYTES_MAX } else { bytes });
+        let mut chunk_bytes = 0;
+        for PlannedLeaf { leaf, .. } in &self.planned_leaves {
+            let leaf_bytes = leaf.page_bytes() as usize;
+            if chunk_bytes + leaf_bytes > CHUNK_BYTES_MAX {
+                return Some(if chunk_bytes == 0 { CHUNK_BYTES_MAX } else { chunk_bytes });
             }
-            bytes += next;
+            chunk_bytes += leaf_bytes;
         }
-        if bytes == 0 { None } else { Some(bytes) }
+        if chunk_bytes == 0 { None } else { Some(chunk_bytes) }
     }
 
     /// Bytes of the snapshot that remain to be sent after the next chunk. As in etcd, the final SHA-256 does not count.
     pub fn remaining_after_next(&self) -> u64 {
-        self.remaining.saturating_sub(self.next_bytes().unwrap_or(0) as u64)
+        self.remaining_bytes.saturating_sub(self.next_bytes().unwrap_or(0) as u64)
     }
 
     /// Appends the next chunk of the snapshot file to `out`. The last chunk is the SHA-256.
     pub fn write_next(&mut self, out: &mut BytesMut) -> Checked<()> {
-        let Some(bytes) = self.next_bytes() else { return Ok(()) };
+        let Some(chunk_bytes) = self.next_bytes() else { return Ok(()) };
         let begin = out.len();
-        let is_long =
-            self.planned.front().is_some_and(|it| it.leaf.page_bytes() > PIECE_BYTES_MAX as u64);
-        if self.ready.is_empty() && is_long {
+        let is_leaf_oversized = self
+            .planned_leaves
+            .front()
+            .is_some_and(|it| it.leaf.page_bytes() > CHUNK_BYTES_MAX as u64);
+        // A leaf that is longer than a chunk is encoded once, and then sent in several chunks.
+        if self.encoded_bytes.is_empty() && is_leaf_oversized {
             let mut leaf = BytesMut::new();
             self.write_leaf(&mut leaf)?;
-            self.ready = leaf.freeze();
+            self.encoded_bytes = leaf.freeze();
         }
-        if self.ready.is_empty() {
-            while out.len() - begin < bytes {
+        if self.encoded_bytes.is_empty() {
+            while out.len() - begin < chunk_bytes {
                 self.write_leaf(out)?;
             }
         } else {
-            out.put_slice(&self.ready.split_to(bytes.min(self.ready.len())));
+            out.put_slice(&self.encoded_bytes.split_to(chunk_bytes.min(self.encoded_bytes.len())));
         }
         let written = out.get(begin..).unwrap_or_default();
-        assert_eq!(written.len(), bytes, "a piece has the length that was announced");
-        // Without remaining bytes of the database, this piece was the hash.
-        if self.remaining > 0 {
+        assert_eq!(written.len(), chunk_bytes, "a piece has the length that was announced");
+        // Without remaining bytes of the database, this chunk was the hash.
+        if self.remaining_bytes > 0 {
             self.hash.update(written);
-            self.remaining -= bytes as u64;
-            if self.remaining == 0 {
-                self.ready = Bytes::copy_from_slice(self.hash.clone().finish().as_ref());
+            self.remaining_bytes -= chunk_bytes as u64;
+            if self.remaining_bytes == 0 {
+                self.encoded_bytes = Bytes::copy_from_slice(self.hash.clone().finish().as_ref());
             }
         }
         Ok(())
     }
 
+    /// Appends the next planned bbolt leaf page to `out`, with the entries from its bucket's source.
     fn write_leaf(&mut self, out: &mut BytesMut) -> Checked<()> {
-        let next = self.planned.pop_front();
+        let next_leaf = self.planned_leaves.pop_front();
         let PlannedLeaf { leaf, source } =
-            next.expect("invariant: the length counts no other leaves");
+            next_leaf.expect("invariant: the length counts no other leaves");
         let mut page = LeafPage::begin(out, self.next_page, &leaf);
         match source {
-            Source::Changes => write_changes(&self.view, &leaf, &mut page)?,
-            Source::Table(table) => write_entries(&self.view, table, &leaf, &mut page)?,
-            Source::Listed(entries) => {
-                let first = entries.partition_point(|(key, _)| **key < *leaf.first_key);
-                for (key, value) in entries.iter().skip(first).take(leaf.entries) {
+            BucketSource::Changes => write_changes(&self.view, &leaf, &mut page)?,
+            BucketSource::Table(table) => write_table_entries(&self.view, table, &leaf, &mut page)?,
+            BucketSource::Listed(entries) => {
+                let first_position = entries.partition_point(|(key, _)| **key < *leaf.first_key);
+                for (key, value) in entries.iter().skip(first_position).take(leaf.entries) {
                     page.push(key, |out| out.put_slice(value));
                 }
             }
@@ -322,8 +332,9 @@ impl EtcdExport {
     }
 }
 
+/// Writes the changes that are planned for `leaf` to `page`, as keys and values of etcd's bucket `key`.
 fn write_changes(view: &View, leaf: &Leaf, page: &mut LeafPage<'_>) -> Checked<()> {
-    let first = change_place(&leaf.first_key);
+    let first = decode_change_key(&leaf.first_key);
     let mut key = Vec::with_capacity(CHANGE_KEY_BYTES as usize);
     view.for_each_change(first, leaf.entries, |ChangePlace { main, sub, is_deletion }, value| {
         key.clear();
@@ -333,26 +344,28 @@ fn write_changes(view: &View, leaf: &Leaf, page: &mut LeafPage<'_>) -> Checked<(
     Ok(())
 }
 
-fn write_entries(
+/// Writes the records of the store's `table` that are planned for `leaf` to `page`, in etcd's encoding.
+fn write_table_entries(
     view: &View,
     table: ExportedTable,
     leaf: &Leaf,
     page: &mut LeafPage<'_>,
 ) -> Checked<()> {
-    let mut left = leaf.entries;
+    let mut entries_left = leaf.entries;
     view.for_each_entry(table, &leaf.first_key, |key, record| {
-        page.push(key, |out| out.put_slice(&value(table, key, record)));
-        left -= 1;
-        left > 0
+        page.push(key, |out| out.put_slice(&etcd_value(table, key, record)));
+        entries_left -= 1;
+        entries_left > 0
     })?;
     Ok(())
 }
 
-fn alarms(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn alarm_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     view.alarms(AlarmType::None).iter().map(|alarm| (alarm.encode_to_vec(), Vec::new())).collect()
 }
 
-fn auth(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
+/// The keys and values of etcd's bucket `auth`.
+fn auth_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     let auth = view.auth();
     vec![
         (buckets::auth::ENABLED.to_vec(), vec![u8::from(auth.is_enabled())]),
@@ -360,7 +373,8 @@ fn auth(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     ]
 }
 
-fn members(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
+/// The keys and values of etcd's bucket `members`: each member's id in hexadecimal, and the member as JSON.
+fn member_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     let members = view.members().iter().map(|member| {
         let value = buckets::Member::from(member);
         let value = serde_json::to_vec(&value).expect("invariant: numbers and texts");
@@ -369,29 +383,30 @@ fn members(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     members.collect()
 }
 
-fn removed_members(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn removed_member_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     let removed = view.removed_members();
     removed.iter().map(|id| (buckets::member_key(id.0).into(), b"removed".to_vec())).collect()
 }
 
-/// The keys and values of the bucket `meta`.
-fn meta(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
+/// The keys and values of etcd's bucket `meta`.
+fn meta_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     use buckets::meta;
     let (voters, learners) = view.members().conf();
-    let mut conf = json!({ "voters": voters, "auto_leave": false });
+    let mut conf_state = json!({ "voters": voters, "auto_leave": false });
     if !learners.is_empty() {
-        conf["learners"] = json!(learners);
+        conf_state["learners"] = json!(learners);
     }
     let mut entries = vec![
-        (meta::CONF_STATE.to_vec(), conf.to_string().into_bytes()),
+        (meta::CONF_STATE.to_vec(), conf_state.to_string().into_bytes()),
         (meta::CONSISTENT_INDEX.to_vec(), view.applied().0.to_be_bytes().to_vec()),
         (meta::STORAGE_VERSION.to_vec(), STORAGE_VERSION.into()),
         (meta::TERM.to_vec(), view.term().0.to_be_bytes().to_vec()),
     ];
+    // The compacted revision is negative if there was no compaction.
     if view.compacted() >= Revision(0) {
-        let place = ChangePlace { main: view.compacted(), sub: 0, is_deletion: false };
-        for mark in [meta::SCHEDULED_COMPACTION, meta::FINISHED_COMPACTION] {
-            entries.push((mark.to_vec(), change_key(place)));
+        let compaction = ChangePlace { main: view.compacted(), sub: 0, is_deletion: false };
+        for key in [meta::SCHEDULED_COMPACTION, meta::FINISHED_COMPACTION] {
+            entries.push((key.to_vec(), encode_change_key(compaction)));
         }
     }
     entries

@@ -31,7 +31,8 @@ pub struct Taken {
 }
 
 impl Taken {
-    /// Reads the bucket. `None` for a snapshot of etcd, or of a cluster without a history.
+    /// Reads from Urd's bucket `urdHistory` the timeline, index and revision at which a snapshot was taken. `None` for a snapshot
+    /// of etcd, or of a cluster without a history (an origin and a timeline).
     pub fn read(database: &Database) -> Result<Option<Self>, Error> {
         let Some(history) = database.get(URD_HISTORY, HISTORY)? else { return Ok(None) };
         let history = ClusterHistory::decode(history);
@@ -61,7 +62,7 @@ pub fn restore(database: &Database, store: &mut Store) -> Result<(), Error> {
     Ok(())
 }
 
-/// The keys and values of the bucket. `None` if the view has no history.
+/// The keys and values of Urd's bucket `urdHistory` in a snapshot of `view`. `None` if its data have no origin and timeline.
 pub(super) fn entries(view: &View) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
     Some(vec![
         (HISTORY.to_vec(), view.members().history()?.encode()),

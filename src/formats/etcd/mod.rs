@@ -87,7 +87,10 @@ pub struct Unreadable {
 }
 
 /// The sorted paths of the files in `directory` with a name that `is_wanted` accepts.
-fn files(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>, Unreadable> {
+fn list_files(
+    directory: &Path,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<Vec<PathBuf>, Unreadable> {
     let list = || -> io::Result<Vec<PathBuf>> {
         let mut files = Vec::new();
         for entry in fs::read_dir(directory)? {
@@ -102,8 +105,8 @@ fn files(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<PathB
     list().map_err(|source| Unreadable { path: directory.to_owned(), source })
 }
 
-/// Maps a file into memory.
-fn map(path: &Path) -> Result<Bytes, Unreadable> {
+/// Maps a whole file into memory, read-only.
+fn map_file(path: &Path) -> Result<Bytes, Unreadable> {
     let open = || {
         let name = path.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| io::Error::other("the file's name is not UTF-8"))?;

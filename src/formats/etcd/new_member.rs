@@ -52,6 +52,7 @@ pub fn write(view: &View, owner: Owner, has_v2: bool, directory: &Path) -> Resul
 }
 
 /// Atomically writes an etcd data directory for a member of an existing cluster. `view` may have learners and removed members.
+/// With `has_v2` the clients' v2 keys are written too.
 pub fn write_with(
     view: &View,
     raft: &RaftState,
@@ -60,71 +61,77 @@ pub fn write_with(
 ) -> Result<(), Error> {
     // Removes a trailing slash.
     let directory = directory.components().as_path();
-    if !is_free(directory) {
+    if !is_missing_or_empty(directory) {
         return Err(Error::Taken(directory.to_owned()));
     }
-    let mut building = directory.as_os_str().to_owned();
-    building.push(".incomplete");
-    let building = PathBuf::from(building);
-    let failed = |source| Error::Io { path: directory.to_owned(), source };
+    let mut incomplete_path = directory.as_os_str().to_owned();
+    incomplete_path.push(".incomplete");
+    let incomplete_path = PathBuf::from(incomplete_path);
+    let to_error = |source| Error::Io { path: directory.to_owned(), source };
     // Remove the `.incomplete` directory that an interrupted attempt to write this etcd data directory may have left.
-    if_present(fs::remove_dir_all(&building)).map_err(failed)?;
-    let written = files(view, raft, has_v2, &building)
-        .and_then(|()| fs::rename(&building, directory))
+    if_present(fs::remove_dir_all(&incomplete_path)).map_err(to_error)?;
+    let written = write_member_files(view, raft, has_v2, &incomplete_path)
+        .and_then(|()| fs::rename(&incomplete_path, directory))
         .and_then(|()| sync_path(parent(directory)));
     if written.is_err() {
-        fs::remove_dir_all(&building).ok();
+        fs::remove_dir_all(&incomplete_path).ok();
     }
-    written.map_err(failed)
+    written.map_err(to_error)
 }
 
 /// Whether the directory is missing or empty. Renaming another directory to its name replaces an empty one.
-fn is_free(directory: &Path) -> bool {
+fn is_missing_or_empty(directory: &Path) -> bool {
     let is_empty = || fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none());
     fs::symlink_metadata(directory).map_or(true, |found| found.is_dir() && is_empty())
 }
 
 /// Writes and syncs the files of an etcd that has just made a snapshot of `view`: the database, a `.snap` file, and a log with
 /// the entries after it. `has_v2`: the `.snap` file gets the clients' v2 keys too.
-fn files(view: &View, raft: &RaftState, has_v2: bool, directory: &Path) -> io::Result<()> {
-    let snap = directory.join("member/snap");
-    let wal = directory.join("member/wal");
-    for folder in [&snap, &wal] {
+fn write_member_files(
+    view: &View,
+    raft: &RaftState,
+    has_v2: bool,
+    directory: &Path,
+) -> io::Result<()> {
+    let snap_dir = directory.join("member/snap");
+    let wal_dir = directory.join("member/wal");
+    for folder in [&snap_dir, &wal_dir] {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     }
-    database(view, &snap.join("db"))?;
+    write_database(view, &snap_dir.join("db"))?;
 
     let position = Position { index: view.applied().0, term: view.term().0 };
     let (voters, learners) = view.members().conf();
     let conf_state = ConfState { voters, learners, auto_leave: false };
-    let store = v2::write::store(view, &cluster(view), has_v2);
-    let store = store.map_err(|damage| io::Error::other(damage.with_remedy()))?;
+    let v2_json = v2::write::store(view, &membership_nodes(view), has_v2);
+    let v2_json = v2_json.map_err(|damage| io::Error::other(damage.with_remedy()))?;
     let mut log = EtcdLogWriter::new(raft.owner);
+    // The log records an empty snapshot at index 0 first, and then the real one.
     log.snapshot(Position::default(), &[]);
-    log.snapshot_of(position, &conf_state);
-    let snapshot = Snapshot { position, data: store.into() }.encode_with(conf_state);
-    create(&snap.join(snap::file_name(position)), &snapshot)?;
+    log.snapshot_with_conf_state(position, &conf_state);
+    let snapshot = Snapshot { position, data: v2_json.into() }.encode_with_conf_state(conf_state);
+    create_synced(&snap_dir.join(snap::file_name(position)), &snapshot)?;
     for entry in &raft.tail {
         log.entry(entry);
     }
     log.state(HardState { term: raft.term, vote: raft.vote, commit: position.index });
-    create(&wal.join(file_name(0, 0)), &log.finish())?;
-    let member = directory.join("member");
-    [&snap, &wal, &member, directory].into_iter().try_for_each(sync_path)
+    create_synced(&wal_dir.join(file_name(0, 0)), &log.finish())?;
+    let member_dir = directory.join("member");
+    [&snap_dir, &wal_dir, &member_dir, directory].into_iter().try_for_each(sync_path)
 }
 
 /// Writes `view` as etcd's database file: a snapshot without Urd's own buckets, and without the hash at its end.
-fn database(view: &View, path: &Path) -> io::Result<()> {
+fn write_database(view: &View, path: &Path) -> io::Result<()> {
     let mut file = create_new_private(path)?;
     ExportPlan::new(view.clone())
         .without_own_buckets()
-        .write_pieces(|piece| file.write_all(piece))?;
+        .write_chunks(|chunk| file.write_all(chunk))?;
     file.set_len(file.metadata()?.len().saturating_sub(HASH_BYTES))?;
     file.sync_all()
 }
 
 /// The cluster's membership as nodes of etcd's v2 store, which is where etcd 3.4 reads it from.
-fn cluster(view: &View) -> Vec<Node> {
+fn membership_nodes(view: &View) -> Vec<Node> {
     let directory = |path: &str| {
         let key = path.trim_end_matches('/').to_owned();
         Node { key, dir: true, created_index: 1, modified_index: 1, ..Node::default() }
@@ -134,13 +141,14 @@ fn cluster(view: &View) -> Vec<Node> {
         nodes.push(directory(&member_path(member.id, "")));
         let attributes =
             serde_json::json!({ "name": member.name, "clientURLs": member.client_ur_ls });
-        let mut raft = serde_json::json!({ "peerURLs": member.peer_ur_ls });
+        let mut raft_attributes = serde_json::json!({ "peerURLs": member.peer_ur_ls });
         if member.is_learner {
-            raft["isLearner"] = true.into();
+            raft_attributes["isLearner"] = true.into();
         }
-        for (record, value) in [("attributes", attributes), ("raftAttributes", raft)] {
+        for (node_name, value) in [("attributes", attributes), ("raftAttributes", raft_attributes)]
+        {
             nodes.push(Node {
-                key: member_path(member.id, record),
+                key: member_path(member.id, node_name),
                 value: Some(value.to_string().into()),
                 dir: false,
                 ..directory("")
@@ -148,14 +156,16 @@ fn cluster(view: &View) -> Vec<Node> {
         }
     }
     let removed = view.removed_members();
-    let path = format!("{}/removed_members", v2::CLUSTER);
-    nodes.extend(removed.first().map(|_| directory(&path)));
-    nodes
-        .extend(removed.iter().map(|id| Node { dir: false, ..directory(&format!("{path}/{id}")) }));
+    let removed_path = format!("{}/removed_members", v2::CLUSTER);
+    // The directory of the removed members exists only if there is one.
+    nodes.extend(removed.first().map(|_| directory(&removed_path)));
+    nodes.extend(
+        removed.iter().map(|id| Node { dir: false, ..directory(&format!("{removed_path}/{id}")) }),
+    );
     nodes
 }
 
-fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {
+fn create_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     write_and_sync(create_new_private(path)?, bytes)
 }
 

@@ -50,8 +50,9 @@ pub fn read(database: &Database, bump: u64) -> Result<Store, Error> {
 }
 
 impl From<LoadError<Error>> for Error {
-    fn from(refused: LoadError<Error>) -> Self {
-        match refused {
+    /// Converts an error of loading a store. A refused change is reported as damage of its record in etcd's bucket `key`.
+    fn from(failure: LoadError<Error>) -> Self {
+        match failure {
             LoadError::Other(error) => error,
             LoadError::Store(fault) => Self::Store(fault),
             LoadError::Change { revision: main, sub, reason } => {
@@ -63,21 +64,21 @@ impl From<LoadError<Error>> for Error {
     }
 }
 
-/// Reads the database's leases, alarms, users, roles and v2 keys.
+/// Reads the database's leases, alarms, users, roles and v2 keys into tables for a new store.
 pub fn contents(database: &Database) -> Result<ImportedTables, Error> {
-    let mut contents = ImportedTables::default();
+    let mut tables = ImportedTables::default();
     for Lease { id, ttl, remaining_ttl } in messages(database, buckets::LEASE)? {
-        contents.lease(LeaseId(id), ttl, remaining_ttl);
+        tables.lease(LeaseId(id), ttl, remaining_ttl);
     }
     for alarm in records(database, buckets::ALARM, |key, _| decode::<AlarmMember>(key))? {
-        contents.alarm(&alarm);
+        tables.alarm(&alarm);
     }
-    let (is_enabled, revision) = auth(database)?;
-    contents.auth(is_enabled, revision);
-    records(database, buckets::AUTH_USERS, |_, value| contents.user(decode::<User>(value)?))?;
-    records(database, buckets::AUTH_ROLES, |_, value| contents.role(decode::<Role>(value)?))?;
-    records(database, buckets::URD, |key, value| contents.v2(key, value))?;
-    Ok(contents)
+    let (is_enabled, auth_revision) = auth(database)?;
+    tables.auth(is_enabled, auth_revision);
+    records(database, buckets::AUTH_USERS, |_, value| tables.user(decode::<User>(value)?))?;
+    records(database, buckets::AUTH_ROLES, |_, value| tables.role(decode::<Role>(value)?))?;
+    records(database, buckets::URD, |key, value| tables.v2(key, value))?;
+    Ok(tables)
 }
 
 /// Returns (whether authentication is enabled, the auth revision). The revision is 0 if the database has none.
@@ -114,36 +115,38 @@ fn decode<M: Message + Default>(message: &[u8]) -> Result<M, &'static str> {
 
 /// Decodes a record of etcd's bucket `key`. `None` for the keyless placeholder that a restore with `--bump-revision` writes.
 pub fn change<'a>(key: &[u8], value: &'a [u8]) -> Result<Option<ImportedChange<'a>>, Error> {
-    let (at, record) = buckets::decode_change(key, value)?;
+    let (change_key, record) = buckets::decode_change(key, value)?;
     if record.key.is_empty() {
         return Ok(None);
     }
-    if !at.is_deletion && Revision(record.mod_revision) != at.main {
+    if !change_key.is_deletion && Revision(record.mod_revision) != change_key.main {
         return Err(refused(buckets::KEY, key, "its value is of another revision"));
     }
     let KeyValue { key, create_revision, version, lease, value, .. } = record;
     let create_revision = Revision(create_revision);
     let value = StoredValue::plain(value);
     let record = KeyRecord { create_revision, version, lease: LeaseId(lease), value };
-    let put = if at.is_deletion { None } else { Some(record) };
-    Ok(Some(ImportedChange { revision: at.main, sub: at.sub, key, put }))
+    let put = if change_key.is_deletion { None } else { Some(record) };
+    Ok(Some(ImportedChange { revision: change_key.main, sub: change_key.sub, key, put }))
 }
 
 /// The database's raft index, term and revisions as etcd reads them at its start, with `bump` added to the newest revision.
 pub fn position(database: &Database, bump: u64) -> Result<LoadPosition, Error> {
-    let number = |key: &[u8]| match database.get(buckets::META, key)? {
+    let meta_number = |key: &[u8]| match database.get(buckets::META, key)? {
         Some(value) => buckets::number(value)
             .filter(|number| *number <= RECEIVED_NUMBER_MAX)
             .ok_or_else(|| refused(buckets::META, key, "not a number in range"))
             .map(Some),
         None => Ok(None),
     };
-    let finished_compaction = compaction(database, meta::FINISHED_COMPACTION)?;
-    let mut compacted = compaction(database, meta::SCHEDULED_COMPACTION)?.max(finished_compaction);
+    let finished_compaction = compaction_revision(database, meta::FINISHED_COMPACTION)?;
+    let mut compacted =
+        compaction_revision(database, meta::SCHEDULED_COMPACTION)?.max(finished_compaction);
     // The revision is at least the compacted one: the newest changes may be deletions that the compaction has removed.
-    let mut revision = newest(database)?.max(Revision(1)).max(compacted.unwrap_or(Revision(1)));
-    let index = number(meta::CONSISTENT_INDEX)?;
-    let term = number(meta::TERM)?;
+    let mut revision =
+        newest_revision(database)?.max(Revision(1)).max(compacted.unwrap_or(Revision(1)));
+    let index = meta_number(meta::CONSISTENT_INDEX)?;
+    let term = meta_number(meta::TERM)?;
     if bump > 0 {
         let bumped = revision.0.checked_add_unsigned(bump);
         let bumped = bumped.filter(|it| it.cast_unsigned() <= RECEIVED_NUMBER_MAX);
@@ -151,6 +154,7 @@ pub fn position(database: &Database, bump: u64) -> Result<LoadPosition, Error> {
         compacted = Some(revision);
     }
     Ok(LoadPosition {
+        // Index 1 would mean a new cluster without data, so the index is at least `INDEX_MIN`.
         index: Index(index.unwrap_or(0).max(INDEX_MIN)),
         term: Term(term.unwrap_or(0).max(1)),
         revision,
@@ -159,15 +163,20 @@ pub fn position(database: &Database, bump: u64) -> Result<LoadPosition, Error> {
 }
 
 /// The revision of the compaction that the bucket `meta` has under `key`, if any.
-pub(super) fn compaction(database: &Database, key: &[u8]) -> Result<Option<Revision>, Error> {
+pub(super) fn compaction_revision(
+    database: &Database,
+    key: &[u8],
+) -> Result<Option<Revision>, Error> {
     let Some(value) = database.get(buckets::META, key)? else { return Ok(None) };
     main_revision(value).map(Some).map_err(|reason| refused(buckets::META, key, reason))
 }
 
 /// The main revision in an encoded [`ChangeKey`].
-fn main_revision(change_key: &[u8]) -> Result<Revision, &'static str> {
-    match ChangeKey::decode(change_key) {
-        Some(at) if at.main.0.cast_unsigned() <= RECEIVED_NUMBER_MAX => Ok(at.main),
+fn main_revision(encoded: &[u8]) -> Result<Revision, &'static str> {
+    match ChangeKey::decode(encoded) {
+        Some(change_key) if change_key.main.0.cast_unsigned() <= RECEIVED_NUMBER_MAX => {
+            Ok(change_key.main)
+        }
         _ => Err("not a revision in range"),
     }
 }
@@ -178,7 +187,7 @@ pub fn members(database: &Database) -> Result<Vec<buckets::Member>, Error> {
 }
 
 /// The highest revision in the database's bucket `key`, or 0 if that is empty or missing.
-fn newest(database: &Database) -> Result<Revision, Error> {
+fn newest_revision(database: &Database) -> Result<Revision, Error> {
     let Some(bucket) = database.bucket(buckets::KEY.as_bytes())? else { return Ok(Revision(0)) };
     let Some((key, _)) = bucket.last()? else { return Ok(Revision(0)) };
     main_revision(key).map_err(|reason| refused(buckets::KEY, key, reason))

@@ -11,7 +11,7 @@ use prost::Message;
 use thiserror::Error;
 
 use super::wal::message::{ConfState, Position};
-use super::{Unreadable, files, map};
+use super::{Unreadable, list_files, map_file};
 
 const SUFFIX: &str = ".snap";
 
@@ -66,6 +66,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Decodes the bytes of a `.snap` file, and verifies its CRC. The error says what is wrong with the file.
     pub fn decode(file: Bytes) -> Result<Self, &'static str> {
         let file = File::decode(file).map_err(|_| "not a protobuf message, or cut short")?;
         if file.message.is_empty() {
@@ -83,11 +84,11 @@ impl Snapshot {
 
     /// Encodes the snapshot as a `.snap` file, for a cluster with the member ids `voters` and no learners.
     pub fn encode(self, voters: Vec<u64>) -> Vec<u8> {
-        self.encode_with(ConfState { voters, ..ConfState::default() })
+        self.encode_with_conf_state(ConfState { voters, ..ConfState::default() })
     }
 
     /// The bytes of the `.snap` file, for a cluster that may have learners.
-    pub(crate) fn encode_with(self, conf_state: ConfState) -> Vec<u8> {
+    pub(crate) fn encode_with_conf_state(self, conf_state: ConfState) -> Vec<u8> {
         let Position { index, term } = self.position;
         let metadata = Metadata { conf_state, index, term };
         let message = Bytes::from(RaftSnapshot { data: self.data, metadata }.encode_to_vec());
@@ -100,24 +101,24 @@ pub fn file_name(position: Position) -> String {
 }
 
 /// Chooses a `.snap` file as etcd does: the newest undamaged one with its index and term among `positions`, or `None`. Also
-/// returns the errors of the damaged files that it has skipped.
+/// returns the errors of the damaged files that it has skipped. `positions` are the committed snapshots that etcd's WAL records.
 pub fn newest(
     directory: &Path,
     positions: &[Position],
 ) -> Result<(Option<Snapshot>, Vec<Error>), Error> {
-    let mut damaged = Vec::new();
+    let mut skipped_errors = Vec::new();
     // The names are `TERM-INDEX.snap` and terms never decrease, so reverse order tries the newest file first.
-    for path in files(directory, |name| name.ends_with(SUFFIX))?.into_iter().rev() {
-        match Snapshot::decode(map(&path)?) {
+    for path in list_files(directory, |name| name.ends_with(SUFFIX))?.into_iter().rev() {
+        match Snapshot::decode(map_file(&path)?) {
             Ok(snapshot) if positions.contains(&snapshot.position) => {
-                return Ok((Some(snapshot), damaged));
+                return Ok((Some(snapshot), skipped_errors));
             }
             // Skip a `.snap` file that the WAL does not record as committed: etcd has crashed between writing the two.
             Ok(_) => {}
-            Err(reason) => damaged.push(Error::Damaged { path, reason }),
+            Err(reason) => skipped_errors.push(Error::Damaged { path, reason }),
         }
     }
-    Ok((None, damaged))
+    Ok((None, skipped_errors))
 }
 
 #[cfg(test)]

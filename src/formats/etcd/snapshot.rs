@@ -16,7 +16,8 @@ use super::{Error, hex};
 /// Every database's length is a multiple of this.
 const SECTOR_BYTES: usize = 512;
 
-/// Splits a snapshot into the database and the hash at its end, if there is one.
+/// Splits a snapshot into the database and the hash at its end, if there is one. A database's length is a multiple of 512, so the
+/// remainder shows whether there is a hash.
 pub fn split(file: &[u8]) -> (&[u8], Option<&[u8; SHA256_OUTPUT_LEN]>) {
     match file.split_last_chunk() {
         Some((database, hash)) if database.len().is_multiple_of(SECTOR_BYTES) => {
@@ -61,26 +62,26 @@ impl Status {
     /// Computes the status by reading the whole database.
     pub fn of(database: &Database) -> Result<Self, Error> {
         let mut status = Self { total_size: database.database_bytes(), ..Self::default() };
-        let mut live = HashSet::new();
+        let mut live_keys = HashSet::new();
         for bucket in database.buckets() {
             let (name, bucket) = bucket?;
             status.hash = crc32c_append(status.hash, name);
-            let is_changes = name == buckets::KEY.as_bytes();
+            let is_key_bucket = name == buckets::KEY.as_bytes();
             for entry in bucket.entries() {
                 let (key, value) = entry?;
                 status.hash = crc32c_append(crc32c_append(status.hash, key), value);
-                if is_changes {
-                    let (at, record) = buckets::decode_change(key, value)?;
-                    status.revision = at.main.0;
-                    if at.is_deletion {
-                        live.remove(record.key);
+                if is_key_bucket {
+                    let (change_key, record) = buckets::decode_change(key, value)?;
+                    status.revision = change_key.main.0;
+                    if change_key.is_deletion {
+                        live_keys.remove(record.key);
                     } else {
-                        live.insert(record.key);
+                        live_keys.insert(record.key);
                     }
                 }
             }
         }
-        status.total_key = live.len() as u64;
+        status.total_key = live_keys.len() as u64;
         if let Some(version) = database.get(buckets::META, meta::STORAGE_VERSION)? {
             status.version = String::from_utf8_lossy(version).into_owned();
         }

@@ -23,9 +23,9 @@ use super::wal::message::{Entry, Position};
 /// If the entry does not follow the store's last one.
 pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Checked<Option<Entry>> {
     let Position { index, term } = position;
-    let revision = store.revision();
+    let revision_before = store.revision();
     let outcomes = store.apply(Index(index), Term(term), batch)?;
-    let has_changed_keys = store.revision() != revision;
+    let has_changed_keys = store.revision() != revision_before;
     let accepted = batch.commands().iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
     let accepted = accepted.map(|(command, _)| match command.decompressed() {
         Some(plain) => Cow::Owned(plain),
@@ -51,20 +51,20 @@ pub fn translate(store: &mut Store, position: Position, batch: &Batch) -> Checke
         _ => None,
     });
     let writes: Vec<Cow<'_, Command>> = writes.chain(expiries).collect();
-    // The entry came from etcd's log, and changes the members or the cluster version.
+    // An entry that came from etcd's log and changes the members or the cluster version (`v2_changes`) is not translated.
     if batch.origin().is_some_and(|origin| origin.v2_changes > 0) {
         return Ok(None);
     }
     // With authentication, the translated entry runs as `root` in etcd: Urd's store has already checked the real caller.
     let auth = store.auth();
-    let root = if auth.is_enabled() {
+    let root_caller = if auth.is_enabled() {
         Some(Caller { user: "root".into(), revision: auth.revision() })
     } else {
         None
     };
     let data = match &writes[..] {
         [] => Vec::new(),
-        [write] => match request::encode(write, root.as_ref()) {
+        [write] => match request::encode(write, root_caller.as_ref()) {
             Some(data) => data,
             None => return Ok(None),
         },

@@ -18,9 +18,9 @@ use super::{Error, META_BYTES, PAGE_HEADER_BYTES};
 
 type MetaPages = [[u8; PAGE_HEADER_BYTES + META_BYTES]; 2];
 
-/// Calls `read` with the database at `path`. `None` if etcd has committed a transaction meanwhile.
-///
-/// `read` must only copy, and should take a few milliseconds: a busy etcd commits at least ten times a second.
+/// Calls `read` with the database at `path`, which a running etcd may be writing. `None` if etcd has committed a transaction
+/// meanwhile, which changes a meta page: then `read` may have seen any bytes. `read` must only copy, and should take a few
+/// milliseconds: a busy etcd commits at least ten times a second.
 pub fn read<T>(
     path: &Path,
     read: impl FnOnce(&Database) -> Result<T, Error>,
@@ -33,15 +33,16 @@ pub fn read<T>(
         Err(Error::CutShort { .. }) => return Ok(None),
         opened => opened?.page_bytes(),
     };
-    let before = meta_pages(&file, page_bytes)?;
+    let meta_before = read_meta_pages(&file, page_bytes)?;
     let result = open().and_then(|database| read(&database));
-    if meta_pages(&file, page_bytes)? != before {
+    if read_meta_pages(&file, page_bytes)? != meta_before {
         return Ok(None);
     }
     result.map(Some)
 }
 
-fn meta_pages(file: &File, page_bytes: usize) -> Result<MetaPages, Error> {
+/// Reads the header and the content of bbolt's two meta pages, pages 0 and 1.
+fn read_meta_pages(file: &File, page_bytes: usize) -> Result<MetaPages, Error> {
     let mut pages: MetaPages = [[0; _]; 2];
     file.read_exact_at(&mut pages[0], 0)?;
     file.read_exact_at(&mut pages[1], page_bytes as u64)?;

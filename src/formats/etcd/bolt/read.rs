@@ -18,7 +18,7 @@ use super::{
     META_BYTES, META_CHECKED_BYTES, PAGE_BYTES_MAX, PAGE_BYTES_MIN, PAGE_HEADER_BYTES, VERSION,
     checksum,
 };
-use crate::etcd::map;
+use crate::etcd::map_file;
 
 /// Depth limit of a bucket's B+tree. Each branch page has two or more children, so a deeper tree would not fit on any disk.
 const DEPTH_MAX: usize = 64;
@@ -34,20 +34,21 @@ pub struct Database {
 impl Database {
     /// Maps the database at `path`. Bytes after its last page are allowed: a snapshot has its hash there.
     pub fn open(path: &Path) -> Result<Self, Error> {
-        let file = Self::lock(path)?;
-        let bytes = map(path).map_err(|error| error.source)?;
+        let file = Self::open_locked(path)?;
+        let bytes = map_file(path).map_err(|error| error.source)?;
         Ok(Self { _lock: Some(file), ..Self::from_bytes(bytes)? })
     }
 
-    /// Opens a database of which few pages are needed. [`Database::open`] reads all, to report an unreadable one as an error.
+    /// Opens a database of which few pages are needed, without reading it. In contrast, [`Database::open`] reads all pages, so
+    /// that it can report an unreadable one as an error.
     pub fn open_lazily(path: &Path) -> Result<Self, Error> {
-        let file = Self::lock(path)?;
+        let file = Self::open_locked(path)?;
         let bytes = Bytes::from_owner(Mapped::lazily(&file)?);
         Ok(Self { _lock: Some(file), ..Self::from_bytes(bytes)? })
     }
 
     /// Opens the file with a shared lock. Fails if a running etcd has it locked, and keeps etcd from opening it for writing.
-    fn lock(path: &Path) -> Result<File, Error> {
+    fn open_locked(path: &Path) -> Result<File, Error> {
         let file = File::open(path)?;
         if !file.metadata()?.is_file() {
             return Err(Error::NotEtcd("not a regular file".to_owned()));
@@ -59,13 +60,14 @@ impl Database {
         Ok(file)
     }
 
+    /// A database in memory. Fails without a valid meta page, or if `bytes` lack some of the pages that it counts.
     pub fn from_bytes(bytes: impl Into<Bytes>) -> Result<Self, Error> {
         let bytes = bytes.into();
         let meta = Meta::newest(&bytes)?;
-        let found = bytes.len() as u64;
-        let expected = meta.database_bytes();
-        if found < expected {
-            return Err(Error::CutShort { found, expected });
+        let file_bytes = bytes.len() as u64;
+        let database_bytes = meta.database_bytes();
+        if file_bytes < database_bytes {
+            return Err(Error::CutShort { found: file_bytes, expected: database_bytes });
         }
         Ok(Self { bytes, meta, _lock: None })
     }
@@ -84,9 +86,10 @@ impl Database {
         self.meta.database_bytes()
     }
 
+    /// The bucket `name`, if the database has it.
     pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'_>>, Error> {
-        let mut found = self.all().elements_from(name);
-        match found.next().transpose()? {
+        let mut elements = self.root_bucket().elements_from(name);
+        match elements.next().transpose()? {
             Some(element) if element.key == name => Bucket::of(self.pages(), &element).map(Some),
             _ => Ok(None),
         }
@@ -99,7 +102,7 @@ impl Database {
 
     /// All buckets with their names, sorted by name.
     pub fn buckets(&self) -> impl Iterator<Item = Result<(&[u8], Bucket<'_>), Error>> {
-        self.all().elements_from(&[]).map(|element| {
+        self.root_bucket().elements_from(&[]).map(|element| {
             let element = element?;
             Ok((element.key, Bucket::of(self.pages(), &element)?))
         })
@@ -111,7 +114,7 @@ impl Database {
     }
 
     /// bbolt's root bucket, which contains all other buckets.
-    fn all(&self) -> Bucket<'_> {
+    fn root_bucket(&self) -> Bucket<'_> {
         Bucket { pages: self.pages(), root: Root::Page(self.meta.root) }
     }
 
@@ -126,7 +129,7 @@ struct Meta {
     /// The root page of the bucket of all buckets.
     root: u64,
     /// Count of pages, used or free.
-    pages: u64,
+    page_count: u64,
     transaction: u64,
 }
 
@@ -136,13 +139,13 @@ impl Meta {
         if file.is_empty() {
             return Err(Error::NotEtcd("the file is empty".to_owned()));
         }
-        let first = Self::at(file, 0);
+        let first = Self::parse_at(file, 0);
         // The second meta page's offset is the page size, which the first one stores. If the first is damaged, try all sizes.
         let second = match first {
-            Some(first) => Self::at(file, first.page_bytes),
+            Some(first) => Self::parse_at(file, first.page_bytes),
             None => std::iter::successors(Some(PAGE_BYTES_MIN), |size| Some(size * 2))
                 .take_while(|&size| size <= PAGE_BYTES_MAX)
-                .find_map(|size| Self::at(file, size).filter(|meta| meta.page_bytes == size)),
+                .find_map(|size| Self::parse_at(file, size).filter(|meta| meta.page_bytes == size)),
         };
         let newest = first.into_iter().chain(second).max_by_key(|meta| meta.transaction);
         newest.ok_or_else(|| {
@@ -151,27 +154,29 @@ impl Meta {
     }
 
     /// Parses the bbolt meta page at `offset` of `file`. `None` if it is invalid.
-    fn at(file: &[u8], offset: usize) -> Option<Self> {
+    fn parse_at(file: &[u8], offset: usize) -> Option<Self> {
         let page = file.get(offset..)?;
         let content = page.get(PAGE_HEADER_BYTES..)?.get(..META_BYTES)?;
+        // The page's header has its kind at offset 8. Offsets in the content: magic 0, version 4, page size 8, root page 16, page
+        // count 40, transaction 48, and the checksum last.
         let page_bytes = usize::try_from(u32_at(content, 8)?).ok()?;
-        let is_sound = u16_at(page, 8)? == KIND_META
+        let is_valid = u16_at(page, 8)? == KIND_META
             && u32_at(content, 0)? == MAGIC
             && u32_at(content, 4)? == VERSION
             && u64_at(content, META_CHECKED_BYTES)? == checksum(content.get(..META_CHECKED_BYTES)?)
             && page_bytes.is_power_of_two()
             && (PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes);
-        if !is_sound {
+        if !is_valid {
             return None;
         }
         let root = u64_at(content, 16)?;
-        let pages = u64_at(content, 40)?;
+        let page_count = u64_at(content, 40)?;
         let transaction = u64_at(content, 48)?;
-        Some(Self { page_bytes, root, pages, transaction })
+        Some(Self { page_bytes, root, page_count, transaction })
     }
 
     fn database_bytes(&self) -> u64 {
-        self.pages.saturating_mul(self.page_bytes as u64)
+        self.page_count.saturating_mul(self.page_bytes as u64)
     }
 }
 
@@ -185,30 +190,34 @@ struct Pages<'a> {
 impl<'a> Pages<'a> {
     /// Reads the branch or leaf page `id` with its overflow pages, and checks its header.
     fn page(self, id: u64) -> Result<Page<'a>, Error> {
-        let pages = self.meta.pages;
+        let page_count = self.meta.page_count;
         // Pages 0 and 1 are the meta pages.
-        if id < 2 || id >= pages {
-            return Err(damaged(id, format!("out of range: the database has {pages} pages")));
+        if id < 2 || id >= page_count {
+            return Err(damaged(id, format!("out of range: the database has {page_count} pages")));
         }
         // Read the page's own number and its count of overflow pages from its header.
-        let header = self.span(id, 1).and_then(|page| Some((u64_at(page, 0)?, u32_at(page, 12)?)));
-        let Some((own_id, more)) = header else {
+        let header =
+            self.bytes_of(id, 1).and_then(|page| Some((u64_at(page, 0)?, u32_at(page, 12)?)));
+        let Some((header_id, overflow_pages)) = header else {
             return Err(damaged(id, "after the end of the file".to_owned()));
         };
-        if own_id != id {
-            return Err(damaged(id, format!("its header has the number {own_id}")));
+        if header_id != id {
+            return Err(damaged(id, format!("its header has the number {header_id}")));
         }
-        let count = u64::from(more) + 1;
-        if count > pages - id {
-            return Err(damaged(id, format!("{count} pages long, of {pages} in the database")));
+        let length_in_pages = u64::from(overflow_pages) + 1;
+        if length_in_pages > page_count - id {
+            return Err(damaged(
+                id,
+                format!("{length_in_pages} pages long, of {page_count} in the database"),
+            ));
         }
-        let bytes = self.span(id, count);
+        let bytes = self.bytes_of(id, length_in_pages);
         let bytes = bytes.ok_or_else(|| damaged(id, "after the end of the file".to_owned()))?;
         Page::parse(id, bytes)
     }
 
     /// The bytes of `count` pages from page number `id` on. `None` if the file ends before them.
-    fn span(self, id: u64, count: u64) -> Option<&'a [u8]> {
+    fn bytes_of(self, id: u64, count: u64) -> Option<&'a [u8]> {
         let offset = usize::try_from(id).ok()?.checked_mul(self.meta.page_bytes)?;
         let length = usize::try_from(count).ok()?.checked_mul(self.meta.page_bytes)?;
         self.bytes.get(offset..)?.get(..length)
@@ -222,27 +231,27 @@ struct Page<'a> {
     id: u64,
     bytes: &'a [u8],
     is_leaf: bool,
-    count: usize,
+    element_count: usize,
 }
 
 impl<'a> Page<'a> {
     /// Checks the header of a bbolt branch or leaf page, which has the kind at offset 8 and the number of elements at offset 10.
     fn parse(id: u64, bytes: &'a [u8]) -> Result<Self, Error> {
-        let (Some(kind), Some(count)) = (u16_at(bytes, 8), u16_at(bytes, 10)) else {
+        let (Some(kind), Some(element_count)) = (u16_at(bytes, 8), u16_at(bytes, 10)) else {
             return Err(damaged(id, "without a header".to_owned()));
         };
         if !matches!(kind, KIND_BRANCH | KIND_LEAF) {
             return Err(damaged(id, format!("of kind {kind:#06x}, neither a branch nor a leaf")));
         }
-        let count = usize::from(count);
-        if PAGE_HEADER_BYTES + count * ELEMENT_BYTES > bytes.len() {
-            return Err(damaged(id, format!("{count} elements in {} bytes", bytes.len())));
+        let element_count = usize::from(element_count);
+        if PAGE_HEADER_BYTES + element_count * ELEMENT_BYTES > bytes.len() {
+            return Err(damaged(id, format!("{element_count} elements in {} bytes", bytes.len())));
         }
-        Ok(Self { id, bytes, is_leaf: kind == KIND_LEAF, count })
+        Ok(Self { id, bytes, is_leaf: kind == KIND_LEAF, element_count })
     }
 
     /// The header of the page's element `index` as four `u32`, and the page's bytes from that header on.
-    fn element(&self, index: usize) -> Result<([u32; 4], &'a [u8]), Error> {
+    fn element_header(&self, index: usize) -> Result<([u32; 4], &'a [u8]), Error> {
         let bytes = self.bytes.get(PAGE_HEADER_BYTES + index * ELEMENT_BYTES..).unwrap_or_default();
         match (u32_at(bytes, 0), u32_at(bytes, 4), u32_at(bytes, 8), u32_at(bytes, 12)) {
             (Some(a), Some(b), Some(c), Some(d)) => Ok(([a, b, c, d], bytes)),
@@ -250,21 +259,25 @@ impl<'a> Page<'a> {
         }
     }
 
+    /// The key of the page's element `index`.
     fn key(&self, index: usize) -> Result<&'a [u8], Error> {
-        let ([first, second, third, _], bytes) = self.element(index)?;
+        let ([first, second, third, _], bytes) = self.element_header(index)?;
+        // A branch element begins with the key's position and length. In a leaf element, flags come before them.
         let (position, length) = if self.is_leaf { (second, third) } else { (first, second) };
         let key = slice(bytes, position as usize, length as usize);
         key.ok_or_else(|| self.damaged(index, "its key is not within the page"))
     }
 
     /// The page number of a branch's child `index`.
-    fn child(&self, index: usize) -> Result<u64, Error> {
-        let ([_, _, low, high], _) = self.element(index)?;
+    fn child_id(&self, index: usize) -> Result<u64, Error> {
+        let ([_, _, low, high], _) = self.element_header(index)?;
         Ok(u64::from(low) | u64::from(high) << 32)
     }
 
-    fn leaf(&self, index: usize) -> Result<Element<'a>, Error> {
-        let ([flags, position, key_bytes, value_bytes], bytes) = self.element(index)?;
+    /// The key and the value of a leaf page's element `index`. The key's position counts from the element, and the value follows
+    /// the key.
+    fn leaf_element(&self, index: usize) -> Result<Element<'a>, Error> {
+        let ([flags, position, key_bytes, value_bytes], bytes) = self.element_header(index)?;
         let position = position as usize;
         let key_bytes = key_bytes as usize;
         let key = slice(bytes, position, key_bytes);
@@ -280,7 +293,7 @@ impl<'a> Page<'a> {
     /// The index of the page's first key that is at or after `key`, or the number of its keys if all are before `key`.
     fn search(&self, key: &[u8]) -> Result<usize, Error> {
         let mut low = 0;
-        let mut high = self.count;
+        let mut high = self.element_count;
         while low < high {
             let middle = low + (high - low) / 2;
             match self.key(middle)?.cmp(key) {
@@ -349,19 +362,21 @@ impl<'a> Bucket<'a> {
         Ok(first.filter(|(found, _)| *found == key).map(|(_, value)| value))
     }
 
+    /// The bucket's entry with the highest key. `None` if the bucket is empty.
     pub fn last(&self) -> Result<Option<Entry<'a>>, Error> {
         let mut page = self.root_page()?;
         for _ in 0..DEPTH_MAX {
-            let Some(last) = page.count.checked_sub(1) else { return Ok(None) };
+            let Some(last_index) = page.element_count.checked_sub(1) else { return Ok(None) };
             if page.is_leaf {
-                let element = page.leaf(last)?;
+                let element = page.leaf_element(last_index)?;
                 return Ok(Some((element.key, element.value)));
             }
-            page = self.pages.page(page.child(last)?)?;
+            page = self.pages.page(page.child_id(last_index)?)?;
         }
         Err(damaged(page.id, format!("below {DEPTH_MAX} others")))
     }
 
+    /// The root page of the bucket's tree. An inline page, which is stored in the parent's value, gets the number 0.
     fn root_page(&self) -> Result<Page<'a>, Error> {
         match self.root {
             Root::Page(id) => self.pages.page(id),
@@ -369,10 +384,11 @@ impl<'a> Bucket<'a> {
         }
     }
 
+    /// Iterates over the leaf elements from `key` on. An error of the seek becomes the iterator's first item.
     fn elements_from(&self, key: &[u8]) -> Elements<'a> {
         let mut elements =
-            Elements { pages: self.pages, path: Vec::new(), last: None, failed: None };
-        elements.failed = elements.seek(self.root_page(), key).err();
+            Elements { pages: self.pages, path: Vec::new(), last_key: None, seek_error: None };
+        elements.seek_error = elements.seek(self.root_page(), key).err();
         elements
     }
 }
@@ -386,6 +402,7 @@ pub struct Entries<'a>(Elements<'a>);
 impl<'a> Iterator for Entries<'a> {
     type Item = Result<Entry<'a>, Error>;
 
+    /// The next key and value. A nested bucket is an error, and ends the iteration.
     fn next(&mut self) -> Option<Self::Item> {
         Some(match self.0.next()? {
             Ok(element) if element.is_bucket => {
@@ -404,43 +421,48 @@ struct Elements<'a> {
     /// The pages from the root to the current leaf, each with the index of its next element to visit.
     path: Vec<(Page<'a>, usize)>,
     /// The key that the iterator returned last, to check that keys ascend.
-    last: Option<&'a [u8]>,
+    last_key: Option<&'a [u8]>,
     /// An error of the initial seek, which the iterator returns as its first item.
-    failed: Option<Error>,
+    seek_error: Option<Error>,
 }
 
 impl<'a> Elements<'a> {
-    /// Descends from `root`, so that the iterator begins with the first key at or after `key`.
+    /// Descends from `root`, so that the iterator begins with the first key at or after `key`. `path` gets each page on the way,
+    /// with the index of its next element to visit.
     fn seek(&mut self, root: Result<Page<'a>, Error>, key: &[u8]) -> Result<(), Error> {
         let mut page = root?;
         loop {
-            let found = page.search(key)?;
+            let position = page.search(key)?;
             if page.is_leaf {
-                self.path.push((page, found));
+                self.path.push((page, position));
                 return Ok(());
             }
             // Descend into the last child page that begins at or before `key`, or else into the first child.
-            let is_first = found < page.count && page.key(found)? == key;
-            let child = if is_first { found } else { found.saturating_sub(1) };
-            self.path.push((page, child + 1));
-            page = self.below(&page, child)?;
+            let child_begins_with_key = position < page.element_count && page.key(position)? == key;
+            let child_index =
+                if child_begins_with_key { position } else { position.saturating_sub(1) };
+            self.path.push((page, child_index + 1));
+            page = self.child_page(&page, child_index)?;
         }
     }
 
     /// Reads and checks child `index` of `branch`, which must be the last page in `path`.
-    fn below(&self, branch: &Page<'a>, index: usize) -> Result<Page<'a>, Error> {
-        if index >= branch.count {
+    fn child_page(&self, branch: &Page<'a>, index: usize) -> Result<Page<'a>, Error> {
+        if index >= branch.element_count {
             return Err(damaged(branch.id, "a branch without elements".to_owned()));
         }
         if self.path.len() >= DEPTH_MAX {
             return Err(damaged(branch.id, format!("below {DEPTH_MAX} others")));
         }
-        let page = self.pages.page(branch.child(index)?)?;
-        let bound = branch.key(index)?;
-        if page.count == 0 {
+        let page = self.pages.page(branch.child_id(index)?)?;
+        let lower_bound = branch.key(index)?;
+        if page.element_count == 0 {
             return Err(damaged(page.id, "without elements, below a branch".to_owned()));
         }
-        if page.key(0)? < bound || self.last.is_some_and(|last| last >= bound) {
+        // The branch's key must not be above the child's keys, and must be above all keys that were returned so far.
+        if page.key(0)? < lower_bound
+            || self.last_key.is_some_and(|last_key| last_key >= lower_bound)
+        {
             let reason = format!("keys on the wrong side of those in branch {}", branch.id);
             return Err(damaged(page.id, reason));
         }
@@ -449,27 +471,27 @@ impl<'a> Elements<'a> {
 
     /// The next leaf element in the order of keys. Keys must ascend, so that a damaged tree ends in an error and not in a loop.
     fn advance(&mut self) -> Result<Option<Element<'a>>, Error> {
-        if let Some(error) = self.failed.take() {
+        if let Some(error) = self.seek_error.take() {
             return Err(error);
         }
-        while let Some((page, next)) = self.path.last_mut() {
+        while let Some((page, next_index)) = self.path.last_mut() {
             let page = *page;
-            let index = *next;
-            if index >= page.count {
+            let index = *next_index;
+            if index >= page.element_count {
                 self.path.pop();
                 continue;
             }
-            *next += 1;
+            *next_index += 1;
             if !page.is_leaf {
-                let below = self.below(&page, index)?;
-                self.path.push((below, 0));
+                let child = self.child_page(&page, index)?;
+                self.path.push((child, 0));
                 continue;
             }
-            let element = page.leaf(index)?;
-            if self.last.is_some_and(|last| last >= element.key) {
+            let element = page.leaf_element(index)?;
+            if self.last_key.is_some_and(|last_key| last_key >= element.key) {
                 return Err(page.damaged(index, "its key is not after the one before it"));
             }
-            self.last = Some(element.key);
+            self.last_key = Some(element.key);
             return Ok(Some(element));
         }
         Ok(None)
@@ -482,6 +504,7 @@ impl<'a> Iterator for Elements<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         let next = self.advance();
         if next.is_err() {
+            // Without pages to visit, the iterator ends after this error.
             self.path.clear();
         }
         next.transpose()

@@ -81,17 +81,17 @@ impl Layout {
         // The branches name the leaves, which come after them. Their size does not depend on page numbers, so measure them first.
         let branch_pages = Trees::new(buckets, 0).branches.len() / PAGE_BYTES;
         let first_leaf = FIRST_BRANCH_PAGE + branch_pages as u64;
-        let Trees { branches, roots, end } = Trees::new(buckets, first_leaf);
+        let Trees { branches, roots, end_page } = Trees::new(buckets, first_leaf);
         let mut head = BytesMut::with_capacity(first_leaf as usize * PAGE_BYTES);
         for number in [0, 1] {
-            write_meta(&mut head, number, end);
+            write_meta(&mut head, number, end_page);
         }
-        write_page_head(&mut head, FREE_LIST_PAGE, KIND_FREE_LIST, 0, 1);
-        pad(&mut head);
+        write_page_header(&mut head, FREE_LIST_PAGE, KIND_FREE_LIST, 0, 1);
+        pad_to_page(&mut head);
         write_root(&mut head, buckets, &roots);
         head.unsplit(branches);
         debug_assert_eq!(head.len() as u64, first_leaf * PAGE_BYTES as u64);
-        Self { head, bytes: end * PAGE_BYTES as u64 }
+        Self { head, bytes: end_page * PAGE_BYTES as u64 }
     }
 }
 
@@ -102,7 +102,7 @@ struct Trees {
     /// The root page of each bucket. `None` for a bucket without leaves.
     roots: Vec<Option<u64>>,
     /// The page number after the last leaf.
-    end: u64,
+    end_page: u64,
 }
 
 /// A page that a branch or the root bucket refers to.
@@ -114,12 +114,12 @@ struct Child<'a> {
 impl Trees {
     /// Numbers the leaves from the page `first_leaf` on, and writes the branches above them.
     fn new(buckets: &[Bucket<'_>], first_leaf: u64) -> Self {
-        let mut trees = Self { branches: BytesMut::new(), roots: Vec::new(), end: first_leaf };
+        let mut trees = Self { branches: BytesMut::new(), roots: Vec::new(), end_page: first_leaf };
         for bucket in buckets {
             let mut level = Vec::with_capacity(bucket.leaves.len());
             for leaf in bucket.leaves {
-                level.push(Child { first_key: &leaf.first_key, page: trees.end });
-                trees.end += leaf.pages();
+                level.push(Child { first_key: &leaf.first_key, page: trees.end_page });
+                trees.end_page += leaf.pages();
             }
             while level.len() > 1 {
                 level = write_level(&mut trees.branches, &level);
@@ -130,21 +130,22 @@ impl Trees {
     }
 }
 
-/// Writes meta page `number` of a file of `pages` pages. `number` is its transaction id too: bbolt uses the higher one.
-fn write_meta(out: &mut BytesMut, number: u64, pages: u64) {
-    write_page_head(out, number, KIND_META, 0, 1);
+/// Writes meta page `number` of a file of `page_count` pages. `number` is its transaction id too: bbolt uses the higher one.
+fn write_meta(out: &mut BytesMut, number: u64, page_count: u64) {
+    write_page_header(out, number, KIND_META, 0, 1);
     let begin = out.len();
     out.put_u32_le(MAGIC);
     out.put_u32_le(VERSION);
     out.put_u32_le(PAGE_BYTES as u32);
+    // An unused field. Then come the root bucket (its page and sequence), the free list, the page count and the transaction.
     out.put_u32_le(0);
     let sequence = 0;
-    for field in [ROOT_PAGE, sequence, FREE_LIST_PAGE, pages, number] {
+    for field in [ROOT_PAGE, sequence, FREE_LIST_PAGE, page_count, number] {
         out.put_u64_le(field);
     }
     let checksum = checksum(&out[begin..]);
     out.put_u64_le(checksum);
-    pad(out);
+    pad_to_page(out);
 }
 
 /// Writes the root bucket, a leaf that lists all buckets. `roots` has their root pages: `None` for an empty, inline bucket.
@@ -152,23 +153,25 @@ fn write_root(out: &mut BytesMut, buckets: &[Bucket<'_>], roots: &[Option<u64>])
     let mut page = LeafPage::begin_with(out, ROOT_PAGE, buckets.len(), 1);
     for (bucket, root) in buckets.iter().zip(roots) {
         page.push_entry(FLAG_BUCKET, bucket.name.as_bytes(), |value| {
+            // A bucket's value is its root page and its sequence. Root page 0 means that the page follows inline.
             value.put_u64_le(root.unwrap_or(0));
             value.put_u64_le(0);
             if root.is_none() {
-                write_page_head(value, 0, KIND_LEAF, 0, 1);
+                write_page_header(value, 0, KIND_LEAF, 0, 1);
             }
         });
     }
     page.finish();
 }
 
-/// Appends the branches above the pages `below` to the file's earlier branches in `out`, and returns the new ones.
-fn write_level<'a>(out: &mut BytesMut, below: &[Child<'a>]) -> Vec<Child<'a>> {
+/// Appends the branches above the pages `lower_level` to the file's earlier branches in `out`, and returns the new ones.
+fn write_level<'a>(out: &mut BytesMut, lower_level: &[Child<'a>]) -> Vec<Child<'a>> {
     // The branches of a level get about equally many children, so that none has only one.
-    let count = below.len().div_ceil(CHILDREN_MAX);
-    let mut level = Vec::with_capacity(count);
-    for number in 0..count {
-        let children = &below[number * below.len() / count..(number + 1) * below.len() / count];
+    let branch_count = lower_level.len().div_ceil(CHILDREN_MAX);
+    let mut level = Vec::with_capacity(branch_count);
+    for number in 0..branch_count {
+        let children = &lower_level[number * lower_level.len() / branch_count
+            ..(number + 1) * lower_level.len() / branch_count];
         let page = FIRST_BRANCH_PAGE + (out.len() / PAGE_BYTES) as u64;
         write_branch(out, page, children);
         level.push(Child { first_key: children[0].first_key, page });
@@ -178,21 +181,22 @@ fn write_level<'a>(out: &mut BytesMut, below: &[Child<'a>]) -> Vec<Child<'a>> {
 
 /// Appends the bbolt branch page with the number `page`: the header, an element for each child, and then the children's keys.
 fn write_branch(out: &mut BytesMut, page: u64, children: &[Child<'_>]) {
-    let bytes: usize = children.iter().map(|child| ELEMENT_BYTES + child.first_key.len()).sum();
-    let pages = (PAGE_HEADER_BYTES + bytes).div_ceil(PAGE_BYTES) as u64;
-    write_page_head(out, page, KIND_BRANCH, children.len(), pages);
-    let mut key_at = children.len() * ELEMENT_BYTES;
+    let content_bytes: usize =
+        children.iter().map(|child| ELEMENT_BYTES + child.first_key.len()).sum();
+    let page_count = (PAGE_HEADER_BYTES + content_bytes).div_ceil(PAGE_BYTES) as u64;
+    write_page_header(out, page, KIND_BRANCH, children.len(), page_count);
+    let mut key_offset = children.len() * ELEMENT_BYTES;
     for (number, child) in children.iter().enumerate() {
         // A key's position counts from the first byte of its element.
-        out.put_u32_le((key_at - number * ELEMENT_BYTES) as u32);
+        out.put_u32_le((key_offset - number * ELEMENT_BYTES) as u32);
         out.put_u32_le(child.first_key.len() as u32);
         out.put_u64_le(child.page);
-        key_at += child.first_key.len();
+        key_offset += child.first_key.len();
     }
     for child in children {
         out.put_slice(child.first_key);
     }
-    pad(out);
+    pad_to_page(out);
 }
 
 /// A leaf being written at the end of a buffer.
@@ -200,10 +204,10 @@ fn write_branch(out: &mut BytesMut, page: u64, children: &[Child<'_>]) {
 pub struct LeafPage<'a> {
     out: &'a mut BytesMut,
     /// Offset in the buffer of the next entry's element header.
-    next_head: usize,
-    end: usize,
+    next_element_offset: usize,
+    end_offset: usize,
     /// Number of the leaf's planned entries that are not written yet.
-    missing: usize,
+    unwritten_entries: usize,
 }
 
 impl<'a> LeafPage<'a> {
@@ -212,14 +216,21 @@ impl<'a> LeafPage<'a> {
         Self::begin_with(out, page, leaf.entries, leaf.pages())
     }
 
-    fn begin_with(out: &'a mut BytesMut, page: u64, entries: usize, pages: u64) -> Self {
+    /// Begins the leaf with the number `page`, which takes `page_count` pages. Appends its header, and reserves an element header
+    /// for each entry.
+    fn begin_with(out: &'a mut BytesMut, page: u64, entry_count: usize, page_count: u64) -> Self {
         let begin = out.len();
-        let bytes = pages as usize * PAGE_BYTES;
-        out.reserve(bytes);
-        write_page_head(out, page, KIND_LEAF, entries, pages);
-        let next_head = out.len();
-        out.put_bytes(0, entries * ELEMENT_BYTES);
-        Self { out, next_head, end: begin + bytes, missing: entries }
+        let leaf_bytes = page_count as usize * PAGE_BYTES;
+        out.reserve(leaf_bytes);
+        write_page_header(out, page, KIND_LEAF, entry_count, page_count);
+        let next_element_offset = out.len();
+        out.put_bytes(0, entry_count * ELEMENT_BYTES);
+        Self {
+            out,
+            next_element_offset,
+            end_offset: begin + leaf_bytes,
+            unwritten_entries: entry_count,
+        }
     }
 
     /// Adds an entry, in the order of the keys. `write_value` appends its value to the buffer.
@@ -233,33 +244,51 @@ impl<'a> LeafPage<'a> {
         self.out.put_slice(key);
         write_value(self.out);
         let value_bytes = self.out.len() - begin - key.len();
-        let fields = [flags, (begin - self.next_head) as u32, key.len() as u32, value_bytes as u32];
-        let head = self.out.get_mut(self.next_head..self.next_head + ELEMENT_BYTES);
-        let head = head.expect("invariant: the heads were written first");
-        for (place, field) in head.chunks_exact_mut(4).zip(fields) {
-            place.copy_from_slice(&field.to_le_bytes());
+        // The element header: flags, the key's position from this element, and the lengths of key and value.
+        let fields = [
+            flags,
+            (begin - self.next_element_offset) as u32,
+            key.len() as u32,
+            value_bytes as u32,
+        ];
+        let element =
+            self.out.get_mut(self.next_element_offset..self.next_element_offset + ELEMENT_BYTES);
+        let element = element.expect("invariant: the heads were written first");
+        for (field_bytes, field) in element.chunks_exact_mut(4).zip(fields) {
+            field_bytes.copy_from_slice(&field.to_le_bytes());
         }
-        self.next_head += ELEMENT_BYTES;
-        self.missing -= 1;
+        self.next_element_offset += ELEMENT_BYTES;
+        self.unwritten_entries -= 1;
     }
 
     /// Pads the leaf with zeros to its planned length. Panics if entries are missing or too long.
     pub fn finish(self) {
-        assert!(self.missing == 0, "{} entries of a leaf are missing", self.missing);
-        assert!(self.out.len() <= self.end, "a leaf is longer than its pages");
-        self.out.resize(self.end, 0);
+        assert!(
+            self.unwritten_entries == 0,
+            "{} entries of a leaf are missing",
+            self.unwritten_entries
+        );
+        assert!(self.out.len() <= self.end_offset, "a leaf is longer than its pages");
+        self.out.resize(self.end_offset, 0);
     }
 }
 
-fn write_page_head(out: &mut BytesMut, page: u64, kind: u16, entries: usize, pages: u64) {
-    debug_assert!(entries < ENTRIES_MAX);
+/// Appends a bbolt page header: page number, kind, number of elements, and number of overflow pages after the first.
+fn write_page_header(
+    out: &mut BytesMut,
+    page: u64,
+    kind: u16,
+    element_count: usize,
+    page_count: u64,
+) {
+    debug_assert!(element_count < ENTRIES_MAX);
     out.put_u64_le(page);
     out.put_u16_le(kind);
-    out.put_u16_le(entries as u16);
-    out.put_u32_le((pages - 1) as u32);
+    out.put_u16_le(element_count as u16);
+    out.put_u32_le((page_count - 1) as u32);
 }
 
-fn pad(out: &mut BytesMut) {
+fn pad_to_page(out: &mut BytesMut) {
     out.resize(out.len().next_multiple_of(PAGE_BYTES), 0);
 }
 

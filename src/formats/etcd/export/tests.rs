@@ -69,7 +69,7 @@ fn export(view: View, records: usize) -> Vec<u8> {
     let mut file = BytesMut::new();
     let mut remaining = None;
     while let Some(bytes) = export.next_bytes() {
-        assert!((1..=PIECE_BYTES_MAX).contains(&bytes));
+        assert!((1..=CHUNK_BYTES_MAX).contains(&bytes));
         let begin = file.len();
         let after = export.remaining_after_next();
         export.write_next(&mut file).unwrap();
@@ -161,7 +161,7 @@ fn exports_have_the_changes_that_etcd_keeps() {
 fn large_and_small_changes_are_in_order() {
     let mut feed = Feed::new();
     for number in 0..3000_u32 {
-        // Some are longer than a piece.
+        // Some are longer than a chunk.
         let bytes = if number % 700 == 9 { 1_500_000 } else { number as usize % 300 };
         let key = number.wrapping_mul(2_654_435_761).to_be_bytes();
         feed.put(&key, &vec![number as u8; bytes], 0);
@@ -280,10 +280,10 @@ fn a_restore_branches_where_the_snapshot_was_taken() {
     assert_eq!(restored(&mut store, 0).members().history(), Some(&expected), "it has never run");
 }
 
-/// Adds the next piece of the store's database to `conversion`. Returns false if the conversion had to begin again.
-fn convert_piece(conversion: &mut Conversion, view: &View, bytes: usize) -> bool {
-    let piece = conversion.read(&database(view), bytes).expect("a sound database");
-    match conversion.add(&piece) {
+/// Adds the next changes of the store's database to `conversion`. Returns false if the conversion had to begin again.
+fn convert_changes(conversion: &mut Conversion, view: &View, bytes: usize) -> bool {
+    let copied = conversion.read(&database(view), bytes).expect("a sound database");
+    match conversion.add(&copied) {
         Ok(()) => true,
         Err(ConversionFailure::Outdated(orphans)) => {
             *conversion = Conversion::new(orphans);
@@ -315,7 +315,7 @@ fn a_conversion_beside_writes_and_compactions_has_the_keys_of_the_last_database(
                 }
                 _ => {
                     restarts +=
-                        u32::from(!convert_piece(&mut conversion, &view, random.usize(..300)));
+                        u32::from(!convert_changes(&mut conversion, &view, random.usize(..300)));
                     let wanted = AllowedJobs {
                         compacted: conversion.compactable(),
                         ..AllowedJobs::default()

@@ -34,7 +34,8 @@ impl EntryEffect {
     }
 
     /// The effect of an entry that has set the name and the client URLs of `member`. `None`: the entry names an unknown member.
-    fn of_publication(member: Option<&buckets::Member>) -> Self {
+    /// etcd keeps its members in its v2 store, so that raises v2's index.
+    fn of_attributes(member: Option<&buckets::Member>) -> Self {
         match member {
             Some(member) => {
                 Self { v2_changes: 1, ..Self::of(Command::MemberPublish(record(member))) }
@@ -43,12 +44,15 @@ impl EntryEffect {
         }
     }
 
-    /// Encodes this effect of an entry of etcd's log as the batch of an Urd entry. `previous` is the raft index before the entry.
-    pub(super) fn into_batch(mut self, previous: u64) -> Bytes {
+    /// Encodes this effect of an entry of etcd's log as the batch of an Urd entry. `previous_index` is the raft index before the
+    /// entry.
+    pub(super) fn into_batch(mut self, previous_index: u64) -> Bytes {
+        // A checkpoint needs the index at which the leader read the TTLs. etcd does not record it, so take the latest possible.
         if let Some(Command::LeaseCheckpoints(request)) = &mut self.command {
-            request.as_of = previous;
+            request.as_of = previous_index;
         }
         let mut batch = BatchBuilder::default();
+        // Mark the entry as one from etcd's log, with the amount by which it raises v2's index.
         batch.append_origin(FromEtcd { v2_changes: self.v2_changes.try_into().unwrap_or(0) });
         if let Some(caller) = &self.caller {
             batch.append_caller(caller);
@@ -92,7 +96,7 @@ impl EntryDecoder {
             Entry::CONF_CHANGE => self.change_members(entry)?,
             // An empty entry, which a new leader appends, changes nothing.
             _ if entry.data.is_empty() => EntryEffect::default(),
-            _ => self.request(entry)?,
+            _ => self.decode_request(entry)?,
         };
         if !self.has_v2 {
             effect.v2_changes = 0;
@@ -103,22 +107,22 @@ impl EntryDecoder {
 
     /// The effect of an entry with a request. A v3 request up to `consistent_index` has none, because etcd's database has it
     /// already; `hashing`, the input for password hashes, is then `None`.
-    fn request(&mut self, entry: &Entry) -> Result<EntryEffect, String> {
+    fn decode_request(&mut self, entry: &Entry) -> Result<EntryEffect, String> {
         let salt = [self.salt, entry.index.to_be_bytes()].concat();
         let hashing = Hashing { salt: &salt, is_before_3_5: self.is_before_3_5 };
         let hashing = if entry.index > self.consistent_index { Some(&hashing) } else { None };
-        let change = match EntryContent::decode(entry.data.clone(), hashing)? {
+        let v2_effect = match EntryContent::decode(entry.data.clone(), hashing)? {
             EntryContent::V3(command, caller) => {
                 return Ok(EntryEffect { caller, ..EntryEffect::of(command) });
             }
             EntryContent::Attributes(request) => {
-                return Ok(EntryEffect::of_publication(self.members.publish(request)));
+                return Ok(EntryEffect::of_attributes(self.members.set_attributes(request)));
             }
             EntryContent::V2(request) => request.change(self.now, HISTORY),
             EntryContent::ClusterVersion => V2Effect::ClusterVersion,
             EntryContent::None => V2Effect::None,
         };
-        Ok(match change {
+        Ok(match v2_effect {
             V2Effect::Store(request) => EntryEffect::of(Command::V2(request)),
             V2Effect::Expire(cutoff) => EntryEffect::of(Command::V2Expiry(Expiry {
                 cutoff,
@@ -126,7 +130,7 @@ impl EntryDecoder {
                 history: HISTORY,
             })),
             V2Effect::Attributes { member, json } => {
-                EntryEffect::of_publication(self.members.publish_json(member, &json))
+                EntryEffect::of_attributes(self.members.set_attributes_from_json(member, &json))
             }
             V2Effect::ClusterVersion => EntryEffect { v2_changes: 1, ..EntryEffect::default() },
             V2Effect::None => EntryEffect::default(),
@@ -142,7 +146,8 @@ impl EntryDecoder {
         if change.kind == ConfChange::ADD_LEARNER && !self.admits_learner(id, entry.index) {
             return Ok(EntryEffect::default());
         }
-        let v2_changes = self.members.change(&change).map_err(|error| error.to_string())?;
+        let v2_changes =
+            self.members.apply_conf_change(&change).map_err(|error| error.to_string())?;
         // etcd keeps its members in its v2 store, so each accepted change raises v2's index.
         if v2_changes == 0 {
             return Ok(EntryEffect::default());
@@ -170,15 +175,18 @@ impl EntryDecoder {
     /// and then rejects it. A first learner passes. For others the database's members decide, or the limit if etcd had not
     /// applied the entry yet.
     fn admits_learner(&self, id: u64, index: u64) -> bool {
-        let Some(LearnerLimit { max, accepted }) = &self.learners else { return true };
-        let learners = self.members.members.values().filter(|member| member.is_learner).count();
-        learners == 0
-            || accepted.contains(&id)
-            || index > self.consistent_index && (learners as u64) < *max
+        let Some(LearnerLimit { max, accepted: ids_in_database }) = &self.learners else {
+            return true;
+        };
+        let learner_count =
+            self.members.members.values().filter(|member| member.is_learner).count();
+        learner_count == 0
+            || ids_in_database.contains(&id)
+            || index > self.consistent_index && (learner_count as u64) < *max
     }
 }
 
-/// Converts a member of etcd's database to one of Urd's store.
+/// Converts a member in etcd's JSON form to the protobuf message that Urd's store keeps.
 pub fn record(member: &buckets::Member) -> Member {
     let buckets::Member { id, peer_urls, is_learner, name, client_urls } = member.clone();
     Member {

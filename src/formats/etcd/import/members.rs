@@ -31,29 +31,32 @@ struct Context {
 impl EtcdMembers {
     /// Updates the members from a node of etcd's v2 store. `path` is relative to `/0`, where etcd keeps its cluster data.
     pub fn read(&mut self, path: &str, node: &Node) -> Result<(), serde_json::Error> {
-        let id = |digits| u64::from_str_radix(digits, 16).ok();
-        if let Some(id) = path.strip_prefix("/removed_members/").and_then(id) {
+        let parse_id = |digits| u64::from_str_radix(digits, 16).ok();
+        if let Some(id) = path.strip_prefix("/removed_members/").and_then(parse_id) {
             self.removed.insert(id);
         }
-        let record = path.strip_prefix("/members/").and_then(|path| path.split_once('/'));
-        let Some((Some(id), record)) = record.map(|(member, record)| (id(member), record)) else {
+        let id_and_name = path.strip_prefix("/members/").and_then(|path| path.split_once('/'));
+        let Some((Some(id), node_name)) =
+            id_and_name.map(|(member, node_name)| (parse_id(member), node_name))
+        else {
             return Ok(());
         };
-        let read: Member = serde_json::from_slice(node.value.as_deref().unwrap_or_default())?;
+        let stored: Member = serde_json::from_slice(node.value.as_deref().unwrap_or_default())?;
         let member = self.members.entry(id).or_default();
         member.id = id;
-        if record == "attributes" {
-            member.name = read.name;
-            member.client_urls = read.client_urls;
+        // Each member has two nodes: `attributes` and `raftAttributes`.
+        if node_name == "attributes" {
+            member.name = stored.name;
+            member.client_urls = stored.client_urls;
         } else {
-            member.peer_urls = read.peer_urls;
-            member.is_learner = read.is_learner;
+            member.peer_urls = stored.peer_urls;
+            member.is_learner = stored.is_learner;
         }
         Ok(())
     }
 
     /// Sets a member's name and client URLs, and returns the member. `None` if it is unknown.
-    pub fn publish(&mut self, request: MemberAttributesSet) -> Option<&Member> {
+    pub fn set_attributes(&mut self, request: MemberAttributesSet) -> Option<&Member> {
         let member = self.members.get_mut(&request.member)?;
         let attributes = request.attributes.unwrap_or_default();
         member.name = attributes.name;
@@ -62,16 +65,17 @@ impl EtcdMembers {
     }
 
     /// Sets a member's name and client URLs from the JSON of a v2 request, and returns the member. `None` if it is unknown.
-    pub(crate) fn publish_json(&mut self, id: u64, json: &[u8]) -> Option<&Member> {
+    pub(crate) fn set_attributes_from_json(&mut self, id: u64, json: &[u8]) -> Option<&Member> {
         let Member { name, client_urls, .. } = serde_json::from_slice(json).unwrap_or_default();
-        self.publish(MemberAttributesSet {
+        self.set_attributes(MemberAttributesSet {
             member: id,
             attributes: Some(Attributes { name, client_urls }),
         })
     }
 
-    /// Changes the members, unless etcd rejects the change. Returns by how much etcd raises v2's index: 0 if it rejects.
-    pub fn change(&mut self, change: &ConfChange) -> Result<u64, serde_json::Error> {
+    /// Changes the members, unless etcd rejects the change. Returns by how much etcd raises v2's index: 0 if it rejects. etcd
+    /// keeps its members in its v2 store.
+    pub fn apply_conf_change(&mut self, change: &ConfChange) -> Result<u64, serde_json::Error> {
         let id = change.member;
         if self.removed.contains(&id) {
             return Ok(0);
@@ -86,14 +90,17 @@ impl EtcdMembers {
         }
         let Context { member, is_promotion } = serde_json::from_slice(&change.context)?;
         let mut others = self.members.values().filter(|other| other.id != id);
-        let is_taken = others.any(|it| it.peer_urls.iter().any(|it| member.peer_urls.contains(it)));
+        let is_url_taken =
+            others.any(|it| it.peer_urls.iter().any(|it| member.peer_urls.contains(it)));
         let known = self.members.get_mut(&id);
         match (change.kind, known) {
             (ConfChange::ADD, Some(known)) if is_promotion && known.is_learner => {
                 known.is_learner = false;
             }
-            (ConfChange::UPDATE, Some(known)) if !is_taken => known.peer_urls = member.peer_urls,
-            (ConfChange::ADD | ConfChange::ADD_LEARNER, None) if !is_taken && !is_promotion => {
+            (ConfChange::UPDATE, Some(known)) if !is_url_taken => {
+                known.peer_urls = member.peer_urls
+            }
+            (ConfChange::ADD | ConfChange::ADD_LEARNER, None) if !is_url_taken && !is_promotion => {
                 self.members.insert(id, Member { id, ..member });
             }
             _ => return Ok(0),
@@ -115,7 +122,7 @@ mod tests {
         let mut members = EtcdMembers::default();
         let mut change = |kind, member, context: &str| {
             members
-                .change(&ConfChange { kind, member, context: context.to_owned().into() })
+                .apply_conf_change(&ConfChange { kind, member, context: context.to_owned().into() })
                 .unwrap()
         };
         assert_eq!(change(ConfChange::ADD, 1, &context(1, "a", "")), 1);
@@ -133,9 +140,11 @@ mod tests {
             (members.members.len(), &second.peer_urls[0], second.is_learner),
             (1, &"c".into(), false)
         );
-        assert!(members.publish_json(2, br#"{"name":"n","clientURLs":["d"]}"#).is_some());
+        assert!(
+            members.set_attributes_from_json(2, br#"{"name":"n","clientURLs":["d"]}"#).is_some()
+        );
         assert_eq!(members.members[&2].name, "n");
-        assert_eq!(members.publish_json(1, b"{}"), None);
+        assert_eq!(members.set_attributes_from_json(1, b"{}"), None);
     }
 
     #[test]

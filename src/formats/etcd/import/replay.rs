@@ -18,7 +18,7 @@ use crate::etcd::v2::{MalformedV2, NodeSpace, V2Contents};
 use crate::etcd::wal::EtcdLog;
 use crate::etcd::wal::message::{Entry, HardState, Position};
 
-const MISSING: &str = "it is committed, and missing";
+const MISSING_ENTRY: &str = "it is committed, and missing";
 
 /// Summary of the replay of etcd's log: the cluster's members, the number of applied entries, and the last entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,15 +69,19 @@ impl<'a> Replay<'a> {
     /// Loads v2's keys and applies etcd's whole WAL to `store`, which already has the content of etcd's bbolt database. The
     /// remaining TTLs in v2's events are computed from `now`, in nanoseconds of Unix time.
     pub fn apply(self, store: &mut Store, now: i64) -> Result<ReplayReport, Error> {
-        let entries = self.entries()?;
+        let entries = self.entries_to_replay()?;
         let before = Position { index: self.begin, term: self.log.state.term };
         let last = entries.last().map_or(before, |it| Position { index: it.index, term: it.term });
-        let mut import = self.load(store, now, None)?;
+        let mut import = self.begin_import(store, now, None)?;
         for entry in entries {
             import.apply(entry)?;
         }
         import.store.publish();
-        Ok(ReplayReport { members: import.decoder.members.members, entries: import.entries, last })
+        Ok(ReplayReport {
+            members: import.decoder.members.members,
+            entries: import.v3_entries,
+            last,
+        })
     }
 
     /// Applies the entries of etcd's log that are known to be committed to `store`, and returns the others in Urd's format. The
@@ -88,17 +92,17 @@ impl<'a> Replay<'a> {
         now: i64,
         resumption: Resumption,
     ) -> Result<Continuation, Error> {
-        let entries = self.entries()?;
+        let entries = self.entries_to_replay()?;
         let (state, _) = self.end()?;
         // Leave the empty entries of new leaders at the end of the WAL unapplied, so that they stay in Urd's raft log. A follower
         // that lacks only those entries then needs no snapshot.
-        let applied =
+        let last_to_apply =
             entries.iter().rposition(|it| it.index <= state.commit && !it.data.is_empty());
-        let (committed, tail) = entries.split_at(applied.map_or(0, |at| at + 1));
-        let index = committed.last().map_or(self.begin, |entry| entry.index);
+        let (to_apply, tail) = entries.split_at(last_to_apply.map_or(0, |position| position + 1));
+        let index = to_apply.last().map_or(self.begin, |entry| entry.index);
         let term = self.term_at(index)?;
-        let mut import = self.load(store, now, Some(resumption))?;
-        for entry in committed {
+        let mut import = self.begin_import(store, now, Some(resumption))?;
+        for entry in to_apply {
             import.apply(entry)?;
         }
 
@@ -117,11 +121,12 @@ impl<'a> Replay<'a> {
 
     /// The raft hard state with which the etcd member would restart, and the index and term of its last log entry.
     pub(super) fn end(&self) -> Result<(HardState, Position), Error> {
+        // The entries that the database or the `.snap` file has are committed, even if the log's hard state lags.
         let commit = self.log.state.commit.max(self.consistent_index).max(self.begin);
         let invalid = |index, reason: &str| Error::Entry { index, reason: reason.to_owned() };
         let term = self.term_at(commit)?;
         let mut last = Position { index: commit, term };
-        for entry in self.entries()?.into_iter().filter(|entry| entry.index > commit) {
+        for entry in self.entries_to_replay()?.into_iter().filter(|entry| entry.index > commit) {
             if entry.term < last.term {
                 return Err(invalid(entry.index, "its term is lower than that of the one before"));
             }
@@ -141,23 +146,25 @@ impl<'a> Replay<'a> {
         match self.log.term(index) {
             Some(term) => Ok(term),
             None if index == 0 => Ok(0),
-            None => Err(Error::Entry { index, reason: MISSING.to_owned() }),
+            None => Err(Error::Entry { index, reason: MISSING_ENTRY.to_owned() }),
         }
     }
 
-    /// The entries of etcd's log that are to be replayed. Fails if they end before an entry that is known to be committed.
-    fn entries(&self) -> Result<Vec<&'a Entry>, Error> {
+    /// The entries of etcd's log after `begin`, the index of its `.snap` file if there is one. Fails if they end before an entry
+    /// that is known to be committed.
+    fn entries_to_replay(&self) -> Result<Vec<&'a Entry>, Error> {
         let entries = self.log.entries_after(self.begin)?;
-        let last = entries.last().map_or(self.begin, |entry| entry.index);
-        let committed = self.log.state.commit.max(self.consistent_index);
-        if last < committed {
-            return Err(Error::LogEnds { last, committed });
+        let last_index = entries.last().map_or(self.begin, |entry| entry.index);
+        let commit_index = self.log.state.commit.max(self.consistent_index);
+        if last_index < commit_index {
+            return Err(Error::LogEnds { last: last_index, committed: commit_index });
         }
         Ok(entries)
     }
 
-    /// Loads the members and v2's keys as they were before the first entry to replay.
-    fn load(
+    /// Loads the members and v2's keys as they were before the first entry to replay. `resumption` has the settings for
+    /// continuing etcd's cluster; it is `None` for an import into a new one.
+    fn begin_import(
         self,
         store: &mut Store,
         now: i64,
@@ -169,12 +176,14 @@ impl<'a> Replay<'a> {
             None => (true, None, BTreeSet::new()),
         };
         let members = EtcdMembers { removed, ..EtcdMembers::default() };
+        // All members must compute the same password hashes, so the salt is the cluster id.
         let salt = log.owner.cluster.to_be_bytes();
         let decoder =
             EntryDecoder { members, now, salt, is_before_3_5, consistent_index, has_v2, learners };
-        let mut import = Import { store, decoder, entries: 0 };
+        let mut import = Import { store, decoder, v3_entries: 0 };
         match snapshot {
-            Some(snapshot) => import.v2(&snapshot.data)?,
+            Some(snapshot) => import.load_v2(&snapshot.data)?,
+            // Without a `.snap` file, v2's store begins empty.
             None if has_v2 => drop(import.store.v2_importer().begin(0, Counts::default())?),
             None => {}
         }
@@ -185,20 +194,22 @@ impl<'a> Replay<'a> {
     }
 }
 
+/// A store into which etcd's log is being replayed.
 struct Import<'a> {
     store: &'a mut Store,
     decoder: EntryDecoder,
-    entries: u64,
+    v3_entries: u64,
 }
 
 impl Import<'_> {
     /// Loads v2's keys, events and members from the JSON of a `.snap` file.
-    fn v2(&mut self, json: &[u8]) -> Result<(), Error> {
+    fn load_v2(&mut self, json: &[u8]) -> Result<(), Error> {
         let V2Contents { index, events, counts, root } =
             V2Contents::read(json).map_err(Error::V2)?;
         if self.decoder.has_v2 {
-            let before = index.saturating_sub(events.len() as u64);
-            if !self.store.v2_importer().begin(before, counts)? {
+            // Each added event raises v2's index by one, so begin that far below the final index.
+            let index_before_events = index.saturating_sub(events.len() as u64);
+            if !self.store.v2_importer().begin(index_before_events, counts)? {
                 return Err(Error::V2(MalformedV2::new(format!("its index is {index}"))));
             }
             for event in events {
@@ -206,11 +217,11 @@ impl Import<'_> {
                 self.store.v2_importer().add_event(event, refresh)?;
             }
         }
-        root.read("/", &mut |node| self.node(node))
+        root.read("/", &mut |node| self.import_node(node))
     }
 
     /// Imports a node of etcd's v2 store. Keys, users and roles go to Urd's store; etcd's own nodes update the tracked members.
-    fn node(&mut self, node: Node) -> Result<(), Error> {
+    fn import_node(&mut self, node: Node) -> Result<(), Error> {
         match NodeSpace::of(&node.key) {
             Some(NodeSpace::Store(path)) if path.is_root() || !self.decoder.has_v2 => Ok(()),
             Some(NodeSpace::Store(path)) => {
@@ -250,6 +261,7 @@ impl Import<'_> {
                 | Command::MemberUpdate(_)
                 | Command::MemberPublish(_),
             ) => {
+                // An event that clients cannot see only raises v2's index.
                 for _ in 0..effect.v2_changes {
                     self.store.v2_importer().add_event(None, false)?;
                 }
@@ -260,7 +272,7 @@ impl Import<'_> {
                     Error::Entry { index: entry.index, reason: error.to_string() }
                 })?;
                 self.store.apply(applied.next(), self.store.term(), &batch)?;
-                self.entries += 1;
+                self.v3_entries += 1;
             }
         }
         Ok(())

@@ -141,7 +141,7 @@ impl EntryContent {
         }
         let Some(hashing) = hashing else { return Ok(Self::None) };
         let header = request.header.clone().unwrap_or_default();
-        Ok(match request.command(hashing)? {
+        Ok(match request.into_command(hashing)? {
             None => Self::None,
             // Drop the caller of an alarm: etcd checks the permission before it proposes the request, and not at apply time.
             Some(command @ Command::Alarm(_)) => Self::V3(command, None),
@@ -156,9 +156,9 @@ impl EntryContent {
 
 /// Encodes a request about keys, leases or alarms as the data of an entry of etcd. `None` for other requests.
 pub fn encode(command: &Command, caller: Option<&Caller>) -> Option<Vec<u8>> {
-    let header = |it: &Caller| Header { user: it.user.to_string(), auth_revision: it.revision };
+    let header_of = |it: &Caller| Header { user: it.user.to_string(), auth_revision: it.revision };
     // Write a header even without a caller: etcd 3.4 needs one in every request.
-    let header = Some(caller.map(header).unwrap_or_default());
+    let header = Some(caller.map(header_of).unwrap_or_default());
     let mut request = Internal { header, ..Internal::default() };
     match command.clone() {
         Command::Put(put) => request.put = Some(put),
@@ -176,45 +176,45 @@ pub fn encode(command: &Command, caller: Option<&Caller>) -> Option<Vec<u8>> {
 impl Internal {
     /// Converts etcd's `InternalRaftRequest` to a command of Urd's store, with hashes in place of plain passwords. `None` for a
     /// request that changes nothing.
-    fn command(self, hashing: &Hashing<'_>) -> Result<Option<Command>, String> {
+    fn into_command(self, hashing: &Hashing<'_>) -> Result<Option<Command>, String> {
         let txn = self.txn.as_ref().map(urd_proto::txn::decode).transpose();
-        let data = self
+        let key_command = self
             .put
             .map(Command::Put)
             .or(self.delete_range.map(Command::DeleteRange))
             .or(txn.map_err(|error| error.to_string())?.map(Command::Txn))
             .or(self.compaction.map(Command::Compaction));
-        let lease = self.lease_grant.map(|request| {
+        let lease_command = self.lease_grant.map(|request| {
             // etcd raises a TTL that is too short when it applies the entry, so its log has the requested one.
             let ttl = request.ttl.max(TTL_MIN);
             Command::LeaseGrant(LeaseGrantRequest { ttl, ..request })
         });
-        let lease = lease.or(self.lease_revoke.map(Command::LeaseRevoke));
-        let lease = lease.or(self.lease_checkpoint.map(|request| {
+        let lease_command = lease_command.or(self.lease_revoke.map(Command::LeaseRevoke));
+        let lease_command = lease_command.or(self.lease_checkpoint.map(|request| {
             // etcd does not record `as_of`, the raft index at which the leader read the remaining TTLs. `EntryEffect::into_batch`
             // later sets it to the index before this entry.
             let checkpoints = request.checkpoints;
             Command::LeaseCheckpoints(LeaseCheckpoints { as_of: 0, checkpoints })
         }));
-        let user = match (self.user_add, self.user_change_password) {
+        let password_request = match (self.user_add, self.user_change_password) {
             (Some(mut request), _) => {
                 let no_password = request.options.is_some_and(|options| options.no_password);
                 let hashed = &mut request.hashed_password;
                 let password = &mut request.password;
                 if !no_password {
-                    hashing.hash(hashed, password, &request.name)?;
+                    hashing.replace_password_by_hash(hashed, password, &request.name)?;
                 }
                 Some(AuthRequest::UserAdd(request))
             }
             (None, Some(mut request)) => {
                 let hashed = &mut request.hashed_password;
                 let password = &mut request.password;
-                hashing.hash(hashed, password, &request.name)?;
+                hashing.replace_password_by_hash(hashed, password, &request.name)?;
                 Some(AuthRequest::UserChangePassword(request))
             }
             (None, None) => None,
         };
-        let auth = user
+        let auth_request = password_request
             .or(self.auth_enable.map(AuthRequest::Enable))
             .or(self.auth_disable.map(AuthRequest::Disable))
             .or(self.user_delete.map(AuthRequest::UserDelete))
@@ -224,7 +224,10 @@ impl Internal {
             .or(self.role_delete.map(AuthRequest::RoleDelete))
             .or(self.role_grant_permission.map(AuthRequest::RoleGrantPermission))
             .or(self.role_revoke_permission.map(AuthRequest::RoleRevokePermission));
-        Ok(data.or(lease).or(self.alarm.map(Command::Alarm)).or(auth.map(Command::Auth)))
+        Ok(key_command
+            .or(lease_command)
+            .or(self.alarm.map(Command::Alarm))
+            .or(auth_request.map(Command::Auth)))
     }
 }
 
@@ -239,14 +242,19 @@ pub struct Hashing<'a> {
 impl Hashing<'_> {
     /// Clears the plain `password` of a request in etcd's log, and leaves the user's bcrypt hash in `hashed`. etcd up to 3.4 logs
     /// plain passwords, and hashes even an empty one. Later releases log hashes, and an empty hash locks the user out.
-    fn hash(&self, hashed: &mut String, password: &mut String, user: &str) -> Result<(), String> {
+    fn replace_password_by_hash(
+        &self,
+        hashed: &mut String,
+        password: &mut String,
+        user: &str,
+    ) -> Result<(), String> {
         let password = std::mem::take(password);
-        let is_hashed_now = match (password.is_empty(), hashed.is_empty()) {
+        let must_hash = match (password.is_empty(), hashed.is_empty()) {
             (false, true) => true,
             (true, false) => false,
             (true, true) | (false, false) => self.is_before_3_5,
         };
-        if !is_hashed_now {
+        if !must_hash {
             // Re-encode the password hash as canonical base64. etcd accepts laxer base64, such as with line breaks, for which
             // Urd's store would reject the request and keep the user's former password.
             if let Ok(hash) = GO_BASE64.decode(hashed.replace(['\r', '\n'], "")) {

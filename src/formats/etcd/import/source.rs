@@ -31,7 +31,7 @@ pub struct EtcdFiles {
     /// Index of the last raft entry that etcd has applied to its database.
     consistent_index: u64,
     /// The raft index after which etcd's log is replayed to rebuild its v2 store: the `.snap` file's index, if there is one.
-    begin: u64,
+    replay_after: u64,
 }
 
 impl EtcdFiles {
@@ -46,17 +46,19 @@ impl EtcdFiles {
         Self::open_with(from, wal_dir, Database::open_lazily)
     }
 
+    /// Opens the files of the stopped etcd member in `from`, its database with `open_database`, and finds where the replay of its
+    /// log begins. `wal_dir` is the log's directory, if it is elsewhere.
     fn open_with(
         from: &Path,
         wal_dir: Option<&Path>,
-        open: fn(&Path) -> Result<Database, etcd::Error>,
+        open_database: fn(&Path) -> Result<Database, etcd::Error>,
     ) -> Result<Self, Error> {
-        let member = member_folder(from)?;
-        let folder = member.join("snap");
-        let path = folder.join("db");
+        let member_dir = member_folder(from)?;
+        let snap_dir = member_dir.join("snap");
+        let path = snap_dir.join("db");
         // Open etcd's database before its log, because the database's file lock shows whether etcd is still running.
-        let database = open(&path).map_err(|source| Error::database(&path, source))?;
-        let log_folder = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
+        let database = open_database(&path).map_err(|source| Error::database(&path, source))?;
+        let log_folder = wal_dir.map_or_else(|| member_dir.join("wal"), Path::to_owned);
         let log = match EtcdLog::open(&log_folder) {
             Err(wal::Error::Missing(path)) => return Err(Error::NoLog(path)),
             Err(wal::Error::Io(Unreadable { path, source }))
@@ -67,30 +69,30 @@ impl EtcdFiles {
             opened => opened?,
         };
         let mut source =
-            Self { database, path, log, snapshot: None, consistent_index: 0, begin: 0 };
+            Self { database, path, log, snapshot: None, consistent_index: 0, replay_after: 0 };
         source.consistent_index = source.read_consistent_index()?;
-        source.find_begin(&folder)?;
+        source.find_replay_start(&snap_dir)?;
         Ok(source)
     }
 
     /// Finds the index at which the replay of etcd's log begins, and loads the newest committed `.snap` file, if there is one.
-    fn find_begin(&mut self, folder: &Path) -> Result<(), Error> {
+    fn find_replay_start(&mut self, snap_dir: &Path) -> Result<(), Error> {
         // Entries applied to etcd's database are committed, even beyond the commit index in its log: etcd may have stopped after
         // it logged a snapshot, and before it logged the matching hard state.
-        let committed = self.log.state.commit.max(self.consistent_index);
-        let places = self.log.snapshots.iter().filter(|place| place.index <= committed);
-        let places: Vec<_> = places.copied().collect();
-        let (snapshot, mut damaged) = snap::newest(folder, &places)?;
+        let commit_index = self.log.state.commit.max(self.consistent_index);
+        let positions = self.log.snapshots.iter().filter(|position| position.index <= commit_index);
+        let positions: Vec<_> = positions.copied().collect();
+        let (snapshot, mut damaged) = snap::newest(snap_dir, &positions)?;
         self.snapshot = snapshot;
         if let Some(snapshot) = &self.snapshot {
-            self.begin = snapshot.position.index;
-            return self.find_database(folder);
+            self.replay_after = snapshot.position.index;
+            return self.switch_to_received_database(snap_dir);
         }
         // Without a `.snap` file the log must begin at entry 1, unless the cluster's version has no v2 API.
         match self.log.entries_after(0) {
             Ok(_) => {}
             Err(wal::Error::Entry { .. }) if self.is_without_v2()? => {
-                self.begin = self.consistent_index;
+                self.replay_after = self.consistent_index;
             }
             Err(wal::Error::Entry { found: first, .. }) => {
                 return Err(Error::NoSnapshot { first, damaged: damaged.pop() });
@@ -101,70 +103,82 @@ impl EtcdFiles {
     }
 
     /// Switches to the `.snap.db` file that the leader sent, if etcd stopped before it replaced its database with that file.
-    fn find_database(&mut self, folder: &Path) -> Result<(), Error> {
-        let found = self.consistent_index;
-        let expected = self.begin;
-        if found >= expected {
+    fn switch_to_received_database(&mut self, snap_dir: &Path) -> Result<(), Error> {
+        let database_index = self.consistent_index;
+        let snapshot_index = self.replay_after;
+        if database_index >= snapshot_index {
             return Ok(());
         }
-        let path = folder.join(format!("{expected:016x}.snap.db"));
+        let path = snap_dir.join(format!("{snapshot_index:016x}.snap.db"));
         if !path.exists() {
             // A database older than the `.snap` file is an error, unless its index is 0: then the cluster has only had v2 keys.
             let path = self.path.clone();
-            return if found == 0 { Ok(()) } else { Err(Error::Lags { path, found, expected }) };
+            return if database_index == 0 {
+                Ok(())
+            } else {
+                Err(Error::Lags { path, found: database_index, expected: snapshot_index })
+            };
         }
         self.database = Database::open(&path).map_err(|source| Error::database(&path, source))?;
         self.path = path;
-        self.consistent_index = self.read_consistent_index()?.max(expected);
+        self.consistent_index = self.read_consistent_index()?.max(snapshot_index);
         Ok(())
     }
 
     /// Applies etcd's `.snap` file and whole log to `store`, into which etcd's database must already be imported.
     pub fn complete(&self, store: &mut Store, now: i64) -> Result<ReplayReport, Error> {
-        self.check_members(|_| false)?;
+        self.check_same_cluster(|_| false)?;
         self.replay()?.apply(store, now)
     }
 
     /// Prepares `store` to replace this etcd member in its cluster: adds the committed log entries, the members and the raft
-    /// position. etcd's database must already be imported into `store`. `learners_max` is the flag `--max-learners`.
+    /// position. etcd's database must already be imported into `store`. `learners_max` is the flag `--max-learners`. `now` is the
+    /// time from which the TTLs in v2's events count, in nanoseconds of Unix time.
     pub fn resume(
         &self,
         store: &mut Store,
         now: i64,
         learners_max: u64,
     ) -> Result<Continuation, Error> {
-        let removed = self.ids(buckets::MEMBERS_REMOVED)?;
-        let accepted = &self.ids(buckets::MEMBERS)? | &removed;
+        let removed = self.member_ids(buckets::MEMBERS_REMOVED)?;
+        // etcd logs even those additions of learners that it rejects. The members in its database show which it has accepted.
+        let accepted = &self.member_ids(buckets::MEMBERS)? | &removed;
         // Detect a database restored from a backup of Urd, on which no etcd has run yet: it has Urd's bucket and no cluster
         // version. Its v2 keys are in the database, not in a `.snap` file.
-        let is_of_urd = self.cluster_version()? == (0, 0) && self.bucket(buckets::URD)?.is_some();
+        let is_urd_backup =
+            self.cluster_version()? == (0, 0) && self.bucket(buckets::URD)?.is_some();
         let resumption = Resumption {
             // Ignore the v2 store of etcd 3.6 and later: it is made anew for each `.snap` file, so members' v2 indexes differ.
-            has_v2: !self.is_without_v2()? && !is_of_urd,
+            has_v2: !self.is_without_v2()? && !is_urd_backup,
             learners: LearnerLimit { max: learners_max, accepted },
-            known_removed: if self.is_log_cut() { removed } else { BTreeSet::new() },
+            known_removed: if self.lacks_log_start() { removed } else { BTreeSet::new() },
         };
         let continuation = self.replay()?.resume(store, now, resumption)?;
         // To check that etcd's database and log are of one cluster, accept any member that both name: a member that has just
         // joined may not be in its own database yet.
         let is_in_log = |id| store.members().get(id).is_some() || store.is_removed(id);
-        self.check_members(|id| !self.is_log_cut() && is_in_log(MemberId(id)))?;
+        self.check_same_cluster(|id| !self.lacks_log_start() && is_in_log(MemberId(id)))?;
         Ok(continuation)
     }
 
     /// Fails if etcd's database and log are of different clusters: the database lists neither the member that wrote the log, nor
     /// any member id for which `is_in_log` is true.
-    fn check_members(&self, is_in_log: impl Fn(u64) -> bool) -> Result<(), Error> {
+    fn check_same_cluster(&self, is_in_log: impl Fn(u64) -> bool) -> Result<(), Error> {
         // Accept any members in a database that has applied no log entry yet: a restore by etcd 3.4 keeps the old cluster's.
-        if self.consistent_index <= self.begin && !self.is_log_cut() {
+        if self.consistent_index <= self.replay_after && !self.lacks_log_start() {
             return Ok(());
         }
-        let ids = &self.ids(buckets::MEMBERS)? | &self.ids(buckets::MEMBERS_REMOVED)?;
-        let owner = self.log.owner.member;
-        if ids.is_empty() || owner == 0 || ids.contains(&owner) || ids.into_iter().any(is_in_log) {
+        let ids =
+            &self.member_ids(buckets::MEMBERS)? | &self.member_ids(buckets::MEMBERS_REMOVED)?;
+        let log_member = self.log.owner.member;
+        if ids.is_empty()
+            || log_member == 0
+            || ids.contains(&log_member)
+            || ids.into_iter().any(is_in_log)
+        {
             return Ok(());
         }
-        Err(Error::OtherCluster { path: self.path.clone(), owner })
+        Err(Error::OtherCluster { path: self.path.clone(), owner: log_member })
     }
 
     /// The hard state with which the member would start, and the position of its last entry.
@@ -172,39 +186,47 @@ impl EtcdFiles {
         self.replay()?.end()
     }
 
+    /// Prepares the replay of etcd's log. If the log lacks its first entries, and no `.snap` file replaces them, the members come
+    /// from the database.
     fn replay(&self) -> Result<Replay<'_>, Error> {
         Ok(Replay {
             log: &self.log,
             snapshot: self.snapshot.clone(),
-            begin: self.begin,
+            begin: self.replay_after,
             consistent_index: self.consistent_index,
-            known_members: if self.is_log_cut() { self.known_members()? } else { Vec::new() },
+            known_members: if self.lacks_log_start() {
+                self.members_in_database()?
+            } else {
+                Vec::new()
+            },
             is_before_3_5: self.is_before_3_5()?,
         })
     }
 
     /// Whether etcd's log lacks its first entries and no `.snap` file replaces them. Then the members come from the database.
-    fn is_log_cut(&self) -> bool {
-        self.begin > 0 && self.snapshot.is_none()
+    fn lacks_log_start(&self) -> bool {
+        self.replay_after > 0 && self.snapshot.is_none()
     }
 
     fn bucket(&self, name: &str) -> Result<Option<Bucket<'_>>, Error> {
         self.database.bucket(name.as_bytes()).map_err(|source| Error::database(&self.path, source))
     }
 
-    fn value(&self, bucket: &str, key: &[u8]) -> Result<Option<&[u8]>, Error> {
+    fn read_value(&self, bucket: &str, key: &[u8]) -> Result<Option<&[u8]>, Error> {
         self.database.get(bucket, key).map_err(|source| Error::database(&self.path, source))
     }
 
     /// The index of the last entry that the database has, or 0 if it does not record one.
     fn read_consistent_index(&self) -> Result<u64, Error> {
-        let Some(found) = self.value(buckets::META, meta::CONSISTENT_INDEX)? else { return Ok(0) };
+        let Some(found) = self.read_value(buckets::META, meta::CONSISTENT_INDEX)? else {
+            return Ok(0);
+        };
         let refused = || buckets::refused(buckets::META, meta::CONSISTENT_INDEX, "not a number");
         buckets::number(found).ok_or_else(|| Error::database(&self.path, refused()))
     }
 
     /// The member ids in the bucket `name`, which is `members` or `members_removed`.
-    fn ids(&self, name: &'static str) -> Result<BTreeSet<u64>, Error> {
+    fn member_ids(&self, name: &'static str) -> Result<BTreeSet<u64>, Error> {
         let ids = restore::records(&self.database, name, |key, _| {
             Ok::<_, Infallible>(buckets::member_id(key))
         });
@@ -219,20 +241,20 @@ impl EtcdFiles {
     /// Whether the member ran etcd 3.4 or earlier; false without a cluster version. A member upgraded to 3.5 may still have
     /// cluster version 3.4, and is recognized by the key `term` in its database's bucket `meta`.
     fn is_before_3_5(&self) -> Result<bool, Error> {
-        let has_term = self.value(buckets::META, meta::TERM)?.is_some();
+        let has_term = self.read_value(buckets::META, meta::TERM)?.is_some();
         Ok(!has_term && ((3, 0)..(3, 5)).contains(&self.cluster_version()?))
     }
 
     /// The major and minor number of the cluster version. Zeros if the database has none.
     fn cluster_version(&self) -> Result<(u64, u64), Error> {
-        let version = self.value(buckets::CLUSTER, cluster::VERSION)?;
+        let version = self.read_value(buckets::CLUSTER, cluster::VERSION)?;
         let version = version.and_then(|text| std::str::from_utf8(text).ok()).unwrap_or_default();
         let mut numbers = version.split('.').map_while(|number| number.parse::<u64>().ok());
         Ok((numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)))
     }
 
     /// The members in the database.
-    fn known_members(&self) -> Result<Vec<Member>, Error> {
+    fn members_in_database(&self) -> Result<Vec<Member>, Error> {
         restore::members(&self.database).map_err(|source| Error::database(&self.path, source))
     }
 }

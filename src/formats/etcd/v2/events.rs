@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use urd_base::rfc3339::Rfc3339Time;
 use urd_store::v2::{EventAction, Node, V2Event};
 
-use super::fields::{CLUSTER, IsRefresh, NodeSpace, etcd_path, expiration};
+use super::fields::{CLUSTER, IsRefresh, NodeSpace, etcd_path, parse_expiration};
 
 /// The field `WatcherHub` of etcd's v2 store. Its fields that follow from the others are written, but not read.
 #[derive(Deserialize, Serialize)]
@@ -71,18 +71,19 @@ impl Hub {
         Self { event_history: History { queue, start_index, last_index } }
     }
 
-    /// The v2 events, oldest first; `None` for one that clients do not see. Empty unless they reach index `last` without a gap.
-    pub(super) fn events(self, last: u64) -> Vec<Option<(V2Event, IsRefresh)>> {
+    /// The v2 events in etcd's ring buffer, oldest first; `None` for one that clients do not see. Empty unless they reach
+    /// `last_index` without a gap.
+    pub(super) fn into_events(self, last_index: u64) -> Vec<Option<(V2Event, IsRefresh)>> {
         let Queue { mut events, size, front, .. } = self.event_history.queue;
         if front >= events.len() || size > events.len() {
             return Vec::new();
         }
         events.rotate_left(front);
         events.truncate(size);
-        let first = (last + 1).saturating_sub(size as u64);
-        let events = events.into_iter().zip(first..).map(|(event, index)| {
+        let first_index = (last_index + 1).saturating_sub(size as u64);
+        let events = events.into_iter().zip(first_index..).map(|(event, index)| {
             let event = event.filter(|event| event.node.modified_index == index)?;
-            Some(event.read())
+            Some(event.into_event())
         });
         // Drop all events if one is missing or out of order. Watchers then get the error that the events are gone.
         events.collect::<Option<_>>().unwrap_or_default()
@@ -101,7 +102,7 @@ impl Stored {
     }
 
     /// Converts the event to one of Urd's store. `None` if clients do not see the event.
-    fn read(self) -> Option<(V2Event, IsRefresh)> {
+    fn into_event(self) -> Option<(V2Event, IsRefresh)> {
         let Self { action, node, prev_node, refresh } = self;
         let actions = [
             EventAction::Set,
@@ -114,13 +115,15 @@ impl Stored {
         ];
         let action = actions.into_iter().find(|known| known.name() == action)?;
         let index = node.modified_index;
-        let node = node.read()?;
-        let prev_node = prev_node.and_then(StoredNode::read);
+        let node = node.into_node()?;
+        let prev_node = prev_node.and_then(StoredNode::into_node);
         Some((V2Event { action, node, prev_node, index }, refresh))
     }
 }
 
 impl StoredNode {
+    /// Converts the node of a v2 event to etcd's form. An event that is hidden from clients has the key `/` in Urd, and gets
+    /// `/0`, etcd's internal directory.
     fn new(node: &Node) -> Self {
         let value = node.value.as_ref().map(|value| String::from_utf8_lossy(value).into_owned());
         Self {
@@ -135,14 +138,14 @@ impl StoredNode {
     }
 
     /// Converts the node of an event to Urd's form. `None` unless it is a client's key, a user or a role.
-    fn read(self) -> Option<Node> {
+    fn into_node(self) -> Option<Node> {
         let NodeSpace::Store(path) = NodeSpace::of(&self.key)? else { return None };
         Some(Node {
             key: path.as_str().to_owned(),
             value: self.value.map(Into::into),
             // The lack of a value does not mean a directory, since a deleted key has none.
             dir: self.dir,
-            expiration: self.expiration.and_then(|text| expiration(&text).ok()?),
+            expiration: self.expiration.and_then(|text| parse_expiration(&text).ok()?),
             ttl: self.ttl,
             nodes: Vec::new(),
             modified_index: self.modified_index,

@@ -39,15 +39,16 @@ pub enum NodeSpace {
 }
 
 impl NodeSpace {
-    /// Classifies a path of etcd's store. `None` outside of the directories `/0`, `/1` and `/2`.
+    /// Classifies a path of etcd's v2 store: `/1` has clients' keys, `/2` users and roles, `/0` members and the cluster version.
+    /// `None` for other paths.
     pub fn of(path: &str) -> Option<Self> {
-        let below = |directory: &str| {
+        let path_below = |directory: &str| {
             path.strip_prefix(directory).filter(|rest| rest.is_empty() || rest.starts_with('/'))
         };
-        below(CLIENTS)
+        path_below(CLIENTS)
             .map(|path| Self::Store(V2Path::new(path)))
-            .or_else(|| below(AUTH).map(|path| Self::Store(V2Path::auth(path))))
-            .or_else(|| below(CLUSTER).map(|path| Self::Cluster(path.to_owned())))
+            .or_else(|| path_below(AUTH).map(|path| Self::Store(V2Path::auth(path))))
+            .or_else(|| path_below(CLUSTER).map(|path| Self::Cluster(path.to_owned())))
     }
 }
 
@@ -58,7 +59,7 @@ pub(super) fn etcd_path(path: &str) -> String {
 }
 
 /// Parses an expiration time into nanoseconds of Unix time. `None` if the node never expires.
-pub(super) fn expiration(text: &str) -> Result<Option<i64>, MalformedV2> {
+pub(super) fn parse_expiration(text: &str) -> Result<Option<i64>, MalformedV2> {
     if text == NEVER {
         return Ok(None);
     }

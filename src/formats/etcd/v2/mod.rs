@@ -53,13 +53,14 @@ struct Parts<'a> {
 }
 
 impl<'a> V2Contents<'a> {
+    /// Parses the JSON of etcd's v2 store, as a `.snap` file has it: its index, newest events, request counts and tree of nodes.
     pub fn read(json: &'a [u8]) -> Result<Self, MalformedV2> {
         let Parts { root, watcher_hub, current_index: index, stats, .. } =
             serde_json::from_slice(json).map_err(MalformedV2::new)?;
         if index > NUMBER_MAX {
             return Err(MalformedV2::new(format!("CurrentIndex {index} is out of range")));
         }
-        let events = watcher_hub.map(|hub| hub.events(index)).unwrap_or_default();
+        let events = watcher_hub.map(|hub| hub.into_events(index)).unwrap_or_default();
         let mut counts = Counts::default();
         for (name, count) in counts.by_name() {
             *count = stats.get(name).copied().unwrap_or_default();

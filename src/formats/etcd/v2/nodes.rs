@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use urd_base::rfc3339::Rfc3339Time;
 use urd_store::v2::Node;
 
-use super::fields::{MalformedV2, NEVER, expiration};
+use super::fields::{MalformedV2, NEVER, parse_expiration};
 
 /// A key or directory in the JSON of etcd's v2 store. Paths and values borrow from the JSON text, to save memory.
 #[derive(Default, Deserialize, Serialize)]
@@ -55,19 +55,19 @@ impl Stored<'_> {
 
     /// Adds a node below this root directory. Its key is its full path. A directory must be added before its contents.
     pub(super) fn insert(&mut self, node: &Node) {
-        let mut place = self;
+        let mut target = self;
         for name in node.key.split('/').skip(1) {
-            place = place.child(name);
+            target = target.child(name);
         }
-        *place = Self::new(node);
+        *target = Self::new(node);
     }
 
-    /// Calls `show` for this v2 node and its descendants, children first, with their full paths as keys. Skips the root `/`.
-    /// Fails if this node's stored path is not `path`, or at the first error of `show`.
+    /// Calls `visit` for this v2 node and its descendants, children first, with their full paths as keys. Skips the root `/`.
+    /// Fails if this node's stored path is not `path`, or at the first error of `visit`.
     pub fn read<E: From<MalformedV2>>(
         self,
         path: &str,
-        show: &mut dyn FnMut(Node) -> Result<(), E>,
+        visit: &mut dyn FnMut(Node) -> Result<(), E>,
     ) -> Result<(), E> {
         if self.path != path {
             let found = self.path;
@@ -75,18 +75,18 @@ impl Stored<'_> {
                 MalformedV2::new(format!("node {found:?} is in the place of {path:?}")).into()
             );
         }
-        let dir = self.children.is_some();
+        let is_directory = self.children.is_some();
         for (name, child) in self.children.into_iter().flatten() {
-            child.read(&format!("{}/{name}", path.trim_end_matches('/')), show)?;
+            child.read(&format!("{}/{name}", path.trim_end_matches('/')), visit)?;
         }
         if path == "/" {
             return Ok(());
         }
-        show(Node {
+        visit(Node {
             key: path.to_owned(),
-            value: if dir { None } else { Some(self.value.into_owned().into()) },
-            dir,
-            expiration: expiration(&self.expire_time)?,
+            value: if is_directory { None } else { Some(self.value.into_owned().into()) },
+            dir: is_directory,
+            expiration: parse_expiration(&self.expire_time)?,
             modified_index: self.modified_index,
             created_index: self.created_index,
             ..Node::default()

@@ -73,8 +73,8 @@ impl EtcdV2Request {
         if self.method == "SYNC" {
             return V2Effect::Expire(self.time);
         }
-        let (path, auth) = match NodeSpace::of(&self.path) {
-            Some(NodeSpace::Cluster(path)) => return self.cluster(&path),
+        let (path, is_auth) = match NodeSpace::of(&self.path) {
+            Some(NodeSpace::Cluster(path)) => return self.cluster_effect(&path),
             Some(NodeSpace::Store(path)) => match path.as_str().strip_prefix('/') {
                 Some(_) => (path.as_str().to_owned(), false),
                 // etcd keeps v2's users and roles in the directory `2`. Remove that prefix from the path.
@@ -82,8 +82,8 @@ impl EtcdV2Request {
             },
             None => return V2Effect::None,
         };
-        let compares = self.prev_index > 0 || !self.prev_value.is_empty();
-        let Some(action) = Action::of_method(&self.method, self.prev_exist, compares) else {
+        let has_comparison = self.prev_index > 0 || !self.prev_value.is_empty();
+        let Some(action) = Action::of_method(&self.method, self.prev_exist, has_comparison) else {
             return V2Effect::None;
         };
         V2Effect::Store(V2Request {
@@ -99,13 +99,13 @@ impl EtcdV2Request {
             expiration: Some(self.expiration).filter(|time| *time != 0),
             now,
             history,
-            auth,
+            auth: is_auth,
         })
     }
 
     /// The effect of a request for etcd's own v2 directory `/0`, which has the members and the cluster version. `path` is below
     /// it.
-    fn cluster(self, path: &str) -> V2Effect {
+    fn cluster_effect(self, path: &str) -> V2Effect {
         let member = path.strip_prefix("/members/").and_then(|it| it.strip_suffix("/attributes"));
         match member.and_then(|id| u64::from_str_radix(id, 16).ok()) {
             Some(member) => V2Effect::Attributes { member, json: self.value },

@@ -25,7 +25,7 @@ pub fn store(view: &View, cluster: &[Node], has_keys: bool) -> Checked<Vec<u8>> 
     let mut counts = view.v2_statistics();
     let parts = Parts {
         root,
-        watcher_hub: Some(events(view)?),
+        watcher_hub: Some(event_history(view)?),
         current_index: view.v2_index(),
         stats: counts.by_name().map(|(name, count)| (name.to_owned(), *count)).into(),
         current_version: 2,
@@ -35,14 +35,14 @@ pub fn store(view: &View, cluster: &[Node], has_keys: bool) -> Checked<Vec<u8>> 
 
 /// The newest v2 events, as etcd's fixed-size event history. An empty history starts at the next v2 index, so
 /// etcd answers a watch from an earlier index with the error that its events are cleared.
-fn events(view: &View) -> Checked<Hub> {
+fn event_history(view: &View) -> Checked<Hub> {
     let index = view.v2_index();
-    let from = (index + 1).saturating_sub(CAPACITY).max(view.v2_first_event());
+    let first_index = (index + 1).saturating_sub(CAPACITY).max(view.v2_first_event());
     let mut events = Vec::new();
-    let shown = view.v2_for_each_event(from, usize::MAX, |seen| {
-        events.push(Some(Stored::new(&seen.event(), seen.is_refresh())));
+    let outcome = view.v2_for_each_event(first_index, usize::MAX, |stored| {
+        events.push(Some(Stored::new(&stored.event(), stored.is_refresh())));
         true
     })?;
-    assert!(shown.is_ok(), "invariant: the events from the first one on are kept");
+    assert!(outcome.is_ok(), "invariant: the events from the first one on are kept");
     Ok(Hub::new(events, index, CAPACITY as usize))
 }

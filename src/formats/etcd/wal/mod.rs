@@ -27,7 +27,7 @@ use prost::{DecodeError, Message};
 use thiserror::Error;
 
 use self::message::{Entry, HardState, Owner, Position, Record};
-use super::{Unreadable, files, map};
+use super::{Unreadable, list_files, map_file};
 
 pub mod message;
 pub mod write;
@@ -103,26 +103,28 @@ enum Found {
 }
 
 impl EtcdLog {
+    /// Reads and verifies all files of etcd's WAL in `directory`.
     pub fn open(directory: &Path) -> Result<Self, Error> {
-        let files = files(directory, |name| number(name).is_some())?;
+        let files = list_files(directory, |name| sequence_number(name).is_some())?;
         if files.is_empty() {
             return Err(Error::Missing(directory.to_owned()));
         }
-        let files = files.iter().map(|path| Ok((path.display().to_string(), map(path)?)));
+        let files = files.iter().map(|path| Ok((path.display().to_string(), map_file(path)?)));
         Self::read(files.collect::<Result<_, Unreadable>>()?)
     }
 
-    /// The ids at the beginning of the newest file in `directory`. The etcd that writes it may run.
+    /// The member id and the cluster id at the beginning of the newest WAL file in `directory`. The etcd that writes it may be
+    /// running.
     pub fn owner(directory: &Path) -> Option<Owner> {
         const BEGINNING_BYTES: usize = 4096;
-        let path = files(directory, |name| number(name).is_some()).ok()?.pop()?;
+        let path = list_files(directory, |name| sequence_number(name).is_some()).ok()?.pop()?;
         let mut beginning = vec![0; BEGINNING_BYTES];
-        // etcd shortens a file that is complete, so this one is not mapped.
-        let read = File::open(path).and_then(|mut file| file.read(&mut beginning)).ok()?;
-        beginning.truncate(read);
+        // Read the file and do not map it, because etcd shortens a file when it is complete.
+        let read_bytes = File::open(path).and_then(|mut file| file.read(&mut beginning)).ok()?;
+        beginning.truncate(read_bytes);
         let mut log = Self::default();
         // Only the first records matter, so an error in a later one is ignored.
-        log.file(true, "", &beginning.into()).ok();
+        log.read_file(true, "", &beginning.into()).ok();
         Some(log.owner)
     }
 
@@ -130,15 +132,16 @@ impl EtcdLog {
     pub fn read(files: Vec<(String, Bytes)>) -> Result<Self, Error> {
         let names = files.iter().map(|(name, _)| name);
         for (before, after) in names.clone().zip(names.skip(1)) {
-            let follows = number(before).and_then(|number| number.checked_add(1)) == number(after);
-            if !follows {
+            let is_consecutive = sequence_number(before).and_then(|number| number.checked_add(1))
+                == sequence_number(after);
+            if !is_consecutive {
                 return Err(Error::Gap { before: before.clone(), after: after.clone() });
             }
         }
         let mut log = Self::default();
-        let last = files.len().saturating_sub(1);
-        for (nth, (name, bytes)) in files.iter().enumerate() {
-            log.file(nth == last, name, bytes)?;
+        let last_position = files.len().saturating_sub(1);
+        for (position, (name, bytes)) in files.iter().enumerate() {
+            log.read_file(position == last_position, name, bytes)?;
         }
         Ok(log)
     }
@@ -147,6 +150,7 @@ impl EtcdLog {
     pub(crate) fn entries_after(&self, after: u64) -> Result<Vec<&Entry>, Error> {
         let mut entries: Vec<&Entry> = Vec::new();
         for entry in &self.entries {
+            // An entry replaces all that were written before it with the same or a higher index.
             if entry.index <= after {
                 entries.clear();
                 continue;
@@ -175,30 +179,30 @@ impl EtcdLog {
 
     /// Reads the records of one WAL file. In the last file, a record that is cut short, or is invalid and has a sector of zeros,
     /// is a write that a crash has torn: it ends the log. Any other invalid record is an error.
-    fn file(&mut self, is_last: bool, name: &str, bytes: &Bytes) -> Result<(), Error> {
-        let mut at = 0;
+    fn read_file(&mut self, is_last: bool, name: &str, bytes: &Bytes) -> Result<(), Error> {
+        let mut offset = 0;
         loop {
-            let reason = match find(bytes, at) {
+            let reason = match find_record(bytes, offset) {
                 Found::End => return Ok(()),
                 Found::CutShort if is_last => break,
                 Found::CutShort => "a record is longer than the rest of the file",
-                Found::Record { message, next } => match self.record(bytes.slice(message)) {
+                Found::Record { message, next } => match self.read_record(bytes.slice(message)) {
                     Ok(()) => {
-                        at = next;
+                        offset = next;
                         continue;
                     }
-                    Err(_) if is_last && has_empty_sector(bytes, at + HEAD_BYTES..next) => break,
+                    Err(_) if is_last && has_zero_sector(bytes, offset + HEAD_BYTES..next) => break,
                     Err(reason) => reason,
                 },
             };
-            return Err(Error::Damaged { file: name.to_owned(), offset: at, reason });
+            return Err(Error::Damaged { file: name.to_owned(), offset, reason });
         }
-        self.torn = Some(Torn { file: name.to_owned(), offset: at });
+        self.torn = Some(Torn { file: name.to_owned(), offset });
         Ok(())
     }
 
     /// Checks a WAL record against the running CRC of all records so far, and adds it to the log.
-    fn record(&mut self, message: Bytes) -> Result<(), &'static str> {
+    fn read_record(&mut self, message: Bytes) -> Result<(), &'static str> {
         const NOT_READABLE: &str = "a record is not readable";
         let record = Record::decode(message).map_err(|_| NOT_READABLE)?;
         if record.kind == CHECKSUM {
@@ -212,23 +216,23 @@ impl EtcdLog {
             return Ok(());
         }
         let data = record.data.unwrap_or_default();
-        let found = crc32c::crc32c_append(self.checksum, &data);
-        if u64::from(found) != record.checksum {
+        let checksum = crc32c::crc32c_append(self.checksum, &data);
+        if u64::from(checksum) != record.checksum {
             return Err("a record has a wrong checksum");
         }
-        if !self.add(record.kind, data).is_ok_and(|is_valid| is_valid) {
+        if !self.add_record(record.kind, data).is_ok_and(|is_valid| is_valid) {
             return Err(NOT_READABLE);
         }
-        self.checksum = found;
+        self.checksum = checksum;
         Ok(())
     }
 
     /// Decodes a WAL record and adds it to the log. Returns false for an unknown kind, or metadata of another member or cluster.
-    fn add(&mut self, kind: u64, data: Bytes) -> Result<bool, DecodeError> {
+    fn add_record(&mut self, kind: u64, data: Bytes) -> Result<bool, DecodeError> {
         match kind {
             OWNER => {
-                let known = std::mem::replace(&mut self.owner, Owner::decode(data)?);
-                return Ok(known == Owner::default() || known == self.owner);
+                let previous_owner = std::mem::replace(&mut self.owner, Owner::decode(data)?);
+                return Ok(previous_owner == Owner::default() || previous_owner == self.owner);
             }
             ENTRY => self.entries.push(Entry::decode(data)?),
             STATE => self.state = HardState::decode(data)?,
@@ -240,7 +244,7 @@ impl EtcdLog {
 }
 
 /// Parses the sequence number from a file name of the form `NUMBER-INDEX.wal`. `None` for other names.
-fn number(path: &str) -> Option<u64> {
+fn sequence_number(path: &str) -> Option<u64> {
     let name = path.rsplit('/').next()?.strip_suffix(SUFFIX)?;
     let (number, index) = name.split_once('-')?;
     let hex = |digits: &str| match digits.len() {
@@ -250,10 +254,10 @@ fn number(path: &str) -> Option<u64> {
     hex(index).and(hex(number))
 }
 
-/// Finds the record at offset `at` of a WAL file. Its head has the length in the low 7 bytes, and the padding in the top one. A
+/// Finds the record at `offset` of a WAL file. Its head has the length in the low 7 bytes, and the padding in the top one. A
 /// head of 0 ends the file, because etcd makes its files longer than their content.
-fn find(bytes: &[u8], at: usize) -> Found {
-    let rest = bytes.get(at..).unwrap_or_default();
+fn find_record(bytes: &[u8], offset: usize) -> Found {
+    let rest = bytes.get(offset..).unwrap_or_default();
     if rest.is_empty() {
         return Found::End;
     }
@@ -268,20 +272,20 @@ fn find(bytes: &[u8], at: usize) -> Found {
     if length + padding > (rest.len() - HEAD_BYTES) as u64 {
         return Found::CutShort;
     }
-    let begin = at + HEAD_BYTES;
+    let begin = offset + HEAD_BYTES;
     let end = begin + length as usize;
     Found::Record { message: begin..end, next: end + padding as usize }
 }
 
-/// Whether `part` of a file, split at sector boundaries, has a piece with only zeros.
-fn has_empty_sector(bytes: &[u8], part: Range<usize>) -> bool {
-    let mut at = part.start;
-    while at < part.end {
-        let end = (at + 1).next_multiple_of(SECTOR_BYTES).min(part.end);
-        if bytes.get(at..end).is_some_and(|sector| sector.iter().all(|byte| *byte == 0)) {
+/// Whether `range` of a file, split at sector boundaries, has a part with only zeros. That shows a write which was interrupted.
+fn has_zero_sector(bytes: &[u8], range: Range<usize>) -> bool {
+    let mut offset = range.start;
+    while offset < range.end {
+        let end = (offset + 1).next_multiple_of(SECTOR_BYTES).min(range.end);
+        if bytes.get(offset..end).is_some_and(|sector| sector.iter().all(|byte| *byte == 0)) {
             return true;
         }
-        at = end;
+        offset = end;
     }
     false
 }

@@ -11,14 +11,20 @@ pub fn file_name(number: u64, index: u64) -> String {
     format!("{number:016x}-{index:016x}{SUFFIX}")
 }
 
-/// Appends a record to a file, and returns its checksum, which continues the checksum `before` of the earlier records.
-pub fn put_record(file: &mut Vec<u8>, before: u32, kind: u64, data: Option<Bytes>) -> u32 {
-    let checksum = crc32c::crc32c_append(before, data.as_deref().unwrap_or_default());
+/// Appends a record to a file of etcd's WAL, and returns its checksum, which continues `previous_checksum`. The record is padded
+/// to a multiple of 8. Its head has the length in the low 7 bytes, and the padding with a flag in the top one.
+pub fn put_record(
+    file: &mut Vec<u8>,
+    previous_checksum: u32,
+    kind: u64,
+    data: Option<Bytes>,
+) -> u32 {
+    let checksum = crc32c::crc32c_append(previous_checksum, data.as_deref().unwrap_or_default());
     let record = Record { kind, checksum: checksum.into(), data };
-    let bytes = record.encoded_len();
-    let padding = bytes.next_multiple_of(ALIGNMENT) - bytes;
+    let record_bytes = record.encoded_len();
+    let padding = record_bytes.next_multiple_of(ALIGNMENT) - record_bytes;
     let flag = if padding > 0 { IS_PADDED } else { 0 };
-    let head = bytes as u64 | (flag | padding as u64) << PADDING_SHIFT;
+    let head = record_bytes as u64 | (flag | padding as u64) << PADDING_SHIFT;
     file.extend_from_slice(&head.to_le_bytes());
     file.extend_from_slice(&record.encode_to_vec());
     file.resize(file.len() + padding, 0);
@@ -35,48 +41,52 @@ pub struct EtcdLogWriter {
 impl EtcdLogWriter {
     /// Begins the first file of a log.
     pub fn new(owner: Owner) -> Self {
-        Self::after(0, owner)
+        Self::continuing(0, owner)
     }
 
-    /// Begins a file that continues the `checksum` of the previous file.
-    fn after(checksum: u32, owner: Owner) -> Self {
+    /// Begins a WAL file that continues the `checksum` of the previous file. Its first records are that checksum and the member's
+    /// ids.
+    fn continuing(checksum: u32, owner: Owner) -> Self {
         let mut writer = Self { bytes: Vec::new(), checksum };
-        writer.record(CHECKSUM, None);
-        writer.record(OWNER, Some(owner.encode_to_vec()));
+        writer.append_record(CHECKSUM, None);
+        writer.append_record(OWNER, Some(owner.encode_to_vec()));
         writer
     }
 
     /// Returns the bytes of the current WAL file and begins the next one, as etcd does when a file has become long.
     pub fn cut(&mut self, owner: Owner) -> Vec<u8> {
-        let next = Self::after(self.checksum, owner);
+        let next = Self::continuing(self.checksum, owner);
         std::mem::replace(self, next).bytes
     }
 
     pub fn entry(&mut self, entry: &Entry) {
-        self.record(ENTRY, Some(entry.encode_to_vec()));
+        self.append_record(ENTRY, Some(entry.encode_to_vec()));
     }
 
     pub fn state(&mut self, state: HardState) {
-        self.record(STATE, Some(state.encode_to_vec()));
+        self.append_record(STATE, Some(state.encode_to_vec()));
     }
 
     /// Records a snapshot, which must already be on disk. `voters`: the cluster's members as of the snapshot.
     pub fn snapshot(&mut self, position: Position, voters: &[u64]) {
-        self.snapshot_of(position, &ConfState { voters: voters.to_vec(), ..ConfState::default() });
+        self.snapshot_with_conf_state(
+            position,
+            &ConfState { voters: voters.to_vec(), ..ConfState::default() },
+        );
     }
 
     /// Records a snapshot, which must already be on disk, for a cluster that may have learners.
-    pub(crate) fn snapshot_of(&mut self, position: Position, conf_state: &ConfState) {
+    pub(crate) fn snapshot_with_conf_state(&mut self, position: Position, conf_state: &ConfState) {
         /// The protobuf field of a snapshot record that has raft's configuration, since etcd 3.5.
         const CONF_STATE: u32 = 3;
         let mut data = position.encode_to_vec();
         if !conf_state.voters.is_empty() {
             prost::encoding::message::encode(CONF_STATE, conf_state, &mut data);
         }
-        self.record(SNAPSHOT, Some(data));
+        self.append_record(SNAPSHOT, Some(data));
     }
 
-    fn record(&mut self, kind: u64, data: Option<Vec<u8>>) {
+    fn append_record(&mut self, kind: u64, data: Option<Vec<u8>>) {
         self.checksum = put_record(&mut self.bytes, self.checksum, kind, data.map(Bytes::from));
     }
 
