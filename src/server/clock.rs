@@ -5,8 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// The current time, in nanoseconds of Unix time.
 pub fn unix_nanoseconds() -> i64 {
     // A clock before 1970 is wrong, and counts as 0.
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since_epoch.as_nanos()).unwrap_or(i64::MAX)
 }
 
 /// `time` in seconds of Unix time, or 0 before 1970.

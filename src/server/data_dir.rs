@@ -39,8 +39,8 @@ pub use self::error::DataDirError;
 pub(super) use self::error::{io_error, listed};
 pub(super) use self::files::set_member_aside;
 pub(super) use self::files::{
-    MEMBERS, MIGRATED, has_log, is_of_log, is_same, make_private, names, read_if_exists, remove,
-    rename, replace, sync, with_checksum,
+    MEMBERS, MIGRATED, create_private_dir, has_log, is_of_log, is_same, names, read_if_exists,
+    remove, rename, replace, sync, with_checksum,
 };
 pub(super) use self::identity::{IDENTITY, store as store_identity};
 pub use self::identity::{StoredIdentity, refuse_first_release};
@@ -62,25 +62,25 @@ pub struct DataDir {
 impl DataDir {
     /// Creates the data directory if necessary, and locks it. Does not create its subdirectory `member`.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
-        make_private(path)?;
-        Self::locked(path, false)
+        create_private_dir(path)?;
+        Self::lock(path, false)
     }
 
     /// Takes shared locks on an existing data directory of this or an earlier release, to keep out servers. Writes nothing.
     pub fn open_read_only(path: &Path) -> Result<Self, DataDirError> {
-        Self::existing(path, true)
+        Self::lock_existing(path, true)
     }
 
     /// Takes exclusive locks on an existing data directory of this or an earlier release, for a tool that changes its files.
     pub fn open_existing(path: &Path) -> Result<Self, DataDirError> {
-        Self::existing(path, false)
+        Self::lock_existing(path, false)
     }
 
     /// Locks a data directory that must exist. Refuses one whose move from release 0.1.0 was interrupted: a server must finish
-    /// that.
-    fn existing(path: &Path, is_shared: bool) -> Result<Self, DataDirError> {
+    /// that. `is_shared` takes shared locks, for a reader.
+    fn lock_existing(path: &Path, is_shared: bool) -> Result<Self, DataDirError> {
         fs::read_dir(path).map_err(|source| io_error("read the directory", path, source))?;
-        let data_dir = Self::locked(path, is_shared)?;
+        let data_dir = Self::lock(path, is_shared)?;
         match data_dir.layout {
             DataDirLayout::Moving => Err(DataDirError::Moving(path.to_owned())),
             DataDirLayout::Current | DataDirLayout::Nested | DataDirLayout::Flat => Ok(data_dir),
@@ -88,13 +88,14 @@ impl DataDir {
     }
 
     /// Locks the directory and the lock files of all releases in it, and then finds out which release's layout it has.
-    fn locked(path: &Path, is_shared: bool) -> Result<Self, DataDirError> {
+    fn lock(path: &Path, is_shared: bool) -> Result<Self, DataDirError> {
+        // A placeholder: the layout is read last, when no other process can change it.
         let layout = DataDirLayout::Current;
         let locks = Vec::new();
         let mut data_dir = Self { path: path.to_owned(), layout, is_shared, locks };
         data_dir.lock_directory(path)?;
         // Lock only the lock files that exist: a copy of a data directory may have none.
-        for directory in [path, &nested::directory(path), &state_dir(path)] {
+        for directory in [path, &nested::old_state_dir(path), &state_dir(path)] {
             if directory.join(LOCK).is_file() {
                 data_dir.lock_file(directory)?;
             }
@@ -105,7 +106,7 @@ impl DataDir {
 
     /// Locks `directory` in addition to the locks held, if it exists and its file system supports locks.
     pub(super) fn lock_directory(&mut self, directory: &Path) -> Result<(), DataDirError> {
-        match File::open(directory).and_then(|file| self.hold(file)) {
+        match File::open(directory).and_then(|file| self.lock_and_keep(file)) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 Err(DataDirError::InUse(directory.to_owned()))
             }
@@ -114,28 +115,33 @@ impl DataDir {
     }
 
     /// Locks the state directory, which has been created since the data directory was opened.
-    pub(super) fn lock_member(&mut self) -> Result<(), DataDirError> {
+    pub(super) fn lock_state_dir(&mut self) -> Result<(), DataDirError> {
         self.lock_file(&state_dir(&self.path))
     }
 
     /// Locks the file `LOCK` in `directory`, which on NFS also excludes other machines. Only an exclusive lock creates the file.
     fn lock_file(&mut self, directory: &Path) -> Result<(), DataDirError> {
         let path = directory.join(LOCK);
-        let writes = !self.is_shared;
-        let file =
-            File::options().read(true).write(writes).create(writes).truncate(false).open(&path);
+        let is_exclusive = !self.is_shared;
+        let file = File::options()
+            .read(true)
+            .write(is_exclusive)
+            .create(is_exclusive)
+            .truncate(false)
+            .open(&path);
         let file = file.map_err(|source| io_error("open the lock file in", directory, source))?;
-        self.hold(file).map_err(|source| match source.kind() {
+        self.lock_and_keep(file).map_err(|source| match source.kind() {
             io::ErrorKind::WouldBlock => DataDirError::InUse(self.path.clone()),
             _ => io_error("lock", &path, source),
         })
     }
 
-    /// Locks `file` with `flock`, unless this `DataDir` has already locked the same inode through another path.
-    fn hold(&mut self, file: File) -> io::Result<()> {
-        let id = |file: &File| file.metadata().map(|found| (found.dev(), found.ino()));
-        let new = id(&file)?;
-        if self.locks.iter().any(|held| id(held).is_ok_and(|held| held == new)) {
+    /// Locks `file` with `flock`, unless this `DataDir` has already locked the same inode through another path. Keeps the file
+    /// open, since closing it would release the lock.
+    fn lock_and_keep(&mut self, file: File) -> io::Result<()> {
+        let inode_of = |file: &File| file.metadata().map(|found| (found.dev(), found.ino()));
+        let new_inode = inode_of(&file)?;
+        if self.locks.iter().any(|locked| inode_of(locked).is_ok_and(|inode| inode == new_inode)) {
             return Ok(());
         }
         let operation = match self.is_shared {
@@ -166,9 +172,9 @@ impl DataDir {
     /// The directory of the member's log, for the value of `--wal-dir`.
     pub fn log_dir(&self, wal_dir: Option<&Path>) -> PathBuf {
         // Earlier releases keep the log inside the state directory, and so does a member until its log is moved out.
-        let packed = log_move::packed(&self.state_dir());
-        if wal_dir.is_none() && (self.is_of_earlier_release() || packed.exists()) {
-            return packed;
+        let inner_log = log_move::inner_log_dir(&self.state_dir());
+        if wal_dir.is_none() && (self.is_of_earlier_release() || inner_log.exists()) {
+            return inner_log;
         }
         log_dir(&self.path, wal_dir)
     }
@@ -178,16 +184,19 @@ impl DataDir {
     /// # Errors
     /// The member has had a log, and that directory has no trace of it. Or it has files of another member, timeline or time.
     pub fn check_log(&self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
-        let state = self.state_dir();
-        let log = self.log_dir(wal_dir);
-        log_owner::check(&state, &log)?;
-        if log_owner::has_had_log(&state) && !log_owner::is_paired(&state, &log) {
+        let state_dir = self.state_dir();
+        let log_dir = self.log_dir(wal_dir);
+        // Both directories have a random token in a file name, which pairs them.
+        log_owner::check(&state_dir, &log_dir)?;
+        // A directory without the member's token counts as its log only if it has segments.
+        if log_owner::has_had_log(&state_dir) && !log_owner::is_paired(&state_dir, &log_dir) {
             return self.check_segments(wal_dir);
         }
         Ok(())
     }
 
-    /// Fails if the directory of the log has no segment. Opening the log reports a directory that cannot be read.
+    /// Fails if the directory of the log has no segment. A directory that cannot be read passes, since opening the log reports
+    /// that.
     pub(super) fn check_segments(&self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
         let directory = self.log_dir(wal_dir);
         let is_unreadable =
@@ -195,26 +204,30 @@ impl DataDir {
         if is_unreadable || has_log(&directory) {
             return Ok(());
         }
-        let other = Some(self.log_dir(None)).filter(|default| has_log(default));
-        Err(DataDirError::NoLog { directory, other })
+        // If the default directory has a log, the error advises to leave out `--wal-dir`.
+        let default_with_log = Some(self.log_dir(None)).filter(|default_log| has_log(default_log));
+        Err(DataDirError::NoLog { directory, other: default_with_log })
     }
 
     /// Moves the files of an earlier release to the state directory, or continues an interrupted move. The log is then inside
-    /// that directory, until `log_move::unpack` moves it out.
-    pub(super) fn move_files(&mut self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
+    /// that directory, until `log_move::move_out_of_state_dir` moves it out.
+    pub(super) fn upgrade_layout(&mut self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
         let path = self.path.clone();
+        // Release 0.1.0 has the files in the data directory itself (`flat`). They first move to `member/urd` (`nested`), where
+        // release 0.2.0 has them.
         if self.layout != DataDirLayout::Nested {
             self.lock_file(&path)?;
             flat::move_files(&path, wal_dir)?;
         }
-        flat::unlink(&path)?;
+        flat::remove_old_links(&path)?;
         nested::move_files(&path)?;
         self.layout = DataDirLayout::Current;
         tracing::info!(to = ?self.state_dir(), "moved the files of an earlier release");
-        self.lock_member()
+        self.lock_state_dir()
     }
 
-    /// Moves the member's files to where earlier releases find them. The next start of this release moves them again.
+    /// Moves the member's files to `member/urd` (`Nested`), where release 0.2.0 finds them, and links them into the data
+    /// directory if release 0.1.0 (`flat`) has had them there. The next start of this release moves them again.
     ///
     /// # Errors
     /// A file cannot be moved. This release still opens the directory, and the call can be repeated.
@@ -226,15 +239,15 @@ impl DataDir {
         if self.layout == DataDirLayout::Nested {
             nested::link_back(&self.path)?;
             let failed = |source| io_error("create links in", &self.path, source);
-            flat::link(&self.path).map_err(failed)?;
+            flat::create_old_links(&self.path).map_err(failed)?;
         }
         Ok(())
     }
 
     /// Writes `identity.json` at a member's first start.
-    pub fn claim(&self, fresh: &StoredIdentity) -> Result<(), DataDirError> {
-        make_private(&self.state_dir())?;
-        store_identity(&self.state_dir(), fresh)
+    pub fn write_first_identity(&self, identity: &StoredIdentity) -> Result<(), DataDirError> {
+        create_private_dir(&self.state_dir())?;
+        store_identity(&self.state_dir(), identity)
     }
 
     /// Reads `identity.json`. `None` if no member has been started in this data directory.
@@ -243,6 +256,7 @@ impl DataDir {
     }
 }
 
+/// Reads `identity.json` in `state_dir`. `None` if it does not exist.
 pub(super) fn read_identity(state_dir: &Path) -> Result<Option<StoredIdentity>, DataDirError> {
     let path = state_dir.join(IDENTITY);
     let Some(bytes) = read_if_exists(&path)? else { return Ok(None) };
@@ -273,7 +287,7 @@ mod tests {
     }
 
     fn write_identity(data_dir: &DataDir, content: &str) {
-        make_private(&data_dir.state_dir()).unwrap();
+        create_private_dir(&data_dir.state_dir()).unwrap();
         fs::write(data_dir.state_dir().join(IDENTITY), content).unwrap();
     }
 
@@ -298,12 +312,12 @@ mod tests {
     fn a_directory_is_made_with_its_parents() {
         let directory = tempfile::tempdir().unwrap();
         let deep = directory.path().join("a/b/c");
-        make_private(&deep).unwrap();
-        make_private(&deep).unwrap();
+        create_private_dir(&deep).unwrap();
+        create_private_dir(&deep).unwrap();
         for made in [&deep, deep.parent().unwrap()] {
             assert_eq!(fs::metadata(made).unwrap().permissions().mode() & 0o777, 0o700);
         }
-        let error = make_private(Path::new("/proc/self/urd")).unwrap_err();
+        let error = create_private_dir(Path::new("/proc/self/urd")).unwrap_err();
         assert!(error.to_string().contains("create the directory"), "{error}");
     }
 
@@ -312,7 +326,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let data_dir = DataDir::open(&directory.path().join("a")).unwrap();
         assert_eq!(data_dir.stored_identity().unwrap(), None);
-        data_dir.claim(&fresh()).unwrap();
+        data_dir.write_first_identity(&fresh()).unwrap();
         assert_eq!(data_dir.stored_identity().unwrap(), Some(fresh()));
         let first = r#"{"id":2,"name":"a","peer_urls":["http://127.0.0.1:2380"]}"#;
         let content =
@@ -325,7 +339,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let data_dir = DataDir::open(directory.path()).unwrap();
         assert!(refuse_first_release(&data_dir.state_dir()).is_err());
-        data_dir.claim(&fresh()).unwrap();
+        data_dir.write_first_identity(&fresh()).unwrap();
         for _ in 0..2 {
             refuse_first_release(&data_dir.state_dir()).unwrap();
             let stored = data_dir.stored_identity().unwrap().unwrap();
@@ -402,9 +416,9 @@ mod tests {
         let mut stored = data_dir.stored_identity().unwrap().unwrap();
         let expected = fresh();
         let [own] = &expected.initial_members[..] else { panic!("one member") };
-        stored.complete(&own.name, &own.peer_urls);
+        stored.fill_own_name_and_urls(&own.name, &own.peer_urls);
         assert_eq!(stored, expected);
-        stored.complete("other", &[]);
+        stored.fill_own_name_and_urls("other", &[]);
         assert_eq!(stored, expected, "only what was missing is put in");
     }
 }

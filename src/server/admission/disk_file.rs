@@ -15,7 +15,7 @@ use urd_store::{Damage, Store};
 use crate::data_dir::{self, DataDirError, io_error};
 
 /// In the order in which they are written and read.
-const NAMES: [&str; 2] = ["disk", "disk.copy"];
+const FILE_NAMES: [&str; 2] = ["disk", "disk.copy"];
 const FORMAT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
@@ -24,15 +24,16 @@ struct Contents<R> {
     record: R,
 }
 
-/// Reads the ids of this member's disk, its log and its peers' disks from the directory `state`. Two files have the same record,
-/// and the first intact one counts. `None` if neither is.
+/// Reads the ids of this member's disk, its log and its peers' disks from `state_dir`. Two files have the same record, and the
+/// first intact one counts. `None` if neither is.
 ///
 /// # Errors
 /// A file cannot be read, or a newer release has written it.
-pub fn read(state: &Path) -> Result<Option<DiskRecord>, DataDirError> {
-    for name in NAMES {
-        let path = state.join(name);
+pub fn read(state_dir: &Path) -> Result<Option<DiskRecord>, DataDirError> {
+    for name in FILE_NAMES {
+        let path = state_dir.join(name);
         let Some(bytes) = data_dir::read_if_exists(&path)? else { continue };
+        // Check the format number without parsing the record, whose layout a newer release may have changed.
         if let Some(Contents { format, .. }) = decode::<serde::de::IgnoredAny>(&bytes)
             && format > FORMAT
         {
@@ -46,38 +47,39 @@ pub fn read(state: &Path) -> Result<Option<DiskRecord>, DataDirError> {
     Ok(None)
 }
 
-/// Makes `record` durable in the directory `state`. Writes only the files that differ.
+/// Makes `record` durable in `state_dir`, where two files have a copy each. Writes only the files that differ.
 ///
 /// # Errors
 /// For example, the disk is full.
-pub fn write(state: &Path, record: &DiskRecord) -> Result<(), DataDirError> {
+pub fn write(state_dir: &Path, record: &DiskRecord) -> Result<(), DataDirError> {
     let bytes = encode(record);
-    for name in NAMES {
-        if !fs::read(state.join(name)).is_ok_and(|found| found == bytes) {
-            data_dir::make_private(state)?;
-            data_dir::replace(state, name, &bytes)?;
+    for name in FILE_NAMES {
+        if !fs::read(state_dir.join(name)).is_ok_and(|found| found == bytes) {
+            data_dir::create_private_dir(state_dir)?;
+            data_dir::replace(state_dir, name, &bytes)?;
         }
     }
     Ok(())
 }
 
-/// Writes the record of a new directory whose `store` was restored from a backup.
+/// Writes the disk record of a new data directory whose `store` was restored from a backup. The disk gets a new random id.
 ///
 /// # Errors
 /// For example, the disk is full.
 pub fn write_restored<E: From<DataDirError> + From<Box<Damage>>>(
-    state: &Path,
+    state_dir: &Path,
     store: &Store,
 ) -> Result<(), E> {
-    Ok(write(state, &DiskRecord::of_restored(draw_id(state)?, store)?)?)
+    Ok(write(state_dir, &DiskRecord::of_restored(random_disk_id(state_dir)?, store)?)?)
 }
 
-/// A random id for the directory `state`.
-pub(crate) fn draw_id(state: &Path) -> Result<DiskId, DataDirError> {
+/// A random id for a new disk, that is, a member's data directory. `state_dir` is only for errors.
+pub(crate) fn random_disk_id(state_dir: &Path) -> Result<DiskId, DataDirError> {
     let drawn = random::unpredictable().map(DiskId::from_random);
-    drawn.map_err(|source| io_error("get a random number for", state, source))
+    drawn.map_err(|source| io_error("get a random number for", state_dir, source))
 }
 
+/// The contents of the file `disk`: a line of JSON with the format number and `record`, and then that line's CRC-32.
 fn encode(record: &DiskRecord) -> Vec<u8> {
     let contents = Contents { format: FORMAT, record };
     let line = serde_json::to_string(&contents).expect("invariant: numbers and maps are JSON");
@@ -111,8 +113,8 @@ mod tests {
         let state = directory.path();
         assert_eq!(read(state).unwrap(), None);
         write(state, &record()).unwrap();
-        let whole = fs::read(state.join(NAMES[0])).unwrap();
-        for name in NAMES {
+        let whole = fs::read(state.join(FILE_NAMES[0])).unwrap();
+        for name in FILE_NAMES {
             for at in 0..whole.len() {
                 let mut flipped = whole.clone();
                 flipped[at] ^= 1;
@@ -131,7 +133,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let line = r#"{"format":2,"record":"other"}"#;
         let text = format!("{line}\n{:08x}\n", crc32fast::hash(line.as_bytes()));
-        fs::write(directory.path().join(NAMES[0]), text).unwrap();
+        fs::write(directory.path().join(FILE_NAMES[0]), text).unwrap();
         let error = read(directory.path()).unwrap_err().to_string();
         assert!(error.contains("format 2") && error.ends_with("delete nothing"), "{error}");
     }

@@ -14,36 +14,40 @@ use crate::repair::known::KnownMembers;
 use crate::start::context::StartContext;
 
 /// The other members are usually gone. A start does not wait longer for them.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REPLIES_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Refuses `--force-new-cluster` while the cluster runs without this member, `own`: there would be two clusters then. Asks the
-/// members that the data directory lists. One that does not respond in time counts as gone.
+/// Refuses `--force-new-cluster` while the cluster runs without this member: there would be two clusters then. Asks the members
+/// that the data directory lists. One that does not respond in time counts as gone.
 ///
 /// # Errors
-/// A majority of `log` runs, or a signal has arrived.
-pub fn check(
+/// A majority of the members with the raft log `log_id` runs, or a signal has arrived.
+pub fn check_majority_is_lost(
     config: &Config,
-    own: u64,
-    log: LogId,
+    own_id: u64,
+    log_id: LogId,
     start: StartContext<'_>,
 ) -> Result<(), RunError> {
-    let known =
-        KnownMembers::read(&config.state_dir()).map(|known| known.members()).unwrap_or_default();
-    let others = known.into_iter().filter(|member| member.id != own);
-    let peers: Vec<Vec<String>> = others.map(|member| member.peer_ur_ls).collect();
-    if peers.is_empty() {
+    let known_members =
+        KnownMembers::read(&config.state_dir()).map(|it| it.members()).unwrap_or_default();
+    let others = known_members.into_iter().filter(|member| member.id != own_id);
+    let peer_urls: Vec<Vec<String>> = others.map(|member| member.peer_ur_ls).collect();
+    if peer_urls.is_empty() {
         return Ok(());
     }
     let certificate = Arc::clone(&start.certificates.peer);
     let ask = move || {
         let executor = runtime::Executor::new().ok()?;
-        Some(executor.run(wire::ask_all(&peers, &AdmissionRequest::Status, &certificate)))
+        Some(executor.run(wire::ask_all(&peer_urls, &AdmissionRequest::Status, &certificate)))
     };
-    let replies = start.stop.run_until_stopped(PATIENCE, ask)?.flatten().unwrap_or_default();
-    let running = |reply| match reply {
+    let replies = start.stop.run_until_stopped(REPLIES_TIMEOUT, ask)?.flatten().unwrap_or_default();
+    let as_running = |reply| match reply {
         Ok(AdmissionResponse::Running(member)) => Some(member),
         _ => None,
     };
-    let members: Vec<RunningMember> = replies.into_iter().filter_map(running).collect();
-    if RunningMember::have_majority(&members, log) { Err(RunError::MajorityRuns) } else { Ok(()) }
+    let running_members: Vec<RunningMember> = replies.into_iter().filter_map(as_running).collect();
+    if RunningMember::have_majority(&running_members, log_id) {
+        Err(RunError::MajorityRuns)
+    } else {
+        Ok(())
+    }
 }

@@ -26,29 +26,36 @@ pub struct OpenMember {
 }
 
 pub struct Roster {
-    own: MemberId,
+    own_id: MemberId,
     state_dir: PathBuf,
     record: RefCell<DiskRecord>,
     /// The record as the files have it.
-    durable: RefCell<DiskRecord>,
+    durable_record: RefCell<DiskRecord>,
     /// Held while the files are written.
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
     /// `None` during a repair, when no store is open.
-    member: Option<OpenMember>,
+    open_member: Option<OpenMember>,
 }
 
 impl Roster {
     /// Keeps the `record` of which disk each member has, for the handshakes with peers. It must be durable in `state_dir`
-    /// already. `member` is `None` during a repair, when no store is open.
+    /// already. `open_member` is `None` during a repair, when no store is open.
     pub fn new(
-        own: MemberId,
+        own_id: MemberId,
         state_dir: PathBuf,
         record: DiskRecord,
-        member: Option<OpenMember>,
+        open_member: Option<OpenMember>,
     ) -> Rc<Self> {
-        let durable = RefCell::new(record.clone());
+        let durable_record = RefCell::new(record.clone());
         let record = RefCell::new(record);
-        Rc::new(Self { own, state_dir, record, durable, writing: Mutex::new(()), member })
+        Rc::new(Self {
+            own_id,
+            state_dir,
+            record,
+            durable_record,
+            write_lock: Mutex::new(()),
+            open_member,
+        })
     }
 
     pub fn record(&self) -> DiskRecord {
@@ -57,16 +64,16 @@ impl Roster {
 
     pub fn disk_of(&self, member: MemberId) -> Option<DiskId> {
         let record = self.record.borrow();
-        if member == self.own { Some(record.disk) } else { record.disks.get(&member).copied() }
+        if member == self.own_id { Some(record.disk) } else { record.disks.get(&member).copied() }
     }
 
     /// Adopts the ids of the log and of the disks that the store has `recorded`, and writes them to the file `disk` in the
     /// background. Nothing waits for that write: the log has them, too.
-    pub fn learn(self: &Rc<Self>, recorded: &Recorded) {
+    pub fn adopt_ids(self: &Rc<Self>, recorded: &Recorded) {
         self.record.borrow_mut().learn(recorded);
         let roster = Rc::clone(self);
         runtime::spawn_local(async move {
-            if let Err(error) = roster.store().await {
+            if let Err(error) = roster.persist_record().await {
                 tracing::warn!("{error}");
             }
         })
@@ -74,39 +81,43 @@ impl Roster {
     }
 
     /// Makes the record of the members' disks durable, unless the files have it already. One write runs at a time.
-    async fn store(&self) -> Result<(), String> {
-        let _writing = self.writing.lock().await;
+    async fn persist_record(&self) -> Result<(), String> {
+        let _writing = self.write_lock.lock().await;
         let record = self.record();
-        if record == *self.durable.borrow() {
+        if record == *self.durable_record.borrow() {
             return Ok(());
         }
         let state_dir = self.state_dir.clone();
         let write = move || disk_file::write(&state_dir, &record).map(|()| record);
         let written = runtime::spawn_blocking(write).await.map_err(|error| error.to_string())?;
-        self.durable.replace(written);
+        self.durable_record.replace(written);
         Ok(())
     }
 }
 
 impl DiskRecords for Roster {
     fn card(&self) -> Card {
-        let marks = self.member.as_ref().map(|member| TermMarks::of(&member.publication.load()));
-        self.record.borrow().card(self.own, marks.unwrap_or_default())
+        let marks =
+            self.open_member.as_ref().map(|member| TermMarks::of(&member.publication.load()));
+        self.record.borrow().card(self.own_id, marks.unwrap_or_default())
     }
 
     /// Records the disk that `peer` has shown in its handshake (`card`), and ends any conflict with it. The future completes once
     /// that record is durable, which must come before the peer's first message.
     fn meet(self: Rc<Self>, peer: MemberId, card: &Card) -> DiskRecorded {
-        if let Some(member) = &self.member {
+        if let Some(member) = &self.open_member {
             member.metrics.conflicts.end(peer);
         }
         self.record.borrow_mut().meet(peer, card);
-        let is_durable = self.durable.borrow().disks.get(&peer).copied() == self.disk_of(peer);
-        Box::pin(async move { if is_durable { Ok(()) } else { self.store().await } })
+        let is_durable =
+            self.durable_record.borrow().disks.get(&peer).copied() == self.disk_of(peer);
+        Box::pin(async move { if is_durable { Ok(()) } else { self.persist_record().await } })
     }
 
+    /// Lists `peer` as refused, for the console and the status: its handshake has shown that its data conflict with this
+    /// member's. Does nothing during a repair.
     fn conflict(&self, peer: MemberId, explanation: &str) {
-        if let Some(member) = &self.member {
+        if let Some(member) = &self.open_member {
             member.metrics.conflicts.report(peer, explanation);
         }
     }

@@ -52,11 +52,11 @@ pub enum Decision {
     /// The caller must store the record before the member runs.
     Admitted(Admitted, Box<DiskRecord>),
     /// For a restorer: whether the cluster runs.
-    Runs(bool),
+    IsClusterRunning(bool),
 }
 
 /// The settings from the flags with which an empty data directory looks for its cluster. `role` says what it does if none runs.
-pub fn plan(config: &Config, role: NewcomerRole) -> NewcomerPlan {
+pub fn newcomer_plan(config: &Config, role: NewcomerRole) -> NewcomerPlan {
     NewcomerPlan {
         identity: config.identity(),
         founders: config.initial_members(),
@@ -70,10 +70,11 @@ pub fn plan(config: &Config, role: NewcomerRole) -> NewcomerPlan {
 ///
 /// # Errors
 /// A port fails, or a signal has arrived.
-pub fn cluster_runs(config: &Config, start: StartContext<'_>) -> Result<bool, RunError> {
-    let record = DiskRecord::new(disk_file::draw_id(&config.state_dir())?);
-    let decision = run(config, plan(config, NewcomerRole::Restorer), record, start)?;
-    Ok(!matches!(decision, Decision::Runs(false)))
+pub fn is_cluster_running(config: &Config, start: StartContext<'_>) -> Result<bool, RunError> {
+    // A newcomer needs a disk record. This one is temporary: a member that only asks takes no part in a log.
+    let record = DiskRecord::new(disk_file::random_disk_id(&config.state_dir())?);
+    let decision = run(config, newcomer_plan(config, NewcomerRole::Restorer), record, start)?;
+    Ok(!matches!(decision, Decision::IsClusterRunning(false)))
 }
 
 /// Finds the cluster of a data directory that belongs to no raft log yet. Asks the other members, and responds to them, until
@@ -88,9 +89,9 @@ pub fn run(
     start: StartContext<'_>,
 ) -> Result<Decision, RunError> {
     let StartContext { certificates, stop, manager, .. } = start;
-    let is_alone = plan.founders.len() == 1;
+    let is_only_founder = plan.founders.len() == 1;
     // A member that only joins takes no part in founding, so nobody needs its responses.
-    let is_asked = plan.role != NewcomerRole::Joiner;
+    let must_respond = plan.role != NewcomerRole::Joiner;
     let random = random::unpredictable().map_err(RunError::Random)?;
     let newcomer = Newcomer::new(plan, record, random);
     let session = Session {
@@ -98,10 +99,10 @@ pub fn run(
         certificate: Arc::clone(&certificates.peer),
         stop: stop.clone(),
     };
-    if is_alone {
+    if is_only_founder {
         return session.decide_alone(newcomer);
     }
-    let listeners = if is_asked { peer_ports(config, start)? } else { Vec::new() };
+    let listeners = if must_respond { open_peer_listeners(config, start)? } else { Vec::new() };
     tracing::info!("asking the other members for the members of the cluster");
     start.run_on_executor(
         "urd-admission",
@@ -110,8 +111,12 @@ pub fn run(
     )
 }
 
-/// Opens all ports, so that a member which cannot serve takes no part. Returns second descriptors of those for peers.
-fn peer_ports(config: &Config, start: StartContext<'_>) -> Result<Vec<Listening>, RunError> {
+/// Opens the listeners for clients and peers, unless they are open, so that a member which cannot listen fails before it helps to
+/// found a cluster. `start` keeps them. Returns duplicated descriptors of those for peers.
+fn open_peer_listeners(
+    config: &Config,
+    start: StartContext<'_>,
+) -> Result<Vec<Listening>, RunError> {
     let listeners = match start.listeners.get() {
         Some(listeners) => listeners,
         None => {
@@ -135,6 +140,7 @@ impl Session {
     /// Decides for the only initial member of a cluster. It has nobody to ask, so it needs no executor and stores no vote.
     fn decide_alone(&self, mut newcomer: Newcomer) -> Result<Decision, RunError> {
         let mut step = newcomer.begin();
+        // Each request goes to no peer, so it has no replies.
         while let NewcomerStep::Ask { .. } = step {
             step = newcomer.receive(Vec::new(), Duration::ZERO, |_| None);
         }
@@ -142,7 +148,7 @@ impl Session {
             NewcomerStep::Admitted(admitted) => {
                 Ok(Decision::Admitted(admitted, Box::new(newcomer.record().clone())))
             }
-            NewcomerStep::Restore => Ok(Decision::Runs(false)),
+            NewcomerStep::Restore => Ok(Decision::IsClusterRunning(false)),
             _ => Err(RunError::NothingToJoin { reasons: String::new() }),
         }
     }
@@ -156,89 +162,97 @@ impl Session {
         // Id 0 means a process that is not a member yet.
         let identity =
             MemberIdentity { cluster: newcomer.cluster().unwrap_or_default(), member: MemberId(0) };
-        let service = Rc::new(Service {
+        let service = Rc::new(NewcomerService {
             newcomer: RefCell::new(newcomer),
             state_dir: self.config.state_dir(),
         });
-        let options = options::peer(&self.config, identity, 0, &self.certificate);
+        // The seed (0) is for the jitter of reconnections, and this transport only accepts connections.
+        let options = options::transport_options(&self.config, identity, 0, &self.certificate);
         let transport = Transport::start(options, Rc::clone(&service) as _, Rc::new(Anonymous));
-        let accepting = peer_port::accept_all(listeners, &transport, None);
+        let accept_tasks = peer_port::accept_all(listeners, &transport, None);
         let decided = self.decide(&service).await;
-        peer_port::finish(accepting).await;
+        peer_port::stop_accepting(accept_tasks).await;
         decided
     }
 
     /// Does the I/O of each step that the newcomer, a process without a cluster yet, asks for. Begins a new attempt after a
     /// pause, until the newcomer is admitted or refused.
-    async fn decide(&self, service: &Service) -> Result<Decision, RunError> {
-        let begun = Instant::now();
-        let mut warnings = Warnings {
-            throttle: Throttle::starting_at(begun + WARNING_DELAY, WARNING_INTERVAL / 6),
-            last: None,
+    async fn decide(&self, service: &NewcomerService) -> Result<Decision, RunError> {
+        let started_at = Instant::now();
+        let mut warnings = WaitWarnings {
+            throttle: Throttle::starting_at(started_at + WARNING_DELAY, WARNING_INTERVAL / 6),
+            last_warning: None,
         };
         let mut step = service.newcomer.borrow_mut().begin();
         // Why `--initial-cluster` does not fit the running cluster, and why peers did not respond.
-        let mut misfit = None;
-        let mut silence = Vec::new();
+        let mut flags_error = None;
+        let mut peer_errors = Vec::new();
         loop {
             match step {
                 NewcomerStep::Ask { peers, request } => {
-                    // The other requests belong to the founders' Paxos, whose state must be durable before they are sent.
+                    // All requests except `Status` belong to the Paxos in which the founders agree on their cluster. This
+                    // founder's state must be durable before they are sent.
                     if request != AdmissionRequest::Status {
-                        service.store()?;
+                        service.persist_record()?;
                     }
                     let replies = wire::ask_all(&peers, &request, &self.certificate).await;
-                    silence = replies.iter().filter_map(|reply| reply.clone().err()).collect();
-                    let find_own = |running: &RunningMember| {
-                        self.find_own(running).map_err(|error| misfit = Some(error)).ok()
+                    peer_errors = replies.iter().filter_map(|reply| reply.clone().err()).collect();
+                    let find_own_id = |running: &RunningMember| {
+                        self.find_own_id(running).map_err(|error| flags_error = Some(error)).ok()
                     };
-                    step =
-                        service.newcomer.borrow_mut().receive(replies, begun.elapsed(), find_own);
+                    step = service.newcomer.borrow_mut().receive(
+                        replies,
+                        started_at.elapsed(),
+                        find_own_id,
+                    );
                     continue;
                 }
                 NewcomerStep::Rejoin { peers, request } => {
-                    service.store()?;
-                    if let Err(reasons) = self.ask_leader(&peers, &request).await {
+                    service.persist_record()?;
+                    if let Err(reasons) = self.request_rejoin(&peers, &request).await {
                         let text = format!(
                             "--auto-rejoin cannot replace the former member yet: {reasons}. That needs a leader. If a \
                              majority is lost for good, start a member that has data with --force-new-cluster"
                         );
-                        if warnings.is_due(&text) {
+                        if warnings.admit(&text) {
                             tracing::warn!("{text}");
                         }
                     }
                 }
-                NewcomerStep::Wait(wait) => self.warn(&wait, &mut warnings),
+                NewcomerStep::Wait(wait) => self.warn_of_wait(&wait, &mut warnings),
                 NewcomerStep::Admitted(admitted) => {
                     let record = Box::new(service.newcomer.borrow().record().clone());
                     return Ok(Decision::Admitted(admitted, record));
                 }
-                NewcomerStep::Restore => return Ok(Decision::Runs(false)),
-                NewcomerStep::SkipRestore => return Ok(Decision::Runs(true)),
+                NewcomerStep::Restore => return Ok(Decision::IsClusterRunning(false)),
+                NewcomerStep::SkipRestore => return Ok(Decision::IsClusterRunning(true)),
                 NewcomerStep::NothingToJoin => {
-                    let reasons = silence.join("; ");
-                    return Err(discovery::silence(
+                    let reasons = peer_errors.join("; ");
+                    return Err(discovery::no_response_error(
                         &self.config,
                         reasons,
                         &self.certificate,
                         &self.stop,
                     ));
                 }
+                // The cluster knows this member with another disk.
                 NewcomerStep::Known(member) => return Err(RunError::AlreadyBootstrapped(member)),
+                // The cluster runs, and has no member with this one's id or peer URLs.
                 NewcomerStep::Unknown(running) => {
-                    let cluster = list(&running).to_string();
-                    return Err(misfit.unwrap_or(RunError::NotAMember { cluster }));
+                    let cluster = member_list_of(&running).to_string();
+                    return Err(flags_error.unwrap_or(RunError::NotAMember { cluster }));
                 }
             }
-            let pause = (begun.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX);
+            let pause = (started_at.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX);
             // Two founders that pause alike would interrupt each other's attempts again.
             runtime::sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
             step = service.newcomer.borrow_mut().begin();
         }
     }
 
-    /// Sends `request` to one peer after another, until one grants it. If none does, returns their reasons.
-    async fn ask_leader(
+    /// Sends `request` to one peer after another, until one grants it, which only the leader can. If none does, returns their
+    /// reasons. `peers` has the URLs of each peer.
+    async fn request_rejoin(
         &self,
         peers: &[Vec<String>],
         request: &RejoinRequest,
@@ -260,66 +274,70 @@ impl Session {
         Err(reasons.join("; "))
     }
 
-    fn find_own(&self, running: &RunningMember) -> Result<MemberId, RunError> {
-        bootstrap::find_own(&list(running), &self.config, &Resolver::new(&self.stop))
+    fn find_own_id(&self, running: &RunningMember) -> Result<MemberId, RunError> {
+        bootstrap::find_own_id(&member_list_of(running), &self.config, &Resolver::new(&self.stop))
     }
 
     /// Logs why this starting member still waits for the others, unless the wait is brief or was logged recently. With the first
     /// warning, a thread checks whether the others run etcd.
-    fn warn(&self, wait: &Wait, warnings: &mut Warnings) {
-        let is_first = warnings.last.is_none();
+    fn warn_of_wait(&self, wait: &Wait, warnings: &mut WaitWarnings) {
+        let is_first_warning = warnings.last_warning.is_none();
         let text = format!("this member waits: {wait}");
-        if *wait == Wait::Briefly || !warnings.is_due(&text) {
+        if *wait == Wait::Briefly || !warnings.admit(&text) {
             return;
         }
         tracing::warn!(error = wait.cluster_mismatch(), "{text}");
-        if is_first {
+        if is_first_warning {
             // A peer that still runs etcd may be the next one to change to Urd, so this is only a warning.
             let Self { config, certificate, stop } = self.clone();
-            let look = move || {
-                let error = discovery::silence(&config, String::new(), &certificate, &stop);
+            let warn_if_peers_run_etcd = move || {
+                let error =
+                    discovery::no_response_error(&config, String::new(), &certificate, &stop);
                 if matches!(error, RunError::MemberIsEtcd { .. }) {
                     tracing::warn!("{error}");
                 }
             };
-            urd_base::thread::spawn("urd-start", look).ok();
+            urd_base::thread::spawn("urd-start", warn_if_peers_run_etcd).ok();
         }
     }
 }
 
-fn list(running: &RunningMember) -> MemberList {
+fn member_list_of(running: &RunningMember) -> MemberList {
     MemberList { cluster: running.cluster, members: running.members.clone() }
 }
 
 /// Paces the warnings of a newcomer that waits.
-struct Warnings {
+struct WaitWarnings {
     throttle: Throttle,
     /// The time and the text of the last warning.
-    last: Option<(Instant, String)>,
+    last_warning: Option<(Instant, String)>,
 }
 
-impl Warnings {
-    /// Whether to log `text` now: warnings keep a minimum distance, and the same text a longer one. If so, records it as logged.
-    fn is_due(&mut self, text: &str) -> bool {
+impl WaitWarnings {
+    /// Whether to log `text` now. If so, records it as logged. `throttle` limits the rate of all warnings, and the same text is
+    /// repeated only after `WARNING_INTERVAL`.
+    fn admit(&mut self, text: &str) -> bool {
         let now = Instant::now();
-        let is_repeated =
-            |(at, last): &(Instant, String)| last == text && now < *at + WARNING_INTERVAL;
-        if self.last.as_ref().is_some_and(is_repeated) || !self.throttle.admit() {
+        let is_repeated = |(logged_at, last_text): &(Instant, String)| {
+            last_text == text && now < *logged_at + WARNING_INTERVAL
+        };
+        if self.last_warning.as_ref().is_some_and(is_repeated) || !self.throttle.admit() {
             return false;
         }
-        self.last = Some((now, text.to_owned()));
+        self.last_warning = Some((now, text.to_owned()));
         true
     }
 }
 
 /// Serves other newcomers. The transport refuses members, since this process has no id yet.
-struct Service {
+struct NewcomerService {
     newcomer: RefCell<Newcomer>,
     state_dir: PathBuf,
 }
 
-impl Service {
-    fn store(&self) -> Result<(), DataDirError> {
+impl NewcomerService {
+    /// Makes the newcomer's disk record durable, with its vote on a new cluster. Blocks until then.
+    fn persist_record(&self) -> Result<(), DataDirError> {
         disk_file::write(&self.state_dir, self.newcomer.borrow().record())
     }
 
@@ -332,13 +350,13 @@ impl Service {
         let response = self.newcomer.borrow_mut().respond(&wire::decode_request(body)?);
         // The response has this founder's vote on the new cluster, which must be durable before it is sent.
         if let AdmissionResponse::Founder(_) = response {
-            self.store().map_err(|error| error.to_string())?;
+            self.persist_record().map_err(|error| error.to_string())?;
         }
         Ok(wire::encode_response(&response))
     }
 }
 
-impl Handler for Service {
+impl Handler for NewcomerService {
     fn message(&self, _: Message) {}
 
     fn unreachable(&self, _: MemberId) {}

@@ -13,7 +13,7 @@ use urd_peer::{RequestError, request_once};
 use crate::start::member_list::{self, MemberList};
 
 /// How long a newcomer waits for a response.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Encodes the response to a process that looks for its cluster: a line of JSON, and then a running member's list of members.
 #[must_use]
@@ -23,12 +23,13 @@ pub fn encode_response(response: &AdmissionResponse) -> Bytes {
     if let AdmissionResponse::Running(running) = response
         && !running.members.is_empty()
     {
-        bytes.extend(member_list::response(running.cluster, running.members.clone()));
+        bytes.extend(member_list::encode_response(running.cluster, running.members.clone()));
     }
     bytes.into()
 }
 
-/// Decodes an untrusted response.
+/// Decodes an untrusted response to a process that looks for its cluster: a line of JSON, and then a running member's list of
+/// members.
 ///
 /// # Errors
 /// The bytes are not a response.
@@ -71,6 +72,7 @@ async fn ask(
     let body = serde_json::to_vec(request).expect("invariant: numbers and maps are JSON");
     match send(urls, PeerRequestKind::Admission, body.into(), certificate).await {
         Ok(response) => decode_response(&response),
+        // The peer has refused the request: an earlier release does not know it.
         Err(RequestError::Failed(_)) => {
             let MemberList { cluster, members } = ask_members(urls, certificate).await?;
             Ok(AdmissionResponse::Running(RunningMember {
@@ -103,9 +105,10 @@ pub(super) async fn send(
 ) -> Result<Bytes, RequestError> {
     let mut outcome = Err(RequestError::Unreachable("it has no valid peer URL".to_owned()));
     for url in urls.iter().filter_map(|url| Url::parse(url).ok()) {
-        let address = member_list::address(&url);
+        let address = member_list::peer_address(&url);
         outcome =
-            request_once(&address, Some(certificate), kind as u8, body.clone(), PATIENCE).await;
+            request_once(&address, Some(certificate), kind as u8, body.clone(), RESPONSE_TIMEOUT)
+                .await;
         // `Failed` is the peer's own refusal, so another of its URLs would not help.
         if matches!(outcome, Ok(_) | Err(RequestError::Failed(_))) {
             break;

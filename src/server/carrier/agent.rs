@@ -10,7 +10,7 @@ use urd_client::CALL_TIMEOUT;
 use urd_config::Config;
 
 use super::peers;
-use super::session::{Board, CarrierSession, LocalReport, endpoints};
+use super::session::{Board, CarrierSession, LocalReport, client_endpoints};
 
 /// The pause between two rounds, and the one while the member waits for the others to be prepared.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -18,13 +18,13 @@ const INTERVAL_WHILE_PREPARED: Duration = Duration::from_millis(20);
 /// The timeout of calls then. It passes if the others have switched already.
 const TIMEOUT_WHILE_PREPARED: Duration = Duration::from_secs(1);
 /// A prepared member waits this long for the others. A member that has just died keeps its report for about as long.
-const PREPARATION_MAX: Duration = Duration::from_secs(10);
+const PREPARATION_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Time within which the members that run have reported on an order.
-const REPORTS_MAX: Duration = Duration::from_secs(5);
+const REPORTS_WAIT_MAX: Duration = Duration::from_secs(5);
 /// An order that no majority confirms within this time is withdrawn, so that it cannot switch the cluster much later.
-const CONFIRMATION_MAX: Duration = Duration::from_secs(60);
+const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The time from the decision to the switch, in which the other members reach the same decision.
-pub(super) const GRACE: Duration = Duration::from_millis(200);
+pub(super) const SWITCH_DELAY: Duration = Duration::from_millis(200);
 /// Failures are logged once they have lasted this long, and then at an interval. A start or an election causes shorter ones.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -43,53 +43,59 @@ pub(super) enum Advice {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Switch {
     /// A leader with this term or a later one has committed an entry.
-    pub(super) served: Term,
+    pub(super) committed_term: Term,
 }
 
+/// A client of the member's own cluster, which decides when the member switches between etcd and Urd.
 pub(super) struct Agent {
     config: Config,
     session: Option<CarrierSession>,
     /// The member that has answered the last read, with its term.
     last_read: Option<(MemberId, Term)>,
-    served: Term,
+    /// A leader with this term or a later one has committed an entry.
+    committed_term: Term,
     /// Since when a majority, and this member, have been prepared for an order that still holds.
-    prepared_at: Option<Instant>,
+    prepared_since: Option<Instant>,
     /// Since when the cluster has had an order that no majority has confirmed.
-    unconfirmed_at: Option<Instant>,
+    unconfirmed_since: Option<Instant>,
     /// Since when all members have been ready, without any order.
-    ready_at: Option<Instant>,
+    ready_since: Option<Instant>,
     /// Limits the warnings about failed calls. `None` while calls succeed.
-    warnings: Option<Throttle>,
+    warning_throttle: Option<Throttle>,
 }
 
 impl Agent {
+    /// Creates the client that decides when this member switches between etcd and Urd. It connects at its first poll.
     pub(super) fn new(config: &Config) -> Self {
         Self {
             config: config.clone(),
             session: None,
             last_read: None,
-            served: Term(0),
-            prepared_at: None,
-            unconfirmed_at: None,
-            ready_at: None,
-            warnings: None,
+            committed_term: Term(0),
+            prepared_since: None,
+            unconfirmed_since: None,
+            ready_since: None,
+            warning_throttle: None,
         }
     }
 
     /// Publishes this member's report in the cluster's keys, reads the order to switch between etcd and Urd, and returns the
     /// member's next step.
-    pub(super) fn round(&mut self, local: &LocalReport) -> Advice {
+    pub(super) fn poll_cluster(&mut self, local: &LocalReport) -> Advice {
         let timeout = if local.report.is_prepared { TIMEOUT_WHILE_PREPARED } else { CALL_TIMEOUT };
-        match self.exchange(local, timeout) {
+        match self.read_and_publish(local, timeout) {
             Ok(board) => self.decide(local, &board),
             // A majority was prepared, so the cluster has probably stopped responding because the others have switched.
-            Err(_) if self.prepared_at.is_some() => Advice::Switch(Switch { served: self.served }),
+            Err(_) if self.prepared_since.is_some() => {
+                Advice::Switch(Switch { committed_term: self.committed_term })
+            }
             Err(status) => {
-                self.warn(&status);
+                self.warn_of_failure(&status);
                 // A new session reads the certificates and the password again.
                 self.session = None;
-                self.ready_at = None;
-                self.unconfirmed_at = None;
+                // The waits for readiness and for a confirmation count only while the cluster responds.
+                self.ready_since = None;
+                self.unconfirmed_since = None;
                 Advice::Unknown
             }
         }
@@ -97,88 +103,111 @@ impl Agent {
 
     /// Reads the order to switch and all members' reports (the `Board`) from the cluster's keys, and publishes this member's
     /// report.
-    fn exchange(&mut self, local: &LocalReport, timeout: Duration) -> Result<Board, Status> {
-        let endpoints = endpoints(local);
+    fn read_and_publish(
+        &mut self,
+        local: &LocalReport,
+        timeout: Duration,
+    ) -> Result<Board, Status> {
+        let endpoints = client_endpoints(local);
+        // Reconnect if the members' client URLs have changed.
         self.session.take_if(|session| session.endpoints != endpoints);
         let session = match &mut self.session {
             Some(session) => session,
             empty => empty.insert(CarrierSession::start(&self.config, local, endpoints)?),
         };
         // The order counts even if the cluster refuses the report, as it does under an alarm.
-        let board = session.read(local, timeout)?;
-        let published = session.publish(local, &board, timeout);
-        // The member had that term before this read began. So a leader with at least that term has confirmed the read.
-        if let Some((member, term)) = self.last_read.replace((board.member, board.term))
-            && member == board.member
+        let board = session.read_board(local, timeout)?;
+        let publish_result = session.publish_report(local, &board, timeout);
+        // If the same member has answered the previous read, it had `previous_term` before this read began. So a leader with at
+        // least that term has confirmed this read, which it does only after it has committed an entry.
+        if let Some((previous_responder, previous_term)) =
+            self.last_read.replace((board.responder, board.term))
+            && previous_responder == board.responder
         {
-            self.served = self.served.max(term);
+            self.committed_term = self.committed_term.max(previous_term);
         }
-        match published {
-            Ok(()) => self.warnings = None,
-            Err(status) => self.warn(&status),
+        match publish_result {
+            Ok(()) => self.warning_throttle = None,
+            Err(status) => self.warn_of_failure(&status),
         }
         Ok(board)
     }
 
     /// Decides whether this member stays, prepares or switches to the other program, etcd or Urd. It switches once it and a
-    /// majority are prepared, and no other ready member is still preparing, or `PREPARATION_MAX` has passed. Also gives the order
-    /// of `--takeover-after`, and withdraws an order that no majority confirms.
+    /// majority are prepared, and no other ready member is still preparing, or `PREPARATION_WAIT_MAX` has passed. Also gives the
+    /// order of `--takeover-after`, and withdraws an order that no majority confirms.
     fn decide(&mut self, local: &LocalReport, board: &Board) -> Advice {
-        let runs = local.report.runs;
-        let order = board.order.filter(|order| order.program != runs);
+        let own_program = local.report.runs;
+        let order = board.order.filter(|order| order.program != own_program);
         let is_confirmed =
             order.is_some_and(|order| self.is_confirmed(local, board, order.program));
-        if is_due(&mut self.unconfirmed_at, order.is_some() && !is_confirmed, CONFIRMATION_MAX) {
+        if has_held_for(
+            &mut self.unconfirmed_since,
+            order.is_some() && !is_confirmed,
+            CONFIRMATION_WAIT_MAX,
+        ) {
             tracing::warn!("no majority has confirmed the order to switch: withdrawing it");
-            self.order(local, board, runs);
+            // An order for the program that runs already cancels the former one.
+            self.give_order(local, board, own_program);
         }
         if self.is_first_order_due(local, board) {
             tracing::info!("all members have been ready for --takeover-after: ordering the switch");
-            self.order(local, board, MemberProgram::Urd);
+            self.give_order(local, board, MemberProgram::Urd);
         }
-        // An order up to `spent` is older than this member's last revert, and must not undo it.
-        let obeys = order.is_some_and(|it| it.revision > local.spent) && local.report.is_ready();
+        // An order up to `reverted_revision` is older than this member's last revert to etcd, and must not undo it.
+        let obeys = order.is_some_and(|it| it.revision > local.reverted_revision)
+            && local.report.is_ready();
         let may_switch = obeys && local.report.is_prepared && is_confirmed;
-        let has_waited = is_due(&mut self.prepared_at, may_switch, PREPARATION_MAX);
-        let is_awaited = |it: &TakeoverReport| it.runs == runs && it.is_ready() && !it.is_prepared;
-        if may_switch && (has_waited || !board.reports.iter().flatten().any(is_awaited)) {
-            return Advice::Switch(Switch { served: self.served });
+        let is_wait_over = has_held_for(&mut self.prepared_since, may_switch, PREPARATION_WAIT_MAX);
+        let is_still_preparing =
+            |it: &TakeoverReport| it.runs == own_program && it.is_ready() && !it.is_prepared;
+        if may_switch && (is_wait_over || !board.reports.iter().flatten().any(is_still_preparing)) {
+            return Advice::Switch(Switch { committed_term: self.committed_term });
         }
         if obeys { Advice::Prepare } else { Advice::Stay }
     }
 
-    /// Whether most voters run `wanted`, or are prepared for it. Their reports on the `board` tell, or else their peer URLs.
+    /// Whether most voters run the program `wanted`, or are prepared to switch to it. Their reports on the `board` show that. If
+    /// these confirm nothing for `REPORTS_WAIT_MAX`, asks each voter's peer URL which program runs there.
     fn is_confirmed(&self, local: &LocalReport, board: &Board, wanted: MemberProgram) -> bool {
-        if has_majority(local, board, |it| it.runs == wanted || it.is_prepared) {
+        if has_majority_of_reports(local, board, |it| it.runs == wanted || it.is_prepared) {
             return true;
         }
         // Members that have switched long ago may carry no etcd any more, and so have no reports.
-        self.unconfirmed_at.is_some_and(|at| at.elapsed() >= REPORTS_MAX)
+        self.unconfirmed_since.is_some_and(|since| since.elapsed() >= REPORTS_WAIT_MAX)
             && peers::is_run_by_majority(&self.config, &local.members, wanted)
     }
 
-    /// Whether all members have been ready for `--takeover-after`, and have never switched.
+    /// Whether to order the switch to Urd for `--takeover-after`: all members have been ready for that long, the cluster has no
+    /// order, and this member runs etcd and was never reverted to it.
     fn is_first_order_due(&mut self, local: &LocalReport, board: &Board) -> bool {
         let Some(delay) = self.config.takeover.after else { return false };
-        let is_first =
-            board.order.is_none() && local.report.runs == MemberProgram::Etcd && local.spent.0 == 0;
+        let has_never_switched = board.order.is_none()
+            && local.report.runs == MemberProgram::Etcd
+            && local.reverted_revision.0 == 0;
         let is_ready =
             |it: &Option<TakeoverReport>| it.as_ref().is_some_and(TakeoverReport::is_ready);
-        is_due(&mut self.ready_at, is_first && board.reports.iter().all(is_ready), delay)
+        has_held_for(
+            &mut self.ready_since,
+            has_never_switched && board.reports.iter().all(is_ready),
+            delay,
+        )
     }
 
-    fn order(&self, local: &LocalReport, board: &Board, program: MemberProgram) {
+    /// Orders all members to run `program`, unless the order has changed since `board` was read. A failure is only logged.
+    fn give_order(&self, local: &LocalReport, board: &Board, program: MemberProgram) {
         let session = self.session.as_ref().expect("invariant: it has read the board");
-        if let Err(status) = session.order(local, board, program) {
+        if let Err(status) = session.put_order(local, board, program) {
             tracing::warn!("cannot give the order: {}", status.message());
         }
     }
 
     /// Logs a failed call to the cluster, with a remedy if the login is the cause. Brief failures, as in an election, are not
     /// logged.
-    fn warn(&mut self, status: &Status) {
-        let delayed = || Throttle::starting_at(Instant::now() + WARNING_DELAY, WARNING_INTERVAL);
-        if !self.warnings.get_or_insert_with(delayed).admit() {
+    fn warn_of_failure(&mut self, status: &Status) {
+        let delayed_throttle =
+            || Throttle::starting_at(Instant::now() + WARNING_DELAY, WARNING_INTERVAL);
+        if !self.warning_throttle.get_or_insert_with(delayed_throttle).admit() {
             return;
         }
         let remedy = match status.code() {
@@ -194,30 +223,31 @@ impl Agent {
     }
 }
 
-/// Whether a condition has held for `time`. `since` keeps the moment from which it has.
-fn is_due(since: &mut Option<Instant>, holds: bool, time: Duration) -> bool {
+/// Whether a condition has held for `duration`. `since` keeps the moment from which it has.
+fn has_held_for(since: &mut Option<Instant>, holds: bool, duration: Duration) -> bool {
     if !holds {
         *since = None;
         return false;
     }
-    since.get_or_insert_with(Instant::now).elapsed() >= time
+    since.get_or_insert_with(Instant::now).elapsed() >= duration
 }
 
-/// Whether most voters have published a report on their switch between etcd and Urd for which `counts` is true.
-fn has_majority(
+/// Whether most voters have published a report on their switch between etcd and Urd for which `predicate` is true.
+fn has_majority_of_reports(
     local: &LocalReport,
     board: &Board,
-    counts: impl Fn(&TakeoverReport) -> bool,
+    predicate: impl Fn(&TakeoverReport) -> bool,
 ) -> bool {
     let voters =
         || local.members.iter().zip(&board.reports).filter(|(member, _)| !member.is_learner);
-    let counted = voters().filter(|(_, report)| report.as_ref().is_some_and(&counts)).count();
-    counted > voters().count() / 2
+    let matching_voters =
+        voters().filter(|(_, report)| report.as_ref().is_some_and(&predicate)).count();
+    matching_voters > voters().count() / 2
 }
 
 impl Advice {
     /// The time until the next round.
-    pub(super) fn pause(self) -> Duration {
+    pub(super) fn poll_interval(self) -> Duration {
         if self == Self::Prepare { INTERVAL_WHILE_PREPARED } else { INTERVAL }
     }
 }

@@ -17,7 +17,7 @@ const MEGABYTE: u64 = 1_000_000;
 const CONVERSION_BYTES_MAX: u64 = 200 * MEGABYTE;
 const CONVERSION_BYTES_MIN: u64 = 30 * MEGABYTE;
 /// Free space that etcd needs for its log.
-const LOG_BYTES: u64 = 200 * MEGABYTE;
+const ETCD_LOG_BYTES: u64 = 200 * MEGABYTE;
 
 /// Whether Urd would start with the member's flags on this machine. `refusal` is Urd's error about these flags, if any.
 pub(super) fn flags(config: &Config, refusal: Option<&str>) -> TakeoverCheck {
@@ -38,13 +38,15 @@ pub(super) fn certificates(
     identity: MemberIdentity,
     members: &[Member],
 ) -> TakeoverCheck {
-    let own = members.iter().find(|member| member.id == identity.member.0);
-    let urls =
-        own.map_or_else(|| config.initial_advertise_peer_urls.clone(), member_list::peer_urls);
-    let is_encrypted = config.has_encrypted_clients() || urls.iter().any(|url| url.is_encrypted());
+    let own_member = members.iter().find(|member| member.id == identity.member.0);
+    let own_peer_urls = own_member
+        .map_or_else(|| config.initial_advertise_peer_urls.clone(), member_list::peer_urls);
+    let is_encrypted =
+        config.has_encrypted_clients() || own_peer_urls.iter().any(|url| url.is_encrypted());
     let outcome = || {
         Certificates::check(config).map_err(|error| error.to_string())?;
-        peers::program(config, urls)
+        // Connect to this member's peer URL, with the TLS settings that Urd uses for peers. Only the success counts.
+        peers::ask_program(config, own_peer_urls)
             .map_err(|it| format!("Urd cannot connect to the peer URL {it}"))?;
         Ok(if is_encrypted { "Urd accepts them" } else { "none are used" }.to_owned())
     };
@@ -53,25 +55,28 @@ pub(super) fn certificates(
 
 /// Whether converting etcd's database to Urd's files fits into the memory beside an etcd that uses `etcd_bytes`.
 pub(super) fn memory(config: &Config, etcd_bytes: u64, database_bytes: u64) -> Result<(), String> {
-    let needed = (CONVERSION_BYTES_MIN + 2 * database_bytes).min(CONVERSION_BYTES_MAX);
-    let limit = memory_limit::of(config.memory_limit);
-    if etcd_bytes + needed <= limit {
+    // An estimate: it grows with the database, up to a maximum.
+    let needed_bytes = (CONVERSION_BYTES_MIN + 2 * database_bytes).min(CONVERSION_BYTES_MAX);
+    let limit_bytes = memory_limit::of(config.memory_limit);
+    if etcd_bytes + needed_bytes <= limit_bytes {
         return Ok(());
     }
     Err(format!(
         "the limit is {} MB, and the conversion needs {} MB beside etcd's: raise the limit",
-        limit / MEGABYTE,
-        needed.next_multiple_of(10 * MEGABYTE) / MEGABYTE
+        limit_bytes / MEGABYTE,
+        needed_bytes.next_multiple_of(10 * MEGABYTE) / MEGABYTE
     ))
 }
 
-/// Whether the disk has space for the data as etcd's files.
+/// Whether the disk has space to convert Urd's data, of `bytes_in_use`, to etcd's files.
 pub(super) fn space_for_etcd(config: &Config, bytes_in_use: u64) -> TakeoverCheck {
-    // etcd's pages are not full.
-    let needed = (2 * bytes_in_use + LOG_BYTES).next_multiple_of(100 * MEGABYTE);
-    let outcome = match free_bytes(&config.data_dir) >= needed {
+    // Twice the data, because etcd's pages are not full. Rounded up, because each change of the text is a write to the cluster.
+    let needed_bytes = (2 * bytes_in_use + ETCD_LOG_BYTES).next_multiple_of(100 * MEGABYTE);
+    let outcome = match free_bytes(&config.data_dir) >= needed_bytes {
         true => Ok("enough for etcd's files".to_owned()),
-        false => Err(format!("etcd's files need about {} MB: free some space", needed / MEGABYTE)),
+        false => {
+            Err(format!("etcd's files need about {} MB: free some space", needed_bytes / MEGABYTE))
+        }
     };
     TakeoverCheck::new("space", outcome)
 }
@@ -79,6 +84,7 @@ pub(super) fn space_for_etcd(config: &Config, bytes_in_use: u64) -> TakeoverChec
 /// Whether etcd `version` starts with the data in `view`.
 pub(super) fn data_for_etcd(view: &View, version: &str) -> TakeoverCheck {
     let has_v2_keys = if version.starts_with("3.6.") { view.v2_has_nodes() } else { Ok(false) };
+    // A mirror is the store's record of a migration in progress.
     let outcome = if view.mirror().is_some() {
         Err("the cluster follows another one: finish that migration".to_owned())
     } else if let Err(damage) = &has_v2_keys {

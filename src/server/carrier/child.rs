@@ -18,7 +18,7 @@ use urd_config::takeover::{arguments_of_etcd, own_variables};
 use urd_system::service_manager::ServiceManager;
 
 /// The variable that makes this binary become etcd. Its value is the parent's process id, a space, and etcd's path.
-const BECOME: &str = "_URD_BECOME_ETCD";
+const BECOME_ETCD_VARIABLE: &str = "_URD_BECOME_ETCD";
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
 /// The binary of the carried etcd.
@@ -43,27 +43,30 @@ impl EtcdBinary {
         let path = self.path.display();
         let output = self.command().arg("--version").output();
         let output = output.map_err(|error| format!("cannot run {path}: {error}"))?;
-        let printed = String::from_utf8_lossy(&output.stdout);
-        match printed.lines().find_map(|line| line.strip_prefix("etcd Version: ")) {
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        match stdout.lines().find_map(|line| line.strip_prefix("etcd Version: ")) {
             // Urd prints etcd's line too, and must not be taken for an etcd.
-            Some(version) if !printed.contains("urd Version") => Ok(version.to_owned()),
+            Some(version) if !stdout.contains("urd Version") => Ok(version.to_owned()),
             _ => {
-                let complaint = String::from_utf8_lossy(&output.stderr);
-                let first = complaint.lines().next().unwrap_or("it does not print etcd's version");
-                Err(format!("{path} refuses to run: {first}"))
+                let stderr = String::from_utf8_lossy(&output.stderr);
+                let first_line =
+                    stderr.lines().next().unwrap_or("it does not print etcd's version");
+                Err(format!("{path} refuses to run: {first_line}"))
             }
         }
     }
 
-    /// Starts etcd. Call it on the main thread, because the kernel kills the child when the calling thread ends.
+    /// Starts etcd as a child, and a thread that forwards this process's signals to it. Call it on the main thread, because the
+    /// kernel kills the child when the calling thread ends.
     pub(super) fn start(&self) -> io::Result<RunningEtcd> {
+        // Fail here if etcd's binary is missing: the child would notice that only after its start.
         fs::metadata(&self.path)?;
         let mut signals = Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2])?;
-        let mut value = std::ffi::OsString::from(format!("{} ", process::id()));
-        value.push(&self.path);
+        let mut parent_and_path = std::ffi::OsString::from(format!("{} ", process::id()));
+        parent_and_path.push(&self.path);
         // The child is this binary again, which asks to be killed with its parent and then becomes etcd.
         let mut command = urd_system::process::again();
-        command.env(BECOME, value);
+        command.env(BECOME_ETCD_VARIABLE, parent_and_path);
         if env::var_os(NOTIFY_SOCKET).is_some() {
             command.env(NOTIFY_SOCKET, relay_readiness()?);
         }
@@ -90,18 +93,20 @@ impl EtcdBinary {
 /// Only the child itself can ask the kernel for a signal at its parent's death. This second start of the binary does so without
 /// `unsafe` code between `fork` and `exec`.
 pub fn become_etcd_if_child() -> io::Result<()> {
-    let Some(value) = env::var_os(BECOME) else { return Ok(()) };
-    let value = value.to_string_lossy();
-    let (parent, path) = value.split_once(' ').unwrap_or_default();
+    let Some(parent_and_path) = env::var_os(BECOME_ETCD_VARIABLE) else { return Ok(()) };
+    let parent_and_path = parent_and_path.to_string_lossy();
+    let (parent_pid, path) = parent_and_path.split_once(' ').unwrap_or_default();
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    if parent.parse() != Ok(Pid::as_raw(getppid())) {
+    // The kernel sends no signal for a parent that has died before that call.
+    if parent_pid.parse() != Ok(Pid::as_raw(getppid())) {
         return Err(io::Error::other("the process that carries etcd has ended"));
     }
-    let error = EtcdBinary { path: path.into() }.command().env_remove(BECOME).exec();
+    let error = EtcdBinary { path: path.into() }.command().env_remove(BECOME_ETCD_VARIABLE).exec();
     Err(io::Error::new(error.kind(), format!("cannot run the carried etcd {path}: {error}")))
 }
 
-/// Returns a socket for etcd's notification that it is ready. systemd accepts that only from the process that it has started.
+/// Starts a thread that relays etcd's readiness notification to systemd, which accepts it only from the process that it has
+/// started. Returns the thread's socket, as a value of `NOTIFY_SOCKET` for etcd.
 fn relay_readiness() -> io::Result<impl AsRef<OsStr>> {
     let name = format!("urd-carrier-{:x}", urd_base::random::unpredictable()?);
     let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
@@ -121,7 +126,7 @@ pub(super) struct RunningEtcd {
 
 impl RunningEtcd {
     /// The exit code for this process, once etcd has ended.
-    pub(super) fn end(&self) -> Option<ExitCode> {
+    pub(super) fn try_exit_code(&self) -> Option<ExitCode> {
         self.process.lock().try_wait().ok().flatten().map(exit_code)
     }
 
@@ -133,8 +138,9 @@ impl RunningEtcd {
         kib.and_then(|kib| kib.trim().parse::<u64>().ok()).unwrap_or(0) << 10
     }
 
-    /// Kills etcd, and waits for its end. After SIGTERM, a leader would wait for seconds to transfer leadership.
+    /// Kills etcd with SIGKILL, and waits for its end. After SIGTERM, a leader would wait for seconds to transfer leadership.
     pub(super) fn kill(self) -> io::Result<()> {
+        // End the thread that forwards signals to etcd.
         self.signals.close();
         let mut process = self.process.lock();
         process.kill()?;
@@ -142,7 +148,8 @@ impl RunningEtcd {
     }
 }
 
-/// After an orderly stop, etcd ends by the signal that it has received. Service managers count that as a success.
+/// The exit code of this process for etcd's `status`. After an orderly stop, etcd ends by the signal that it has received, which
+/// service managers count as a success. Other signals give 128 plus their number, as in a shell.
 fn exit_code(status: ExitStatus) -> ExitCode {
     let code = match (status.code(), status.signal()) {
         (Some(code), _) => code,

@@ -47,26 +47,28 @@ use super::start::{self, contents};
 use super::takeover;
 
 /// The name of the carried etcd, beside this binary.
-const CARRIED: &str = "carried-etcd";
+const CARRIED_ETCD_NAME: &str = "carried-etcd";
 /// The variable with the error of a switch, for the process that follows the failed one. That process does not try again.
-const FAILED: &str = "_URD_SWITCH_FAILED";
+const SWITCH_FAILED_VARIABLE: &str = "_URD_SWITCH_FAILED";
 
 /// A member that carries etcd.
 pub struct Carrier(CarrierSetup);
 
 impl Carrier {
     /// Finds the etcd that this member carries, that is, runs as a child until the cluster switches to Urd. `None` if no flag
-    /// names one and none lies beside this binary. `refusal` is Urd's error about the flags, which etcd may still accept.
-    pub fn of(config: &Config, refusal: Option<String>) -> Option<Self> {
-        let beside =
-            || Some(env::current_exe().ok()?.with_file_name(CARRIED)).filter(|it| it.exists());
-        let path = config.takeover.etcd.clone().or_else(beside)?;
-        let failure = env::var(FAILED).ok();
+    /// names one and none lies beside this binary. `flags_refusal` is Urd's error about the flags, which etcd may still accept.
+    pub fn of(config: &Config, flags_refusal: Option<String>) -> Option<Self> {
+        let beside_this_binary = || {
+            Some(env::current_exe().ok()?.with_file_name(CARRIED_ETCD_NAME))
+                .filter(|it| it.exists())
+        };
+        let path = config.takeover.etcd.clone().or_else(beside_this_binary)?;
+        let switch_failure = env::var(SWITCH_FAILED_VARIABLE).ok();
         Some(Self(CarrierSetup {
             config: contents::with_data_dir(config),
             etcd: EtcdBinary { path },
-            refusal,
-            failure,
+            flags_refusal,
+            switch_failure,
         }))
     }
 
@@ -74,29 +76,32 @@ impl Carrier {
     pub fn run(mut self) -> Result<ExitCode, Error> {
         let stop = Stop::on_signals().map_err(SystemError::Signals)?;
         // The data that were converted while etcd ran. The start of Urd completes them.
-        let mut ahead = None;
-        if let Some(lock) = self.lock_for_etcd(&stop)? {
+        let mut converted_data = None;
+        if let Some(data_dir_lock) = self.lock_for_etcd(&stop)? {
             match with_etcd::run(&self.0, &stop)? {
                 EtcdEnd::Ended(code) => return Ok(code),
-                EtcdEnd::Killed(converted) => ahead = Some(*converted),
+                EtcdEnd::Killed(converted) => converted_data = Some(*converted),
             }
-            drop(lock);
+            // The start of Urd locks the data directory again.
+            drop(data_dir_lock);
         }
-        if let Some(refusal) = self.0.refusal.take() {
+        // Urd has to run now, which it cannot with flags that only etcd accepts.
+        if let Some(refusal) = self.0.flags_refusal.take() {
             return Err(Error::Flags(refusal));
         }
-        let takes_over = ahead.is_some();
-        let watch = with_urd::RevertWatch::new(&self.0, &stop);
-        match start::run_with(&self.0.config, &stop, ahead, &|identity, publication| {
-            watch.start(identity, publication)
+        let takes_over = converted_data.is_some();
+        let revert_watch = with_urd::RevertWatch::new(&self.0, &stop);
+        match start::run_with(&self.0.config, &stop, converted_data, &|identity, publication| {
+            revert_watch.start(identity, publication)
         }) {
             // The take-over has failed and left etcd's data, so a new process runs etcd again.
             Err(error) if takes_over && self.has_data_of_etcd() => restart(&stop, Some(&error)),
             Err(error) => Err(error.into()),
-            Ok(()) => match watch.switch() {
+            Ok(()) => match revert_watch.decided_switch() {
+                // Urd has stopped for an order to switch back: convert the data, and restart the process to run etcd.
                 Some(switch) if !stop.is_signalled() => {
-                    let reverted = with_urd::revert(&self.0.config, switch);
-                    restart(&stop, reverted.as_ref().err().map(|error| error as _))
+                    let revert_result = with_urd::revert(&self.0.config, switch);
+                    restart(&stop, revert_result.as_ref().err().map(|error| error as _))
                 }
                 _ => Ok(ExitCode::SUCCESS),
             },
@@ -106,10 +111,11 @@ impl Carrier {
     /// Locks the data directory if the member has to run etcd. `None` if it has to run Urd. The files decide, or else the peers.
     fn lock_for_etcd(&mut self, stop: &Stop) -> Result<Option<DataDir>, RunError> {
         let config = &mut self.0.config;
+        // Use etcd's default directory, unless Urd's exists.
         if !config.is_data_dir_given && !config.data_dir.exists() {
             config.data_dir = format!("{}.etcd", config.name).into();
         }
-        let data_dir = start::lock(config, stop)?;
+        let data_dir = start::lock_data_dir(config, stop)?;
         takeover::finish_interrupted(config)?;
         // A new etcd would delete a log of Urd that it finds in its way.
         let has_files_of_urd = data_dir.is_of_earlier_release()
@@ -134,16 +140,18 @@ impl Carrier {
     }
 }
 
-/// Replaces this process by a new one, which runs the program whose data it finds.
+/// Replaces this process by a new one, which runs etcd or Urd, as the data directory decides. `failure` is the error of a switch,
+/// which the new process then does not try again. After a stop signal, returns instead.
 fn restart(stop: &Stop, failure: Option<&dyn std::error::Error>) -> Result<ExitCode, Error> {
     let mut command = process::again();
     if let Some(error) = failure {
         tracing::error!("the switch has failed, and the member goes on as before: {error}");
-        command.env(FAILED, error.to_string());
+        command.env(SWITCH_FAILED_VARIABLE, error.to_string());
     }
     if stop.is_signalled() {
         return Ok(ExitCode::SUCCESS);
     }
+    // Let the logging thread write its queued lines.
     process::wait_for_last_lines();
     Err(Error::Restart(command.exec()))
 }

@@ -23,12 +23,12 @@ pub(super) struct LocalReport {
     pub(super) identity: MemberIdentity,
     pub(super) members: Vec<pb::Member>,
     pub(super) report: TakeoverReport,
-    /// Orders up to this revision are ignored.
-    pub(super) spent: Revision,
+    /// The store's revision at the member's last revert to etcd, or 0. Orders up to it are ignored.
+    pub(super) reverted_revision: Revision,
 }
 
 /// The client URLs of all members, this member's first.
-pub(super) fn endpoints(local: &LocalReport) -> Vec<Url> {
+pub(super) fn client_endpoints(local: &LocalReport) -> Vec<Url> {
     let mut members: Vec<_> = local.members.iter().collect();
     members.sort_by_key(|member| member.id != local.identity.member.0);
     let urls = members.into_iter().flat_map(|member| &member.client_ur_ls);
@@ -45,11 +45,11 @@ pub(super) struct SwitchOrder {
 pub(super) struct Board {
     pub(super) order: Option<SwitchOrder>,
     roll_call: Revision,
-    own: Option<TakeoverReport>,
+    own_report: Option<TakeoverReport>,
     /// The report of each member, if it has one, in the order of [`LocalReport::members`].
     pub(super) reports: Vec<Option<TakeoverReport>>,
     /// The member that has answered.
-    pub(super) member: MemberId,
+    pub(super) responder: MemberId,
     pub(super) term: Term,
 }
 
@@ -73,65 +73,74 @@ impl CarrierSession {
         }
         let source = SourceCluster {
             endpoints: endpoints.clone(),
-            tls: tls_of(config),
+            tls: client_tls_settings(config),
             login: config.takeover.login.clone(),
             ca_flag: "--takeover-cacert",
         };
         let client = Client::start(&source).map_err(|it| Status::unavailable(it.to_string()))?;
+        // Use no endpoint that belongs to another cluster.
         client.stay_with(local.identity.cluster.0);
         Ok(Self { client, endpoints, lease: None })
     }
 
-    /// Reads the order to switch, the roll call of `urdctl takeover` and each member's report, in one linearizable read.
-    pub(super) fn read(&self, local: &LocalReport, timeout: Duration) -> Result<Board, Status> {
+    /// Reads the keys through which the members agree to switch between etcd and Urd, in one linearizable read: the order to
+    /// switch, each member's report, and the roll call, a key that `urdctl takeover` writes to see which members run.
+    pub(super) fn read_board(
+        &self,
+        local: &LocalReport,
+        timeout: Duration,
+    ) -> Result<Board, Status> {
         let keys = TakeoverKeys(local.identity.cluster);
         let [key, range_end] = keys.range().map(Into::into);
         let request = pb::RangeRequest { key, range_end, ..Default::default() };
-        let read = self.client.unary_within(timeout, "/etcdserverpb.KV/Range", request);
-        let response: pb::RangeResponse = block_on(read)?;
-        let find = |key: String| response.kvs.iter().find(|it| it.key == key);
-        let order = find(keys.order()).and_then(|it| {
+        let call = self.client.unary_within(timeout, "/etcdserverpb.KV/Range", request);
+        let response: pb::RangeResponse = block_on(call)?;
+        let find_key = |key: String| response.kvs.iter().find(|it| it.key == key);
+        let order = find_key(keys.order()).and_then(|it| {
             Some(SwitchOrder {
                 program: MemberProgram::of_order(&it.value)?,
                 revision: Revision(it.mod_revision),
             })
         });
-        let report = |id| serde_json::from_slice(&find(keys.report(id))?.value).ok();
+        let report_of = |id| serde_json::from_slice(&find_key(keys.report(id))?.value).ok();
         let header = response.header.unwrap_or_default();
         Ok(Board {
             order,
-            roll_call: Revision(find(keys.roll_call()).map_or(0, |it| it.mod_revision)),
-            own: report(local.identity.member),
-            reports: local.members.iter().map(|member| report(MemberId(member.id))).collect(),
-            member: MemberId(header.member_id),
+            roll_call: Revision(find_key(keys.roll_call()).map_or(0, |it| it.mod_revision)),
+            own_report: report_of(local.identity.member),
+            reports: local.members.iter().map(|member| report_of(MemberId(member.id))).collect(),
+            responder: MemberId(header.member_id),
             term: Term(header.raft_term),
         })
     }
 
     /// Puts the member's report into the cluster's keys, unless `board`, the last read of them, has it already. Then only renews
     /// its lease, if that is due. The report repeats the newest roll call, which shows `urdctl` that the member runs.
-    pub(super) fn publish(
+    pub(super) fn publish_report(
         &mut self,
         local: &LocalReport,
         board: &Board,
         timeout: Duration,
     ) -> Result<(), Status> {
         let report = TakeoverReport { roll_call: board.roll_call.0, ..local.report.clone() };
-        let fresh = self.lease.filter(|(_, renewed_at)| renewed_at.elapsed() < RENEWAL_INTERVAL);
-        if let Some((id, _)) = self.lease
-            && board.own.as_ref() == Some(&report)
+        let recently_renewed_lease =
+            self.lease.filter(|(_, renewed_at)| renewed_at.elapsed() < RENEWAL_INTERVAL);
+        if let Some((lease_id, _)) = self.lease
+            && board.own_report.as_ref() == Some(&report)
         {
             // A renewal has a long timeout, and could delay the switch.
-            if fresh.is_none() && !report.is_prepared {
-                let is_alive = block_on(self.client.keep_alive(id.0))? > 0;
-                self.lease = if is_alive { Some((id, Instant::now())) } else { None };
+            if recently_renewed_lease.is_none() && !report.is_prepared {
+                // The response has the lease's TTL.
+                let is_alive = block_on(self.client.keep_alive(lease_id.0))? > 0;
+                self.lease = if is_alive { Some((lease_id, Instant::now())) } else { None };
             }
             return Ok(());
         }
+        // If a call below fails, the lease may have expired, so the next attempt grants a new one.
         self.lease = None;
-        let (lease, renewed_at) = match fresh {
+        let (lease, renewed_at) = match recently_renewed_lease {
             Some(lease) => lease,
-            None => (self.grant(timeout)?, Instant::now()),
+            None => (self.grant_lease(timeout)?, Instant::now()),
         };
         let value = serde_json::to_vec(&report).expect("invariant: a report is JSON");
         let request = pb::PutRequest {
@@ -146,25 +155,26 @@ impl CarrierSession {
         Ok(())
     }
 
-    fn grant(&self, timeout: Duration) -> Result<LeaseId, Status> {
+    /// Grants the lease for this member's report, so that the report disappears soon after the member dies.
+    fn grant_lease(&self, timeout: Duration) -> Result<LeaseId, Status> {
         let request = pb::LeaseGrantRequest { id: 0, ttl: LEASE_SECONDS };
         let grant = self.client.unary_within(timeout, "/etcdserverpb.Lease/LeaseGrant", request);
         block_on(grant).map(|granted: pb::LeaseGrantResponse| LeaseId(granted.id))
     }
 
     /// Orders all members to run `program`, unless the order has changed since `board` was read.
-    pub(super) fn order(
+    pub(super) fn put_order(
         &self,
         local: &LocalReport,
         board: &Board,
         program: MemberProgram,
     ) -> Result<(), Status> {
-        let revision = board.order.map_or(0, |order| order.revision.0);
+        let order_revision = board.order.map_or(0, |order| order.revision.0);
         let key = TakeoverKeys(local.identity.cluster).order();
         let is_unchanged = pb::Compare {
             key: key.clone().into(),
             target: compare::CompareTarget::Mod.into(),
-            target_union: Some(compare::TargetUnion::ModRevision(revision)),
+            target_union: Some(compare::TargetUnion::ModRevision(order_revision)),
             ..Default::default()
         };
         let value = program.order().into();
@@ -177,15 +187,19 @@ impl CarrierSession {
 }
 
 /// The certificates of the flags `--takeover-...`. By default, the member uses its server certificate, as etcd's gateway does.
-fn tls_of(config: &Config) -> tls::Settings {
-    let given = &config.takeover.tls;
-    let server = &config.tls.client;
-    let mut tls = given.clone();
-    tls.trusted_ca_file = given.trusted_ca_file.clone().or_else(|| server.trusted_ca_file.clone());
+fn client_tls_settings(config: &Config) -> tls::Settings {
+    let takeover_tls = &config.takeover.tls;
+    let server_tls = &config.tls.client;
+    let mut tls = takeover_tls.clone();
+    tls.trusted_ca_file =
+        takeover_tls.trusted_ca_file.clone().or_else(|| server_tls.trusted_ca_file.clone());
+    // With `--auto-tls`, certificates are self-signed and cannot be verified.
     tls.skip_server_verification = config.tls.client_auto && tls.trusted_ca_file.is_none();
-    if given.client_cert_file.is_none() && server.needs_client_certificate() {
-        tls.client_cert_file = server.client_cert_file.clone().or_else(|| server.cert_file.clone());
-        tls.client_key_file = server.client_key_file.clone().or_else(|| server.key_file.clone());
+    if takeover_tls.client_cert_file.is_none() && server_tls.needs_client_certificate() {
+        tls.client_cert_file =
+            server_tls.client_cert_file.clone().or_else(|| server_tls.cert_file.clone());
+        tls.client_key_file =
+            server_tls.client_key_file.clone().or_else(|| server_tls.key_file.clone());
     }
     tls
 }

@@ -15,9 +15,9 @@ pub(super) struct CarrierSetup {
     pub(super) config: Config,
     pub(super) etcd: EtcdBinary,
     /// Why Urd refuses the member's flags. `config` has only the essential ones then.
-    pub(super) refusal: Option<String>,
+    pub(super) flags_refusal: Option<String>,
     /// The error of a switch that has failed in the previous process.
-    pub(super) failure: Option<String>,
+    pub(super) switch_failure: Option<String>,
 }
 
 #[derive(Debug, Error)]

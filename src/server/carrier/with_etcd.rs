@@ -10,13 +10,13 @@ use urd_base::takeover::{MemberProgram, TakeoverCheck, TakeoverReport};
 use urd_config::Config;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
-use super::agent::{Advice, Agent, GRACE, Switch};
+use super::agent::{Advice, Agent, SWITCH_DELAY, Switch};
 use super::converter::Converter;
 use super::session::LocalReport;
 use super::setup::{CarrierSetup, Error};
 use super::{checks, peers};
 use crate::takeover;
-use crate::takeover::ahead::{Ahead, ConversionProgress};
+use crate::takeover::ahead::{ConversionProgress, LiveConversion};
 
 /// Interval at which certificates are checked again after they have passed.
 const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(600);
@@ -26,64 +26,66 @@ const ROUNDS_WITHOUT_MAJORITY: u32 = 2;
 pub(super) enum EtcdEnd {
     Ended(ExitCode),
     /// etcd was killed for the switch to Urd.
-    Killed(Box<Ahead>),
+    Killed(Box<LiveConversion>),
 }
 
 /// The state that the two threads share.
 struct Shared {
     /// `None` until etcd has written its files.
-    local: Option<LocalReport>,
+    local_report: Option<LocalReport>,
     advice: Advice,
 }
 
 /// Runs etcd as a child, and converts its data meanwhile. Returns when etcd ends, or after killing it for the switch to Urd.
 pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, Error> {
     let config = &setup.config;
-    let failed = |source| Error::Etcd { path: setup.etcd.path.clone(), source };
+    let etcd_error = |source| Error::Etcd { path: setup.etcd.path.clone(), source };
     // The version is only reported. An etcd that cannot run fails at its start below.
-    let version = setup.etcd.version().unwrap_or_default();
-    let log_check = takeover::try_log(config, stop).map(|()| "Urd can replay it".to_owned());
+    let etcd_version = setup.etcd.version().unwrap_or_default();
+    let log_check =
+        takeover::check_log_replay(config, stop).map(|()| "Urd can replay it".to_owned());
     if stop.is_set() {
         return Ok(EtcdEnd::Ended(ExitCode::SUCCESS));
     }
-    tracing::info!(path = ?setup.etcd.path, version, "running the carried etcd until `urdctl takeover`");
-    let child = setup.etcd.start().map_err(failed)?;
+    tracing::info!(path = ?setup.etcd.path, version = etcd_version, "running the carried etcd until `urdctl takeover`");
+    let child = setup.etcd.start().map_err(etcd_error)?;
     let mut checks = vec![
-        checks::flags(config, setup.refusal.as_deref()),
+        checks::flags(config, setup.flags_refusal.as_deref()),
         TakeoverCheck::new("log", log_check.map_err(|error| error.to_string())),
     ];
-    checks.extend(checks::last_switch(setup.failure.as_deref()));
+    checks.extend(checks::last_switch(setup.switch_failure.as_deref()));
     for check in checks.iter().filter(|check| !check.has_passed) {
         tracing::warn!(check = check.name, "this member cannot switch to Urd: {}", check.text);
     }
-    let report = TakeoverReport::new(MemberProgram::Etcd, version, checks);
+    let report = TakeoverReport::new(MemberProgram::Etcd, etcd_version, checks);
 
-    let shared = Arc::new(Mutex::new(Shared { local: None, advice: Advice::Stay }));
-    let advise = {
+    // This thread converts, and writes the member's report. The other one publishes it, and writes when to switch.
+    let shared = Arc::new(Mutex::new(Shared { local_report: None, advice: Advice::Stay }));
+    let run_agent = {
         let config = config.clone();
         let shared = Arc::clone(&shared);
         move || advise(&config, &shared)
     };
-    urd_base::thread::spawn("urd-takeover", advise).map_err(failed)?;
+    urd_base::thread::spawn("urd-takeover", run_agent).map_err(etcd_error)?;
     let mut converter = Converter::new(config, report);
     loop {
-        if let Some(code) = child.end() {
+        if let Some(code) = child.try_exit_code() {
             return Ok(EtcdEnd::Ended(code));
         }
         let advice = shared.lock().advice;
         if matches!(advice, Advice::Switch(_))
             && !stop.is_set()
-            && let Some(ahead) = converter.take_if_caught_up()
+            && let Some(converted_data) = converter.take_if_caught_up()
         {
             tracing::info!("killing etcd to switch to Urd");
-            child.kill().map_err(failed)?;
-            return Ok(EtcdEnd::Killed(Box::new(ahead)));
+            child.kill().map_err(etcd_error)?;
+            return Ok(EtcdEnd::Killed(Box::new(converted_data)));
         }
-        let is_ordered = matches!(advice, Advice::Prepare | Advice::Switch(_));
-        let progress = converter.step(&child, is_ordered);
-        shared.lock().local = converter.local(is_ordered);
+        let is_switch_ordered = matches!(advice, Advice::Prepare | Advice::Switch(_));
+        let progress = converter.step(&child, is_switch_ordered);
+        shared.lock().local_report = converter.local_report(is_switch_ordered);
         if progress == ConversionProgress::Idle {
-            sleep(if is_ordered { POLL_INTERVAL / 10 } else { POLL_INTERVAL });
+            sleep(if is_switch_ordered { POLL_INTERVAL / 10 } else { POLL_INTERVAL });
         }
     }
 }
@@ -92,21 +94,24 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, Error> {
 /// Returns once the advice is to switch to Urd: after an order, or because etcd has lost its majority to members that run Urd.
 fn advise(config: &Config, shared: &Mutex<Shared>) {
     let mut agent = Agent::new(config);
-    let mut certificates: Option<(TakeoverCheck, Instant)> = None;
+    let mut certificate_check: Option<(TakeoverCheck, Instant)> = None;
     let mut rounds_without_majority = 0;
     loop {
-        let Some(mut local) = shared.lock().local.clone() else {
+        let Some(mut local) = shared.lock().local_report.clone() else {
             sleep(POLL_INTERVAL);
             continue;
         };
-        certificates.take_if(|(check, at)| {
-            !check.has_passed || at.elapsed() >= CERTIFICATES_INTERVAL && !local.report.is_prepared
+        // Repeat a failed check at once. Repeat a passed one at intervals, but not just before the switch.
+        certificate_check.take_if(|(check, checked_at)| {
+            !check.has_passed
+                || checked_at.elapsed() >= CERTIFICATES_INTERVAL && !local.report.is_prepared
         });
-        let (check, _) = certificates.get_or_insert_with(|| {
+        let (check, _) = certificate_check.get_or_insert_with(|| {
             (checks::certificates(config, local.identity, &local.members), Instant::now())
         });
         local.report.checks.push(check.clone());
-        let mut advice = agent.round(&local);
+        let mut advice = agent.poll_cluster(&local);
+        // `Unknown` means that the cluster does not respond, so no order can be read.
         let is_urd_needed = advice == Advice::Unknown
             && local.report.is_ready()
             && peers::is_urd_needed(config, &local.members);
@@ -117,12 +122,13 @@ fn advise(config: &Config, shared: &Mutex<Shared>) {
         }
         let is_switch = matches!(advice, Advice::Switch(_));
         if is_switch {
-            sleep(GRACE);
+            // Let etcd run until the other members have reached the same decision.
+            sleep(SWITCH_DELAY);
         }
         shared.lock().advice = advice;
         if is_switch {
             return;
         }
-        sleep(advice.pause());
+        sleep(advice.poll_interval());
     }
 }

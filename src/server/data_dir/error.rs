@@ -40,7 +40,7 @@ pub enum DataDirError {
         "{} holds no log, but a member was started with this data directory: {}. A member is `snap` and `wal` together. If the \
          log is lost, put both back from the same backup, or remove the member from its cluster and add it again without either",
         directory.display(),
-        where_else(other)
+        missing_log_remedy(other)
     )]
     NoLog { directory: PathBuf, other: Option<PathBuf> },
     #[error(
@@ -100,9 +100,10 @@ pub enum DataDirError {
     NotEmpty { directory: PathBuf, names: Vec<String> },
 }
 
-fn where_else(other: &Option<PathBuf>) -> String {
-    match other {
-        Some(other) => format!("{} holds one, so leave out --wal-dir", other.display()),
+/// The advice for a missing log. `default_log` is the default directory of the log, if that has one.
+fn missing_log_remedy(default_log: &Option<PathBuf>) -> String {
+    match default_log {
+        Some(default_log) => format!("{} holds one, so leave out --wal-dir", default_log.display()),
         None => "put the log back, or give the --wal-dir of its first start and mount its disk"
             .to_owned(),
     }

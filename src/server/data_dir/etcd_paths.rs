@@ -14,7 +14,7 @@ use urd_store::storage::CHECKPOINT_FILE;
 use urd_wal::is_owner_file;
 
 use super::error::DataDirError;
-use super::files::{link, make_private, names};
+use super::files::{create_private_dir, link, names};
 
 /// Whether a directory has files of etcd's log.
 pub fn has_log(directory: &Path) -> bool {
@@ -32,10 +32,10 @@ pub fn database(data_dir: &Path) -> PathBuf {
 }
 
 /// The path of `member/snap` or `member/wal`, whichever holds data that etcd wrote. `None` if neither does.
-pub fn data(data_dir: &Path) -> Option<PathBuf> {
+pub fn find_data(data_dir: &Path) -> Option<PathBuf> {
     let snap = snap_dir(data_dir);
     let database = database(data_dir);
-    let has_database = database.exists() && !is_checkpoint(&database);
+    let has_database = database.exists() && !is_urd_checkpoint(&database);
     if has_database || names(&snap).any(|name| name.ends_with(".snap")) {
         return Some(snap);
     }
@@ -43,29 +43,32 @@ pub fn data(data_dir: &Path) -> Option<PathBuf> {
 }
 
 /// Whether `database` is Urd's link to its checkpoint, or the copy that `scp -r` makes of such a link.
-pub fn is_checkpoint(database: &Path) -> bool {
+pub fn is_urd_checkpoint(database: &Path) -> bool {
     if let Ok(target) = fs::read_link(database) {
-        return target.ends_with(to_checkpoint());
+        return target.ends_with(checkpoint_link_target());
     }
     let mut head = Vec::new();
     // A checkpoint of release 0.1.0 has two meta pages, of which the first may be empty. A new member's checkpoint has no bytes.
     let read = File::open(database).and_then(|file| file.take(8192).read_to_end(&mut head));
-    let is_blocked = database.with_file_name(".touch").is_dir();
+    // Only Urd makes `.touch` a directory, which keeps etcd from starting.
+    let is_etcd_blocked = database.with_file_name(".touch").is_dir();
     read.is_ok()
         && (head.chunks(4096).any(|page| page.starts_with(b"urd-tree"))
-            || head.is_empty() && is_blocked)
+            || head.is_empty() && is_etcd_blocked)
 }
 
-fn to_checkpoint() -> PathBuf {
+fn checkpoint_link_target() -> PathBuf {
     engine_dir(Path::new("urd")).join(CHECKPOINT_FILE)
 }
 
-/// Makes etcd exit if it is started on this data directory, and links `member/snap/db`. That file must not be etcd's.
-pub fn fill(data_dir: &Path) -> Result<(), DataDirError> {
-    make_private(&snap_dir(data_dir).join(".touch"))?;
+/// Makes etcd exit if it is started on this data directory. Also links `member/snap/db` to Urd's checkpoint, for scripts that
+/// look for etcd's database. That file must not be etcd's.
+pub fn block_etcd_and_link_db(data_dir: &Path) -> Result<(), DataDirError> {
+    // etcd writes a file of this name before it opens its data, and ends if it cannot.
+    create_private_dir(&snap_dir(data_dir).join(".touch"))?;
     let database = database(data_dir);
-    if fs::read_link(&database).is_ok_and(|target| target == to_checkpoint()) {
+    if fs::read_link(&database).is_ok_and(|target| target == checkpoint_link_target()) {
         return Ok(());
     }
-    link(&to_checkpoint(), &database)
+    link(&checkpoint_link_target(), &database)
 }

@@ -31,7 +31,7 @@ pub fn has_log(directory: &Path) -> bool {
     names(directory).any(|name| is_of_log(&name))
 }
 
-/// Moves the member of `data_dir` to a hidden directory in it, in place of an earlier one. Returns that directory.
+/// Renames the directory `member` in `data_dir` to `.removed`, which replaces an earlier one. Returns its new path.
 pub fn set_member_aside(data_dir: &Path) -> Result<PathBuf, DataDirError> {
     let member = data_dir.join(urd_config::MEMBER);
     let aside = data_dir.join(".removed");
@@ -65,11 +65,11 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), DataDirError> {
 
 /// Makes `path` a symbolic link to `target`, atomically and durably. Replaces a file or a link.
 pub fn link(target: &Path, path: &Path) -> Result<(), DataDirError> {
-    let new = path.with_file_name(".link.new");
+    let temporary = path.with_file_name(".link.new");
     // A killed process may have left this name.
-    fs::remove_file(&new).ok();
-    symlink(target, &new).map_err(|source| io_error("create the link", path, source))?;
-    rename(&new, path)
+    fs::remove_file(&temporary).ok();
+    symlink(target, &temporary).map_err(|source| io_error("create the link", path, source))?;
+    rename(&temporary, path)
 }
 
 /// Removes a directory or a link, if it exists.
@@ -91,6 +91,6 @@ pub fn sync(directory: &Path) -> Result<(), DataDirError> {
 }
 
 /// Creates a directory and its parents, durably. Only the owner can enter it, as in etcd.
-pub fn make_private(path: &Path) -> Result<(), DataDirError> {
+pub fn create_private_dir(path: &Path) -> Result<(), DataDirError> {
     make_directory(path).map_err(|source| io_error("create the directory", path, source))
 }

@@ -14,9 +14,9 @@ pub(super) const IDENTITY_NEW: &str = "identity.json.new";
 const FORMAT: u32 = 2;
 /// The format number of `identity.json` if the checkpoint's format is too new for Urd's first release. On seeing this number,
 /// that release asks for an upgrade instead of reporting a damaged checkpoint.
-const FORMAT_NEWER: u32 = 3;
+const FORMAT_AFTER_FIRST_RELEASE: u32 = 3;
 /// The format of `identity.json` in early versions, which ran only a single member.
-const FORMAT_ALONE: u32 = 1;
+const FORMAT_SINGLE_MEMBER: u32 = 1;
 
 /// A member's identity, as its data directory has it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +29,7 @@ pub struct StoredIdentity {
     pub initial_members: Vec<InitialMember>,
 }
 
+/// The contents of `identity.json` in format 1.
 #[derive(Deserialize)]
 struct Alone {
     cluster_id: u64,
@@ -46,17 +47,17 @@ impl StoredIdentity {
         MemberIdentity { cluster: ClusterId(self.cluster_id), member: MemberId(self.member_id) }
     }
 
-    /// Whether this identity equals `complete`, apart from the format number, and the name and URLs that old files do not store.
-    pub(crate) fn is_like(&self, complete: &Self) -> bool {
-        let mut stored = Self { format: complete.format, ..self.clone() };
-        if let Some(own) = complete.initial_members.iter().find(|it| it.id == complete.member_id) {
-            stored.complete(&own.name, &own.peer_urls);
+    /// Whether this identity equals `other`, apart from the format number, and the name and URLs that old files do not store.
+    pub(crate) fn is_equivalent_to(&self, other: &Self) -> bool {
+        let mut normalized = Self { format: other.format, ..self.clone() };
+        if let Some(own) = other.initial_members.iter().find(|it| it.id == other.member_id) {
+            normalized.fill_own_name_and_urls(&own.name, &own.peer_urls);
         }
-        stored == *complete
+        normalized == *other
     }
 
     /// Fills in this member's name and peer URLs among the initial members: format 1 of `identity.json` does not store them.
-    pub fn complete(&mut self, name: &str, peer_urls: &[String]) {
+    pub fn fill_own_name_and_urls(&mut self, name: &str, peer_urls: &[String]) {
         for member in &mut self.initial_members {
             if member.id == self.member_id && member.peer_urls.is_empty() {
                 name.clone_into(&mut member.name);
@@ -66,6 +67,7 @@ impl StoredIdentity {
     }
 }
 
+/// Writes `identity.json` in `directory`, atomically and durably.
 pub fn store(directory: &Path, identity: &StoredIdentity) -> Result<(), DataDirError> {
     let json =
         serde_json::to_vec_pretty(identity).expect("invariant: strings and numbers are JSON");
@@ -80,10 +82,10 @@ pub fn refuse_first_release(directory: &Path) -> Result<(), DataDirError> {
     let path = directory.join(IDENTITY);
     let bytes = fs::read(&path).map_err(|source| io_error("read", &path, source))?;
     let identity = parse(&path, &bytes)?;
-    if identity.format == FORMAT_NEWER {
+    if identity.format == FORMAT_AFTER_FIRST_RELEASE {
         return Ok(());
     }
-    store(directory, &StoredIdentity { format: FORMAT_NEWER, ..identity })
+    store(directory, &StoredIdentity { format: FORMAT_AFTER_FIRST_RELEASE, ..identity })
 }
 
 /// Parses `identity.json` in any known format, and checks its ids. `path` is only for errors.
@@ -92,23 +94,31 @@ pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<StoredIdentity, DataDir
     let unreadable = |error| malformed(format!("not readable: {error}"));
     let value: serde_json::Value = serde_json::from_slice(bytes).map_err(unreadable)?;
     let format = value.get("format").and_then(serde_json::Value::as_u64);
-    if let Some(found) = format.filter(|found| *found > u64::from(FORMAT_NEWER)) {
-        return Err(DataDirError::Newer { path: path.to_owned(), found, known: FORMAT_NEWER });
+    if let Some(found) = format.filter(|found| *found > u64::from(FORMAT_AFTER_FIRST_RELEASE)) {
+        return Err(DataDirError::Newer {
+            path: path.to_owned(),
+            found,
+            known: FORMAT_AFTER_FIRST_RELEASE,
+        });
     }
     // The oldest format has only the ids of the voters, without names and URLs.
-    let identity = if format == Some(u64::from(FORMAT_ALONE)) {
+    let identity = if format == Some(u64::from(FORMAT_SINGLE_MEMBER)) {
         let Alone { cluster_id, member_id, voters } =
             serde_json::from_value(value).map_err(unreadable)?;
-        let first = |id| InitialMember { id, name: String::new(), peer_urls: Vec::new() };
-        StoredIdentity::new(cluster_id, member_id, voters.into_iter().map(first).collect())
+        let nameless_member = |id| InitialMember { id, name: String::new(), peer_urls: Vec::new() };
+        StoredIdentity::new(
+            cluster_id,
+            member_id,
+            voters.into_iter().map(nameless_member).collect(),
+        )
     } else {
         serde_json::from_value(value).map_err(unreadable)?
     };
     let mut ids: Vec<u64> = identity.initial_members.iter().map(|member| member.id).collect();
     ids.sort_unstable();
     let has_duplicates = ids.windows(2).any(|pair| pair.first() == pair.last());
-    let is_missing = !ids.is_empty() && !ids.contains(&identity.member_id);
-    if identity.member_id == 0 || is_missing || has_duplicates {
+    let lacks_own_id = !ids.is_empty() && !ids.contains(&identity.member_id);
+    if identity.member_id == 0 || lacks_own_id || has_duplicates {
         return Err(malformed("the member is not among the first members".to_owned()));
     }
     Ok(identity)

@@ -24,34 +24,39 @@ pub enum DataDirLayout {
 }
 
 impl DataDirLayout {
-    /// Finds out from its files which release has laid out `data_dir`. A directory without a member counts as `Current`.
+    /// Finds out from its files which release has laid out `data_dir`. A directory without a member counts as `Current`. `Flat`
+    /// is release 0.1.0, `Nested` is 0.2.0, and `Moving` an interrupted upgrade from 0.1.0.
     pub(super) fn of(data_dir: &Path) -> Result<Self, DataDirError> {
         Ok(if flat::is_moving(data_dir) {
             Self::Moving
         } else if flat::has_member(data_dir)? {
             Self::Flat
-        } else if has_member(&nested::directory(data_dir)) {
+        } else if has_member(&nested::old_state_dir(data_dir)) {
             Self::Nested
         } else {
             Self::Current
         })
     }
 
-    /// The directory with the member's identity and `tree`.
+    /// The directory with the member's identity and the store's files, in the layout of this release (`Current`), of 0.2.0
+    /// (`Nested`) or of 0.1.0.
     pub(super) fn state_dir(self, data_dir: &Path) -> PathBuf {
         match self {
             Self::Current => state_dir(data_dir),
-            Self::Nested => nested::directory(data_dir),
+            Self::Nested => nested::old_state_dir(data_dir),
             Self::Flat | Self::Moving => data_dir.to_owned(),
         }
     }
 }
 
 /// Whether a state directory has a member's identity or data. Until it has, a start there is a first one.
-pub fn has_member(state: &Path) -> bool {
-    let files =
-        [state.join(IDENTITY), state.join(MEMBERS), engine_dir(state).join(CHECKPOINT_FILE)];
+pub fn has_member(state_dir: &Path) -> bool {
+    let files = [
+        state_dir.join(IDENTITY),
+        state_dir.join(MEMBERS),
+        engine_dir(state_dir).join(CHECKPOINT_FILE),
+    ];
     files.iter().any(|file| file.exists())
-        || has_log(&log_move::packed(state))
-        || names(&engine_dir(state)).any(|name| name.ends_with(".history"))
+        || has_log(&log_move::inner_log_dir(state_dir))
+        || names(&engine_dir(state_dir)).any(|name| name.ends_with(".history"))
 }

@@ -16,23 +16,25 @@ use super::error::{DataDirError, io_error};
 pub(super) const LOG_END: &str = "log-end";
 /// The text with which the file `log-end` begins, before the number of its format.
 const MAGIC: &str = "urd-log-end";
-/// The value of [`Record::file`] after an orderly stop.
-const CLOSED: u64 = 0;
+/// The value of [`Record::file_id`] after an orderly stop.
+const CLOSED_FILE_ID: u64 = 0;
 
 /// The contents of `log-end`.
 #[derive(Clone, Copy)]
 struct Record {
     end: LogPosition,
-    /// The [`file_id`] of `log-end` itself while a server runs, and then [`CLOSED`]. `None` in format 1, of release 0.2.0.
-    file: Option<u64>,
+    /// The [`file_id`] of `log-end` itself while a server runs, and then [`CLOSED_FILE_ID`]. `None` in format 1, of release
+    /// 0.2.0.
+    file_id: Option<u64>,
 }
 
 impl Record {
-    /// A line with a checksum. Its length is fixed and within one sector, so it can be overwritten in place.
+    /// The line of the file `log-end`: its format (1 or 2), the log's end, in format 2 the file's id, and a checksum. Its length
+    /// is fixed and within one sector, so it can be overwritten in place.
     fn encode(self) -> String {
         let LogPosition { segment, offset } = self.end;
-        let line = match self.file {
-            Some(file) => format!("{MAGIC} 2 {segment} {offset:08x} {file:016x}"),
+        let line = match self.file_id {
+            Some(file_id) => format!("{MAGIC} 2 {segment} {offset:08x} {file_id:016x}"),
             None => format!("{MAGIC} 1 {segment} {offset:08x}"),
         };
         format!("{line} {:08x}\n", crc32fast::hash(line.as_bytes()))
@@ -42,11 +44,14 @@ impl Record {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let text = str::from_utf8(bytes).ok()?;
         let mut fields = text.strip_prefix(MAGIC)?.split_whitespace();
-        let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
-        let format = number()?;
-        let end = LogPosition { segment: SegmentId(number()?), offset: number()?.try_into().ok()? };
-        let file = if format == 1 { None } else { Some(number()?) };
-        let record = Self { end, file };
+        let mut next_hex_field = || u64::from_str_radix(fields.next()?, 16).ok();
+        let format = next_hex_field()?;
+        let end = LogPosition {
+            segment: SegmentId(next_hex_field()?),
+            offset: next_hex_field()?.try_into().ok()?,
+        };
+        let file_id = if format == 1 { None } else { Some(next_hex_field()?) };
+        let record = Self { end, file_id };
         if record.encode() == text { Some(record) } else { None }
     }
 }
@@ -55,7 +60,8 @@ impl Record {
 fn file_id(file: &Metadata) -> u64 {
     let born = file.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let nanoseconds = born.map_or(0, |born| born.as_nanos() as u64);
-    (file.ino().rotate_left(32) ^ nanoseconds).max(CLOSED + 1)
+    // Avoid the value that marks an orderly stop.
+    (file.ino().rotate_left(32) ^ nanoseconds).max(CLOSED_FILE_ID + 1)
 }
 
 /// Reads from the file `log-end` how far the raft log is known to have been durable. Position 0 if the file is missing.
@@ -65,10 +71,11 @@ fn file_id(file: &Metadata) -> u64 {
 pub fn read(state_dir: &Path) -> Result<KnownEnd, String> {
     let path = state_dir.join(LOG_END);
     let reason = match fs::read(&path).map(|bytes| Record::decode(&bytes)) {
-        Ok(Some(Record { end, file })) => {
-            let own = fs::metadata(&path).ok().as_ref().map(file_id);
+        Ok(Some(Record { end, file_id: recorded_id })) => {
+            let actual_id = fs::metadata(&path).ok().as_ref().map(file_id);
             // A running server records the id of this file in it. Another id shows a copy that was taken before an orderly stop.
-            let is_of_live_copy = file.is_some_and(|file| file != CLOSED && Some(file) != own);
+            let is_of_live_copy =
+                recorded_id.is_some_and(|id| id != CLOSED_FILE_ID && Some(id) != actual_id);
             return Ok(KnownEnd { position: end, is_of_live_copy });
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(KnownEnd::default()),
@@ -88,7 +95,7 @@ pub(super) fn write_for_0_2(state_dir: &Path) -> Result<(), DataDirError> {
     }
     let end = if known.is_of_live_copy { LogPosition::default() } else { known.position };
     // Write in place, so that the file keeps its owner.
-    let written = fs::write(&path, Record { end, file: None }.encode());
+    let written = fs::write(&path, Record { end, file_id: None }.encode());
     written.map_err(|source| io_error("write", &path, source))
 }
 
@@ -107,7 +114,7 @@ pub fn lost(state_dir: &Path, lost: LostEnd) -> DataDirError {
 /// The file that records the log's durable end, open for writing.
 pub(crate) struct LogEndFile {
     file: File,
-    id: u64,
+    recorded_id: u64,
 }
 
 impl LogEndFile {
@@ -115,19 +122,20 @@ impl LogEndFile {
     pub(crate) fn create(state_dir: &Path, end: LogPosition) -> io::Result<Self> {
         let path = state_dir.join(LOG_END);
         let file = File::options().write(true).create(true).truncate(false).open(path)?;
-        let created = Self { id: file_id(&file.metadata()?), file };
+        let created = Self { recorded_id: file_id(&file.metadata()?), file };
         created.write(end)?;
-        created.file.set_len(created.line(end).len() as u64)?;
+        // The file is overwritten in place, so cut off the rest of longer contents.
+        created.file.set_len(created.encode_line(end).len() as u64)?;
         Ok(created)
     }
 
-    fn line(&self, end: LogPosition) -> String {
-        Record { end, file: Some(self.id) }.encode()
+    fn encode_line(&self, end: LogPosition) -> String {
+        Record { end, file_id: Some(self.recorded_id) }.encode()
     }
 
     /// Writes `end` to `log-end` without a sync: the page cache outlives a killed process. The log must be durable up to `end`.
     pub(crate) fn write(&self, end: LogPosition) -> io::Result<()> {
-        self.file.write_all_at(self.line(end).as_bytes(), 0)
+        self.file.write_all_at(self.encode_line(end).as_bytes(), 0)
     }
 
     pub(crate) fn sync(&self) -> io::Result<()> {
@@ -136,7 +144,7 @@ impl LogEndFile {
 
     /// Records durably that the log ends at `end` and gets no more entries, so that any copy of it must reach `end`.
     pub(crate) fn close(mut self, end: LogPosition) -> io::Result<()> {
-        self.id = CLOSED;
+        self.recorded_id = CLOSED_FILE_ID;
         self.write(end)?;
         self.sync()
     }
@@ -153,7 +161,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let state_dir = directory.path();
         assert_eq!(read(state_dir), Ok(KnownEnd::default()));
-        let line = Record { end: END, file: Some(CLOSED) }.encode();
+        let line = Record { end: END, file_id: Some(CLOSED_FILE_ID) }.encode();
         assert!(line.starts_with("urd-log-end 2 0000000000000003 00021000 0000000000000000 "));
         for damaged in [String::new(), line.replace("021000", "031000"), line.repeat(2)] {
             fs::write(state_dir.join(LOG_END), damaged).unwrap();

@@ -12,35 +12,36 @@ use urd_base::files::sync_path;
 use urd_config::{log_dir, state_dir};
 
 use super::error::{DataDirError, io_error};
-use super::files::{has_log, is_of_log, is_same, make_private, names, remove, rename, sync};
+use super::files::{create_private_dir, has_log, is_of_log, is_same, names, remove, rename, sync};
 use super::{log_end, log_owner};
 
 /// The name of a log that has been copied out of the state directory, until it is deleted.
-const COPIED: &str = "wal.copied";
+const COPIED_LOG_NAME: &str = "wal.copied";
 
 /// The place of a log within a state directory. Earlier releases keep it there. A new member arrives in that form, so that one
 /// rename installs all its files.
-pub(crate) fn packed(state: &Path) -> PathBuf {
-    state.join("wal")
+pub(crate) fn inner_log_dir(state_dir: &Path) -> PathBuf {
+    state_dir.join("wal")
 }
 
 /// The segments in the directory `log`, and after them the file with its token.
-fn files(log: &Path) -> Vec<String> {
+fn log_file_names(log: &Path) -> Vec<String> {
     let segments = names(log).filter(|name| is_of_log(name));
-    segments.chain(names(log).filter(|name| log_owner::is_owner(name))).collect()
+    segments.chain(names(log).filter(|name| log_owner::is_log_token_file(name))).collect()
 }
 
 /// Moves the log files in `log`, if there are any, to its subdirectory `.replaced-TIME`.
 pub(crate) fn set_aside(log: &Path) -> Result<(), DataDirError> {
-    let files = files(log);
-    if files.is_empty() {
+    let file_names = log_file_names(log);
+    if file_names.is_empty() {
         return Ok(());
     }
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let aside = log.join(format!(".replaced-{}", now.as_millis()));
-    make_private(&aside)?;
-    // The token moves last: if the process is killed midway, the next start reads from it whose files are left.
-    for name in files {
+    create_private_dir(&aside)?;
+    // The token file, which names the log's data directory, is listed last: if the process is killed midway, the next start reads
+    // from it whose files are left.
+    for name in file_names {
         let from = log.join(&name);
         fs::rename(&from, aside.join(name)).map_err(|source| io_error("move", &from, source))?;
     }
@@ -52,17 +53,18 @@ pub(crate) fn set_aside(log: &Path) -> Result<(), DataDirError> {
 
 /// Removes a log's files. Errors are ignored.
 pub(crate) fn discard(log: &Path) {
-    for name in files(log) {
+    for name in log_file_names(log) {
         fs::remove_file(log.join(name)).ok();
     }
 }
 
 /// Copies a log durably, also to another file system. A log in `to` is set aside.
 fn copy(from: &Path, to: &Path) -> Result<(), DataDirError> {
-    make_private(to)?;
+    create_private_dir(to)?;
     set_aside(to)?;
-    // The token goes first, so that a later start knows whose files an interrupted copy has left.
-    for name in files(from).into_iter().rev() {
+    // In reverse order, the token file goes first. It names the log's data directory, so that a later start knows whose files an
+    // interrupted copy has left.
+    for name in log_file_names(from).into_iter().rev() {
         let new = to.join(&name);
         let copied = fs::copy(from.join(&name), &new).and_then(|_| sync_path(&new));
         copied.map_err(|source| io_error("copy the log to", &new, source))?;
@@ -72,72 +74,85 @@ fn copy(from: &Path, to: &Path) -> Result<(), DataDirError> {
 
 /// Moves a log from inside the state directory, where earlier releases and new members have it, to `member/wal`. Does nothing if
 /// there is none. A later call completes an interrupted move.
-pub(crate) fn unpack(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
+pub(crate) fn move_out_of_state_dir(
+    data_dir: &Path,
+    wal_dir: Option<&Path>,
+) -> Result<(), DataDirError> {
     let state = state_dir(data_dir);
-    let from = packed(&state);
-    let to = log_dir(data_dir, None);
-    if from.symlink_metadata().is_err() {
-        return remove(&state.join(COPIED));
+    let inner_log = inner_log_dir(&state);
+    let default_log = log_dir(data_dir, None);
+    if inner_log.symlink_metadata().is_err() {
+        // An interrupted call may have left the original of a log that it has copied.
+        return remove(&state.join(COPIED_LOG_NAME));
     }
-    if to.is_symlink() && !to.exists() {
-        remove(&to)?;
+    // Remove a link that dangles, such as that of release 0.2.0.
+    if default_log.is_symlink() && !default_log.exists() {
+        remove(&default_log)?;
     }
-    if let Ok(target) = fs::read_link(&from) {
+    // The log is only linked from the state directory. Link it from `member/wal` instead, unless that is the log already.
+    if let Ok(target) = fs::read_link(&inner_log) {
         // A relative link was made for `member/urd/wal`, which is one level deeper than `member/wal`.
         let target = target.strip_prefix("..").unwrap_or(&target);
-        if !is_same(&to, &to.with_file_name(target)) && !is_given(&to, wal_dir) {
-            remove_or_keep(&to)?;
-            symlink(target, &to).map_err(|source| io_error("create the link", &to, source))?;
-            to.parent().map_or(Ok(()), sync)?;
+        if !is_same(&default_log, &default_log.with_file_name(target))
+            && !is_wal_dir(&default_log, wal_dir)
+        {
+            remove_or_rename_aside(&default_log)?;
+            symlink(target, &default_log)
+                .map_err(|source| io_error("create the link", &default_log, source))?;
+            default_log.parent().map_or(Ok(()), sync)?;
         }
-        return remove(&from);
+        return remove(&inner_log);
     }
-    let is_in_use = is_given(&to, wal_dir) && has_log(&to) && !log_owner::is_paired(&state, &from);
-    if is_in_use || !has_log(&from) {
-        // The member has run with `--wal-dir`. The packed log is a leftover, or empty.
-        return remove_or_keep(&from);
+    let is_default_in_use = is_wal_dir(&default_log, wal_dir)
+        && has_log(&default_log)
+        && !log_owner::is_paired(&state, &inner_log);
+    if is_default_in_use || !has_log(&inner_log) {
+        // The member has run with `--wal-dir`. The inner log is a leftover, or empty.
+        return remove_or_rename_aside(&inner_log);
     }
     // The rename fails if `member/wal` is a link, a mount point or not empty.
-    if fs::rename(&from, &to).is_ok() {
+    if fs::rename(&inner_log, &default_log).is_ok() {
         sync(&state)?;
-        return to.parent().map_or(Ok(()), sync);
+        return default_log.parent().map_or(Ok(()), sync);
     }
-    copy(&from, &to)?;
-    remove(&state.join(COPIED))?;
-    rename(&from, &state.join(COPIED))?;
-    remove(&state.join(COPIED))
+    // Copy the log instead. The original is renamed before it is removed, so that no later start finds a part of it.
+    copy(&inner_log, &default_log)?;
+    remove(&state.join(COPIED_LOG_NAME))?;
+    rename(&inner_log, &state.join(COPIED_LOG_NAME))?;
+    remove(&state.join(COPIED_LOG_NAME))
 }
 
-fn is_given(directory: &Path, wal_dir: Option<&Path>) -> bool {
+fn is_wal_dir(directory: &Path, wal_dir: Option<&Path>) -> bool {
     wal_dir.is_some_and(|wal_dir| is_same(wal_dir, directory))
 }
 
 /// Frees the name of a log's directory: removes it if it is empty, and otherwise renames it to `.wal.unused`.
-fn remove_or_keep(log: &Path) -> Result<(), DataDirError> {
+fn remove_or_rename_aside(log: &Path) -> Result<(), DataDirError> {
     if log.symlink_metadata().is_err() || fs::remove_dir(log).is_ok() {
         return Ok(());
     }
     rename(log, &log.with_file_name(".wal.unused"))
 }
 
-/// Whether the member was restored without `--wal-dir`, and has not been started yet.
-pub(crate) fn brings_log(data_dir: &Path, wal_dir: &Path) -> bool {
+/// Whether the log in `member/wal` has to move to `wal_dir`: the member was restored without `--wal-dir`, and has not been
+/// started yet, since a start creates the file `log-end`.
+pub(crate) fn must_move_to_wal_dir(data_dir: &Path, wal_dir: &Path) -> bool {
     let state = state_dir(data_dir);
-    let own = log_dir(data_dir, None);
-    !is_same(&own, wal_dir)
-        && has_log(&own)
-        && log_owner::is_paired(&state, &own)
+    let default_log = log_dir(data_dir, None);
+    !is_same(&default_log, wal_dir)
+        && has_log(&default_log)
+        && log_owner::is_paired(&state, &default_log)
         && !state.join(log_end::LOG_END).exists()
 }
 
 /// Moves a restored member's log from `member/wal` to `wal_dir`. The next start repeats an interrupted move.
-pub(crate) fn adopt(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
+pub(crate) fn move_to_wal_dir(data_dir: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
     let state = state_dir(data_dir);
-    let own = log_dir(data_dir, None);
-    copy(&own, wal_dir)?;
-    // From here on, only the copy has the member's token.
-    log_owner::renew(&state, wal_dir, data_dir)?;
-    discard(&own);
-    fs::remove_dir(&own).ok();
+    let default_log = log_dir(data_dir, None);
+    copy(&default_log, wal_dir)?;
+    // Pair the member with the copy, by a new random token. From here on, the original is no longer the member's log.
+    log_owner::renew_token(&state, wal_dir, data_dir)?;
+    discard(&default_log);
+    fs::remove_dir(&default_log).ok();
     Ok(())
 }

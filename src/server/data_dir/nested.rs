@@ -3,7 +3,7 @@
 //! 1. The link `member/snap/db` gets its new target. It dangles until step 2, which release 0.2.0 accepts.
 //! 2. `member/urd` is renamed to `member/snap/urd`. Now `db` leads to a checkpoint that release 0.2.0 does not know, so that
 //!    release refuses the directory.
-//! 3. The log is [unpacked](super::log_move::unpack) to `member/wal`. Each start does that if it is still to do.
+//! 3. The log is [moved](super::log_move::move_out_of_state_dir) to `member/wal`. Each start does that if it is still to do.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -17,14 +17,15 @@ use super::files::{is_same, link, remove, rename};
 use super::{etcd_paths, log_end, log_move, log_owner};
 
 /// The state directory of release 0.2.0.
-pub(crate) fn directory(data_dir: &Path) -> PathBuf {
+pub(crate) fn old_state_dir(data_dir: &Path) -> PathBuf {
     data_dir.join(MEMBER).join("urd")
 }
 
-/// Fails if a part of the member is a mount point. A rename would take it along, but the next boot would not.
+/// Fails if the state directory of release 0.2.0, its store or its log is a mount point. A rename would take the mount along, but
+/// the next boot would mount it at the old path.
 pub(crate) fn check_movable(data_dir: &Path) -> Result<(), DataDirError> {
-    let state = directory(data_dir);
-    let parts = [engine_dir(&state), log_move::packed(&state), state];
+    let state = old_state_dir(data_dir);
+    let parts = [engine_dir(&state), log_move::inner_log_dir(&state), state];
     match parts.into_iter().find(|path| is_mount_point(path)) {
         Some(path) => Err(DataDirError::MountPoint(path)),
         None => Ok(()),
@@ -32,25 +33,31 @@ pub(crate) fn check_movable(data_dir: &Path) -> Result<(), DataDirError> {
 }
 
 fn is_mount_point(path: &Path) -> bool {
-    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
-    // Kernels before 5.8 lack this attribute. The device numbers still show all but bind mounts.
-    let found = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
-    match found {
-        Ok(found) if found.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) => {
-            found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
+    let device_of = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
+    // Kernels before 5.8 lack `MOUNT_ROOT`. The device numbers still show all but bind mounts.
+    let status = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
+    match status {
+        Ok(status) if status.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) => {
+            status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
         }
-        _ => !path.is_symlink() && path.exists() && device(path) != path.parent().and_then(device),
+        _ => {
+            !path.is_symlink()
+                && path.exists()
+                && device_of(path) != path.parent().and_then(device_of)
+        }
     }
 }
 
 /// Moves the files of release 0.2.0 from `member/urd` to the state directory, with the log still inside it. The state directory
 /// must be missing, or have no member.
 pub(super) fn move_files(data_dir: &Path) -> Result<(), DataDirError> {
-    let from = directory(data_dir);
+    let from = old_state_dir(data_dir);
     let to = state_dir(data_dir);
+    // Either directory may be a relative link, which would break one level deeper.
     make_absolute(&engine_dir(&from))?;
     make_absolute(&from)?;
-    etcd_paths::fill(data_dir)?;
+    // Link `member/snap/db` first, so that release 0.2.0 refuses the directory from the moment of the rename.
+    etcd_paths::block_etcd_and_link_db(data_dir)?;
     remove(&to)?;
     rename(&from, &to)
 }
@@ -67,31 +74,35 @@ fn make_absolute(path: &Path) -> Result<(), DataDirError> {
 /// Moves the member's files to `member/urd`, where release 0.2.0 finds them. Until the last rename, that release refuses them.
 pub(super) fn move_back(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
     let state = state_dir(data_dir);
-    let default = log_dir(data_dir, None);
-    let packed = log_move::packed(&state);
-    let is_packed = packed.symlink_metadata().is_ok();
-    log_owner::unpair(&state, if is_packed { &packed } else { &default })?;
+    let default_log = log_dir(data_dir, None);
+    let inner_log = log_move::inner_log_dir(&state);
+    let has_inner_log = inner_log.symlink_metadata().is_ok();
+    // Release 0.2.0 does not know the token files that pair the state directory with its log.
+    log_owner::unpair(&state, if has_inner_log { &inner_log } else { &default_log })?;
     wal_dir.map_or(Ok(()), |log| log_owner::unpair(&state, log))?;
     log_end::write_for_0_2(&state)?;
     // Release 0.2.0 expects the log inside its state directory. A log that cannot move there is linked.
-    if !is_packed && default.exists() {
-        let is_given = wal_dir.is_some_and(|log| is_same(log, &default));
-        if is_given || default.is_symlink() || is_mount_point(&default) {
-            link(Path::new("../wal"), &packed)?;
+    if !has_inner_log && default_log.exists() {
+        let is_default_the_wal_dir = wal_dir.is_some_and(|log| is_same(log, &default_log));
+        if is_default_the_wal_dir || default_log.is_symlink() || is_mount_point(&default_log) {
+            link(Path::new("../wal"), &inner_log)?;
         } else {
-            rename(&default, &packed)?;
+            rename(&default_log, &inner_log)?;
         }
     }
-    let to = directory(data_dir);
+    let to = old_state_dir(data_dir);
     remove(&to)?;
     rename(&state, &to)
 }
 
-/// Creates the links that release 0.2.0 has in place of etcd's paths.
+/// Creates the links that release 0.2.0 has in place of etcd's paths: `member/wal` to its log, and `member/snap/db` to its
+/// checkpoint.
 pub(super) fn link_back(data_dir: &Path) -> Result<(), DataDirError> {
-    let default = log_dir(data_dir, None);
-    if default.symlink_metadata().is_err() && log_move::packed(&directory(data_dir)).is_dir() {
-        link(Path::new("urd/wal"), &default)?;
+    let default_log = log_dir(data_dir, None);
+    if default_log.symlink_metadata().is_err()
+        && log_move::inner_log_dir(&old_state_dir(data_dir)).is_dir()
+    {
+        link(Path::new("urd/wal"), &default_log)?;
     }
     let database = etcd_paths::database(data_dir);
     if database.is_symlink() {

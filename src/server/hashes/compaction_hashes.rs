@@ -2,8 +2,8 @@
 //! `HashKV` for these revisions, so that members can be compared there much later.
 //!
 //! Hashing takes longer the larger the data are. So a background thread, which gives way to the shards, hashes the view
-//! that was published with the compaction. The hashes are in memory only. A compaction is not hashed if `KEPT` others are
-//! already waiting, or if there are more than `BYTES_MAX` of data: reading them would cost more than the compaction itself.
+//! that was published with the compaction. The hashes are in memory only. A compaction is not hashed if `HASHES_MAX` others are
+//! already waiting, or if there are more than `STORE_BYTES_MAX` of data: reading them would cost more than the compaction itself.
 
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
@@ -16,43 +16,50 @@ use urd_store::{HashKv, HashScan, View};
 use crate::repair::restart::Restarter;
 
 /// Number of recent compactions whose hashes are kept. etcd keeps as many.
-const KEPT: usize = 10;
+const HASHES_MAX: usize = 10;
 /// Largest store that is hashed after a compaction. Hashing this much takes about a second.
-const BYTES_MAX: u64 = 512 << 20;
+const STORE_BYTES_MAX: u64 = 512 << 20;
 /// Bytes of the store that the background thread hashes in one call of `HashScan::step`.
 const STEP_BYTES: usize = 1 << 20;
 
 /// The hashes of the last compacted revisions, for `HashKV`, and the thread that computes them.
 #[derive(Debug, Default)]
 pub struct CompactionHashes {
-    thread: OnceLock<SyncSender<HashScan>>,
+    scan_queue: OnceLock<SyncSender<HashScan>>,
     hashes: Arc<Mutex<Vec<HashKv>>>,
 }
 
 impl CompactionHashes {
     /// Lets a thread on one of `cpus` compute the `HashKV` of the compacted revision. `view` is the first one that is published
-    /// with the compaction. Skipped if the store's size, `bytes`, exceeds `BYTES_MAX`.
-    pub fn hash(&self, view: &View, bytes: u64, cpus: &[usize], restarter: &Arc<Restarter>) {
+    /// with the compaction. Skipped if `store_bytes` exceeds `STORE_BYTES_MAX`.
+    pub fn hash_in_background(
+        &self,
+        view: &View,
+        store_bytes: u64,
+        cpus: &[usize],
+        restarter: &Arc<Restarter>,
+    ) {
         let Revision(compacted) = view.compacted();
         // Never hash revision 0, which in a `HashKV` request means the newest revision.
-        if compacted == 0 || bytes > BYTES_MAX {
+        if compacted == 0 || store_bytes > STORE_BYTES_MAX {
             return;
         }
         let Some(scan) = HashScan::before_compaction(view.clone()) else { return };
-        let sent = self.thread.get_or_init(|| self.start(cpus, restarter)).try_send(scan);
+        let sent =
+            self.scan_queue.get_or_init(|| self.start_thread(cpus, restarter)).try_send(scan);
         if let Err(TrySendError::Full(_)) = sent {
             tracing::debug!(compacted, "compactions come faster than they are hashed");
         }
     }
 
     /// Starts the thread that hashes compacted revisions, and returns its queue. Without the thread, no hashes are saved.
-    fn start(&self, cpus: &[usize], restarter: &Arc<Restarter>) -> SyncSender<HashScan> {
-        let (sender, receiver) = sync_channel(KEPT);
+    fn start_thread(&self, cpus: &[usize], restarter: &Arc<Restarter>) -> SyncSender<HashScan> {
+        let (sender, receiver) = sync_channel(HASHES_MAX);
         let hashes = Arc::clone(&self.hashes);
         let cpus = cpus.to_vec();
         let restarter = Arc::clone(restarter);
         if let Err(error) = urd_base::thread::spawn("compaction-hash", move || {
-            run(&receiver, &hashes, &cpus, &restarter)
+            hash_scans(&receiver, &hashes, &cpus, &restarter)
         }) {
             tracing::warn!(%error, "cannot start the thread that hashes compactions");
         }
@@ -65,8 +72,9 @@ impl CompactionHashes {
     }
 }
 
-/// Completes each of the `scans` at a low priority, and keeps the newest `KEPT` hashes. Damage restarts the process for a repair.
-fn run(
+/// Completes each of the `scans` at a low priority, and keeps the newest `HASHES_MAX` hashes. Damage restarts the process for a
+/// repair.
+fn hash_scans(
     scans: &Receiver<HashScan>,
     hashes: &Mutex<Vec<HashKv>>,
     cpus: &[usize],
@@ -80,13 +88,14 @@ fn run(
             match scan.step(STEP_BYTES) {
                 Ok(Some(hash)) => break hash,
                 Ok(None) => {}
-                Err(damage) => return restarter.read_failed(&damage),
+                Err(damage) => return restarter.restart_after_failed_read(&damage),
             }
         };
+        // Release the scan's view of the store, which is no longer needed.
         drop(scan);
         let mut hashes = hashes.lock();
         hashes.push(hash);
-        let surplus = hashes.len().saturating_sub(KEPT);
+        let surplus = hashes.len().saturating_sub(HASHES_MAX);
         hashes.drain(..surplus);
     }
 }

@@ -13,12 +13,12 @@ use urd_store::View;
 use super::hasher::Hasher;
 
 /// Time that peers get to apply a revision before this member asks for their hashes of it.
-const LAG: Duration = Duration::from_millis(200);
+const PEER_APPLY_DELAY: Duration = Duration::from_millis(200);
 
 /// Computes this member's HashKV, and requests those of its peers. Used on the log shard's executor.
 #[derive(Clone)]
 pub struct Comparer {
-    pub own: MemberId,
+    pub own_id: MemberId,
     pub request_timeout: Duration,
     pub transport: Rc<Transport>,
     pub hasher: Rc<Hasher>,
@@ -35,7 +35,7 @@ pub struct OwnHash {
 /// The members' hashes of one revision.
 pub struct HashPoll {
     /// This member's hash.
-    pub own: u32,
+    pub own_hash: u32,
     /// Each member's HashKV, this member's first. Omits peers that are silent, lack the revision, or differ in compaction.
     pub hashes: Vec<(MemberId, u32)>,
     /// The hash that a majority of all voters has. `None` if no hash has such a majority.
@@ -52,12 +52,13 @@ impl Comparer {
 
     /// Requests a peer's hash of the revision that this member has hashed. `None` if the peer does not respond, lacks the
     /// revision, or has another compacted revision.
-    pub async fn peer_hash(&self, member: MemberId, own: OwnHash) -> Option<u32> {
-        let timeout = self.request_timeout + 2 * own.took;
-        let own = own.history;
+    pub async fn peer_hash(&self, member: MemberId, own_hash: OwnHash) -> Option<u32> {
+        // The peer needs about as long to hash as this member did.
+        let timeout = self.request_timeout + 2 * own_hash.took;
+        let own = own_hash.history;
         let Revision(revision) = own.revision;
         let body = Bytes::copy_from_slice(&revision.to_le_bytes());
-        let other = match self
+        let peer = match self
             .transport
             .request(member, PeerRequestKind::Hash as u8, body, timeout)
             .await
@@ -68,13 +69,13 @@ impl Comparer {
                 return None;
             }
         };
-        if other.revision != own.revision || other.compacted != own.compacted {
+        if peer.revision != own.revision || peer.compacted != own.compacted {
             return None;
         }
-        if other.hash != own.hash {
-            tracing::warn!(%member, revision, own = own.hash, other = other.hash, "the hashes of the keys differ");
+        if peer.hash != own.hash {
+            tracing::warn!(%member, revision, own = own.hash, other = peer.hash, "the hashes of the keys differ");
         }
-        Some(other.hash)
+        Some(peer.hash)
     }
 
     /// Collects the members' hashes of `revision`. `None` if this member cannot hash it, and during a migration from etcd, in
@@ -83,24 +84,25 @@ impl Comparer {
         if view.mirror().is_some() {
             return None;
         }
-        let own = self.own_hash(view, revision).await?;
-        runtime::sleep(LAG.saturating_sub(own.took)).await;
-        let mut hashes = vec![(self.own, own.history.hash)];
+        let own_hash = self.own_hash(view, revision).await?;
+        // Give the peers time to apply the revision. The time that hashing took counts towards it.
+        runtime::sleep(PEER_APPLY_DELAY.saturating_sub(own_hash.took)).await;
+        let mut hashes = vec![(self.own_id, own_hash.history.hash)];
         let members = view.members().iter().map(|member| MemberId(member.id));
-        for member in members.filter(|member| *member != self.own) {
-            if let Some(hash) = self.peer_hash(member, own).await {
+        for member in members.filter(|member| *member != self.own_id) {
+            if let Some(hash) = self.peer_hash(member, own_hash).await {
                 hashes.push((member, hash));
             }
         }
         let voters: Vec<MemberId> = view.members().voter_ids().collect();
         let majority = majority_hash(&hashes, &voters);
-        Some(HashPoll { own: own.history.hash, hashes, majority })
+        Some(HashPoll { own_hash: own_hash.history.hash, hashes, majority })
     }
 
     /// Whether a majority of the voters agrees on a hash of the view's revision that differs from this member's.
     pub async fn is_outvoted(&self, view: &View) -> bool {
         let Some(poll) = self.poll(view, view.revision()).await else { return false };
-        poll.majority.is_some_and(|hash| hash != poll.own)
+        poll.majority.is_some_and(|hash| hash != poll.own_hash)
     }
 }
 

@@ -29,7 +29,7 @@ use crate::tasks::response_log::log_response;
 
 /// The revision at which a corruption check compares the members' hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Which {
+enum CheckedRevision {
     Newest,
     Compacted,
 }
@@ -37,40 +37,57 @@ enum Which {
 /// Starts the periodic checks of `--corrupt-check-time` and `--compact-hash-check-time`, unless their interval is zero.
 pub fn start(shard: &Rc<Shard>, comparer: &Comparer, stop: &Stop, config: &Config) {
     let checks = [
-        (Which::Newest, config.corrupt_check_time),
-        (Which::Compacted, config.compact_hash_check_time),
+        (CheckedRevision::Newest, config.corrupt_check_time),
+        (CheckedRevision::Compacted, config.compact_hash_check_time),
     ];
-    for (which, interval) in checks.into_iter().filter(|(_, interval)| !interval.is_zero()) {
-        let checking = run(Rc::clone(shard), comparer.clone(), stop.clone(), which, interval);
+    for (checked_revision, interval) in
+        checks.into_iter().filter(|(_, interval)| !interval.is_zero())
+    {
+        let checking = check_periodically(
+            Rc::clone(shard),
+            comparer.clone(),
+            stop.clone(),
+            checked_revision,
+            interval,
+        );
         runtime::spawn_local(checking).detach();
     }
 }
 
 /// While this member leads, compares the members' hashes in each `interval`, at the newest or the last compacted revision.
-async fn run(shard: Rc<Shard>, comparer: Comparer, stop: Stop, which: Which, interval: Duration) {
-    let mut compared = Revision(0);
+async fn check_periodically(
+    shard: Rc<Shard>,
+    comparer: Comparer,
+    stop: Stop,
+    checked_revision: CheckedRevision,
+    interval: Duration,
+) {
+    let mut last_compared = Revision(0);
     loop {
         runtime::sleep(interval).await;
-        if shard.published().leader != Some(comparer.own) || linearizable(&shard).await.is_err() {
+        // The linearizable read confirms that this member still leads, and has applied all committed entries.
+        if shard.published().leader != Some(comparer.own_id) || linearizable(&shard).await.is_err()
+        {
             continue;
         }
         let view = shard.published().view.clone();
-        let revision = match which {
-            Which::Newest => view.revision(),
-            Which::Compacted => view.compacted(),
+        let revision = match checked_revision {
+            CheckedRevision::Newest => view.revision(),
+            CheckedRevision::Compacted => view.compacted(),
         };
         // Skip a revision that was compared already, since its data cannot change, and a store that was never compacted.
-        if revision <= compared {
+        if revision <= last_compared {
             continue;
         }
-        if compare(&shard, &comparer, &stop, &view, revision).await {
-            compared = revision;
+        if compare_and_act(&shard, &comparer, &stop, &view, revision).await {
+            last_compared = revision;
         }
     }
 }
 
-/// Compares the members' hashes at `revision`; one that differs is repaired or flagged CORRUPT. True if all could be compared.
-async fn compare(
+/// Compares the members' hashes at `revision`. A member that differs from a majority replaces its data. Without a majority, or if
+/// that member refuses, it gets the alarm CORRUPT. Returns whether all members could be compared.
+async fn compare_and_act(
     shard: &Rc<Shard>,
     comparer: &Comparer,
     stop: &Stop,
@@ -79,10 +96,11 @@ async fn compare(
 ) -> bool {
     let Some(poll) = comparer.poll(view, revision).await else { return false };
     let Revision(revision) = revision;
-    let right = poll.majority.unwrap_or(poll.own);
-    for &(member, _) in poll.hashes.iter().filter(|(_, hash)| *hash != right) {
-        if member == comparer.own {
-            divergence::replace_own(&shard.host().shared.restarter, stop);
+    // Without a majority, the hash of this member counts, since it leads.
+    let reference_hash = poll.majority.unwrap_or(poll.own_hash);
+    for &(member, _) in poll.hashes.iter().filter(|(_, hash)| *hash != reference_hash) {
+        if member == comparer.own_id {
+            divergence::stop_to_replace_own_data(&shard.host().shared.restarter, stop);
         } else if poll.majority.is_some() && request_replacement(comparer, member).await {
             tracing::error!(%member, revision, "a member has other data than most, and replaces them");
         } else {
@@ -91,7 +109,7 @@ async fn compare(
                 revision,
                 "a member holds other data than this one, which leads: raising the alarm CORRUPT"
             );
-            raise(shard, member);
+            raise_corrupt_alarm(shard, member);
         }
     }
     poll.hashes.len() == view.members().len()
@@ -104,7 +122,7 @@ async fn request_replacement(comparer: &Comparer, member: MemberId) -> bool {
 }
 
 /// Proposes the alarm CORRUPT for `member`, after which the cluster refuses writes.
-fn raise(shard: &Rc<Shard>, member: MemberId) {
+fn raise_corrupt_alarm(shard: &Rc<Shard>, member: MemberId) {
     let request = AlarmRequest {
         action: AlarmAction::Activate.into(),
         member_id: member.0,

@@ -33,19 +33,20 @@ impl Hasher {
     ) -> impl Future<Output = Result<HistoryHash, Error>> + use<> {
         // The future owns `waiter`. The thread checks before each slice that it still exists.
         let waiter = Arc::new(());
-        let is_awaited = Arc::downgrade(&waiter);
-        let hashed = HashScan::new(view, revision).map(|mut scan| {
+        let weak_waiter = Arc::downgrade(&waiter);
+        let hashing = HashScan::new(view, revision).map(|mut scan| {
             self.pool.run(move || {
-                std::iter::from_fn(|| is_awaited.upgrade())
+                std::iter::from_fn(|| weak_waiter.upgrade())
                     .find_map(|_| scan.step(limits::HASH_SLICE_BYTES).transpose())
             })
         });
         let restarter = Arc::clone(&self.restarter);
         async move {
-            let hash = hashed?.await.expect("invariant: the work goes on while it is awaited");
+            let outcome = hashing?.await.expect("invariant: the work goes on while it is awaited");
             drop(waiter);
-            let hash = hash.map_err(|damage| {
-                restarter.read_failed(&damage);
+            let hash = outcome.map_err(|damage| {
+                // The store's files are damaged, so the process restarts to repair them.
+                restarter.restart_after_failed_read(&damage);
                 Unavailable::Stopped
             })?;
             let compacted = hash.compact_revision;

@@ -25,7 +25,7 @@ use crate::tasks::member_reports;
 use crate::tasks::publish::is_published;
 
 /// Most attempts at startup to compare data hashes with a majority. Peers that lag or are still starting may need a retry.
-const ATTEMPTS: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 /// How often the corruption check at startup polls while it waits for a majority or a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -33,8 +33,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 struct Tally {
     revision: Revision,
     /// Number of members whose hash equals this member's, itself included.
-    same: usize,
-    different: Vec<MemberId>,
+    agreeing_count: usize,
+    differing_members: Vec<MemberId>,
 }
 
 /// A peer's data, compared with this member's.
@@ -55,73 +55,88 @@ struct StorePosition {
 }
 
 impl StorePosition {
-    /// Whether one of the two has a higher revision without a higher index. This detects a member restored from an older
-    /// backup, whose hashes still match.
+    /// Whether one of two stores has a higher revision without a higher applied index. This detects a member restored from an
+    /// older backup, whose hashes still match.
     fn contradicts(self, other: Self) -> bool {
-        let revisions = self.revision.cmp(&other.revision);
+        let revision_order = self.revision.cmp(&other.revision);
+        // Revision 0 means unknown: earlier releases do not report it.
         other.revision != Revision(0)
-            && revisions != Ordering::Equal
-            && revisions != self.applied.cmp(&other.applied)
+            && revision_order != Ordering::Equal
+            && revision_order != self.applied.cmp(&other.applied)
     }
 }
 
-/// Compares this member's data with its peers', and returns once it may serve clients. `opened` is the store before raft started.
+/// Compares this member's data with its peers', and returns once it may serve clients. `startup_view` is the store before raft
+/// started.
 ///
 /// # Errors
 /// This member's data differ from those of other members.
-pub async fn run(shard: &Rc<Shard>, comparer: &Comparer, opened: View) -> Result<(), RunError> {
+pub async fn run(
+    shard: &Rc<Shard>,
+    comparer: &Comparer,
+    startup_view: View,
+) -> Result<(), RunError> {
     // A store that was empty at startup (revision 1) has nothing to compare. Its hash is checked after catching up instead.
-    let mut opened = Some(opened).filter(|view| view.revision().0 > 1);
+    let mut startup_view = Some(startup_view).filter(|view| view.revision().0 > 1);
     let mut attempt = 1;
-    let Tally { revision, same, different } = loop {
-        let view = match &opened {
+    let Tally { revision, agreeing_count, differing_members } = loop {
+        let view = match &startup_view {
             Some(view) => {
                 await_majority(shard, &comparer.transport, view).await;
                 view.clone()
             }
-            None => current_view(shard).await,
+            None => await_caught_up_view(shard).await,
         };
-        let members = view.members().len();
+        let member_count = view.members().len();
         // Skip the check without peers, and during a migration from etcd, in which data change without a new revision.
-        if members == 1 || view.mirror().is_some() {
+        if member_count == 1 || view.mirror().is_some() {
             return Ok(());
         }
-        let tally = compare(comparer, &view).await;
-        let compared = tally.same + tally.different.len();
-        let has_majority =
-            tally.same.max(tally.different.len()) > view.members().voters().count() / 2;
-        let is_tied = tally.same == tally.different.len();
-        if (has_majority && !is_tied) || compared == members {
-            if tally.different.len() > tally.same && comparer.is_outvoted(&view).await {
+        let tally = compare_with_peers(comparer, &view).await;
+        let compared_count = tally.agreeing_count + tally.differing_members.len();
+        let has_majority = tally.agreeing_count.max(tally.differing_members.len())
+            > view.members().voters().count() / 2;
+        let is_tied = tally.agreeing_count == tally.differing_members.len();
+        if (has_majority && !is_tied) || compared_count == member_count {
+            // If most voters agree on other data, restart to replace this member's.
+            if tally.differing_members.len() > tally.agreeing_count
+                && comparer.is_outvoted(&view).await
+            {
                 shard.host().shared.restarter.restart_now(RepairCause::Differs, divergence::REASON);
             }
             break tally;
         }
         // Too few peers could be compared at the start's revision. Begin again once this member has caught up.
-        if tally.different.is_empty() && opened.take().is_some() {
+        if tally.differing_members.is_empty() && startup_view.take().is_some() {
             attempt = 1;
             continue;
         }
-        if attempt == ATTEMPTS {
+        if attempt == ATTEMPTS_MAX {
             break tally;
         }
         attempt += 1;
         sleep(shard.host().shared.limits.election_timeout).await;
     };
-    let members = different.iter().map(MemberId::to_string).collect::<Vec<_>>().join(", ");
-    if different.len() >= same {
-        return Err(RunError::OtherData { own: comparer.own, members, revision });
+    let differing_ids =
+        differing_members.iter().map(MemberId::to_string).collect::<Vec<_>>().join(", ");
+    // Exit unless more members agree with this one, itself included, than differ from it.
+    if differing_members.len() >= agreeing_count {
+        return Err(RunError::OtherData { own: comparer.own_id, members: differing_ids, revision });
     }
     let Revision(revision) = revision;
-    if !different.is_empty() {
-        tracing::error!(members, revision, "other members have other data than most: replace them");
-    } else if same == 1 {
+    if !differing_members.is_empty() {
+        tracing::error!(
+            members = differing_ids,
+            revision,
+            "other members have other data than most: replace them"
+        );
+    } else if agreeing_count == 1 {
         tracing::warn!(
             revision,
             "initial corruption check skipped: no other member could be compared"
         );
     } else {
-        tracing::info!(revision, same, "initial corruption check passed");
+        tracing::info!(revision, same = agreeing_count, "initial corruption check passed");
     }
     Ok(())
 }
@@ -129,8 +144,8 @@ pub async fn run(shard: &Rc<Shard>, comparer: &Comparer, opened: View) -> Result
 /// Waits until this member is connected to a majority of the voters in `view`, or to the leader. A known leader is not enough:
 /// its entries can arrive before both directions are connected, and only fully connected peers are asked for their hash.
 async fn await_majority(shard: &Shard, transport: &Transport, view: &View) {
-    let own = shard.host().shared.identity.member;
-    let is_connected = |id: MemberId| id == own || transport.connected_since(id).is_some();
+    let own_id = shard.host().shared.identity.member;
+    let is_connected = |id: MemberId| id == own_id || transport.connected_since(id).is_some();
     while !view.members().has_majority(is_connected)
         && !shard.published().leader.is_some_and(is_connected)
     {
@@ -139,7 +154,7 @@ async fn await_majority(shard: &Shard, transport: &Transport, view: &View) {
 }
 
 /// Waits until this member has caught up with a leader, and returns this member's newest published view.
-async fn current_view(shard: &Rc<Shard>) -> View {
+async fn await_caught_up_view(shard: &Rc<Shard>) -> View {
     loop {
         let has_joined = {
             let published = shard.published();
@@ -155,58 +170,64 @@ async fn current_view(shard: &Rc<Shard>) -> View {
 
 /// Compares `view` with the data of the connected peers. Unlike [`Comparer::poll`], it asks them all at once, and also finds
 /// peers whose hashes match, but whose revision does not fit their applied index.
-async fn compare(comparer: &Comparer, view: &View) -> Tally {
+async fn compare_with_peers(comparer: &Comparer, view: &View) -> Tally {
     let revision = view.revision();
-    let position = StorePosition { applied: view.applied(), revision };
-    let mut tally = Tally { revision, same: 1, different: Vec::new() };
-    let Some(own) = comparer.own_hash(view, revision).await else { return tally };
+    let own_position = StorePosition { applied: view.applied(), revision };
+    // This member counts as agreeing with itself.
+    let mut tally = Tally { revision, agreeing_count: 1, differing_members: Vec::new() };
+    let Some(own_hash) = comparer.own_hash(view, revision).await else { return tally };
     let members = view.members().iter().map(|member| MemberId(member.id));
     let connected = members.filter(|member| comparer.transport.connected_since(*member).is_some());
-    let comparisons =
-        connected.map(async |member| (member, compare_with(comparer, member, position, own).await));
+    let comparisons = connected.map(async |member| {
+        (member, compare_with_peer(comparer, member, own_position, own_hash).await)
+    });
     let mut lagging = Vec::new();
     for (member, data) in join_all(comparisons).await {
         match data {
-            PeerData::Same => tally.same += 1,
-            PeerData::Different => tally.different.push(member),
-            PeerData::Lagging(reached) => lagging.push((member, reached)),
+            PeerData::Same => tally.agreeing_count += 1,
+            PeerData::Different => tally.differing_members.push(member),
+            PeerData::Lagging(peer_revision) => lagging.push((member, peer_revision)),
             PeerData::Unknown => {}
         }
     }
-    if tally.same > 1 {
+    if tally.agreeing_count > 1 {
         return tally;
     }
     // No peer has a matching hash, so also compare with each lagging peer at that peer's revision. The peers may only seem to
     // lag, if this member was restored from a different backup with a higher revision.
-    for (member, reached) in lagging {
-        let Some(earlier) = comparer.own_hash(view, reached).await else { continue };
+    for (member, peer_revision) in lagging {
+        let Some(own_earlier_hash) = comparer.own_hash(view, peer_revision).await else { continue };
         // The peer gets as much time as for the first request.
-        let hash = comparer.peer_hash(member, OwnHash { took: own.took, ..earlier }).await;
-        if hash.is_some_and(|hash| hash != earlier.history.hash) {
-            tally.different.push(member);
+        let hash =
+            comparer.peer_hash(member, OwnHash { took: own_hash.took, ..own_earlier_hash }).await;
+        if hash.is_some_and(|hash| hash != own_earlier_hash.history.hash) {
+            tally.differing_members.push(member);
         }
     }
     tally
 }
 
-/// Compares the data of `member` with this member's, which are at `position` and have the hash `own`.
-async fn compare_with(
+/// Compares the data of the peer `member` with this member's, which are at `own_position` and have `own_hash`.
+async fn compare_with_peer(
     comparer: &Comparer,
     member: MemberId,
-    position: StorePosition,
-    own: OwnHash,
+    own_position: StorePosition,
+    own_hash: OwnHash,
 ) -> PeerData {
+    // Without a report, the peer's revision is 0, which counts as unknown.
     let report = member_reports::request(&comparer.transport, member).await.unwrap_or_default();
-    let other =
+    let peer_position =
         StorePosition { applied: Index(report.applied), revision: Revision(report.revision) };
-    if position.contradicts(other) {
+    if own_position.contradicts(peer_position) {
         return PeerData::Different;
     }
-    let is_lagging = other.revision > Revision(1) && other.revision < position.revision;
-    match comparer.peer_hash(member, own).await {
-        Some(hash) if hash == own.history.hash => PeerData::Same,
+    // An empty store, at revision 1, has nothing to compare.
+    let is_lagging =
+        peer_position.revision > Revision(1) && peer_position.revision < own_position.revision;
+    match comparer.peer_hash(member, own_hash).await {
+        Some(hash) if hash == own_hash.history.hash => PeerData::Same,
         Some(_) => PeerData::Different,
-        None if is_lagging => PeerData::Lagging(other.revision),
+        None if is_lagging => PeerData::Lagging(peer_position.revision),
         None => PeerData::Unknown,
     }
 }

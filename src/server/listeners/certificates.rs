@@ -9,7 +9,7 @@ use urd_system::certificate::own_certificate;
 use crate::error::RunError;
 
 /// The subdirectory of the data directory for self-signed certificates. etcd uses the same name.
-pub const DIRECTORY: &str = "fixtures";
+pub const SELF_SIGNED_DIR: &str = "fixtures";
 
 pub struct Certificates {
     /// The server certificate that this member presents to clients, and its key. `None` if no address for clients uses TLS.
@@ -22,12 +22,12 @@ impl Certificates {
     /// Loads the certificates for clients and peers, and reloads them when their files change. With `--auto-tls` or
     /// `--peer-auto-tls` and no given certificate, uses a self-signed one in the data directory.
     pub fn load(config: &Config, is_first_start: bool) -> Result<Self, RunError> {
-        let flags = &config.tls;
-        let load = |purpose, settings: &tls::Settings, is_auto, urls: &[&[ListenUrl]]| {
+        let tls_flags = &config.tls;
+        let load_identity = |purpose, settings: &tls::Settings, is_auto, urls: &[&[ListenUrl]]| {
             let identity = if is_auto && !settings.has_certificate() {
-                let directory = config.data_dir.join(DIRECTORY).join(purpose);
+                let directory = config.data_dir.join(SELF_SIGNED_DIR).join(purpose);
                 let hosts = hosts(urls);
-                own_certificate(&directory, purpose, settings, &hosts, flags.self_signed_years)?
+                own_certificate(&directory, purpose, settings, &hosts, tls_flags.self_signed_years)?
             } else {
                 TlsIdentity::load(settings)?
             };
@@ -40,20 +40,25 @@ impl Certificates {
         };
         let client = if config.has_encrypted_clients() {
             let urls = [&config.listen_client_urls[..], &config.listen_client_http_urls[..]];
-            Some(load("client", &flags.client, flags.client_auto, &urls))
+            Some(load_identity("client", &tls_flags.client, tls_flags.client_auto, &urls))
         } else {
             None
         };
         let server_domain = match &config.discovery {
             // As in etcd, peers' certificates must name the `--discovery-srv` domain at the member's first start. At later starts
             // they may name the peer's host instead.
-            Some(Discovery::Dns(domain)) if flags.peer.trusted_ca_file.is_none() => {
+            Some(Discovery::Dns(domain)) if tls_flags.peer.trusted_ca_file.is_none() => {
                 Some(ServerDomain { name: domain.name.clone(), is_required: is_first_start })
             }
             _ => None,
         };
-        let peer = tls::Settings { server_domain, ..flags.peer.clone() };
-        let peer = load("peer", &peer, flags.peer_auto, &[&config.listen_peer_urls])?;
+        let peer_settings = tls::Settings { server_domain, ..tls_flags.peer.clone() };
+        let peer = load_identity(
+            "peer",
+            &peer_settings,
+            tls_flags.peer_auto,
+            &[&config.listen_peer_urls],
+        )?;
         Ok(Self { client: client.transpose()?, peer })
     }
 

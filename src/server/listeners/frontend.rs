@@ -24,7 +24,7 @@ pub struct Frontend {
     service: Rc<ShardService>,
     connections: Rc<net::Connections>,
     /// The tasks that accept connections for this shard alone.
-    accepting: RefCell<Vec<Task<()>>>,
+    accept_tasks: RefCell<Vec<Task<()>>>,
 }
 
 impl Frontend {
@@ -32,6 +32,7 @@ impl Frontend {
     pub fn start(shard: Rc<Shard>, options: net::Options) -> Rc<Self> {
         start_shard(&shard);
         let connections = net::Connections::new(options);
+        // Register this shard's counters of calls with the member's metrics.
         shard.host().shared.metrics.serve(shard.host().id, &connections.statistics().methods);
         connections.set_slow_calls(Rc::clone(&shard.state().slow_calls));
         let frontend = Rc::new(Self {
@@ -39,9 +40,9 @@ impl Frontend {
             shard,
             connections,
 
-            accepting: RefCell::default(),
+            accept_tasks: RefCell::default(),
         });
-        runtime::spawn_local(Rc::clone(&frontend).count()).detach();
+        runtime::spawn_local(Rc::clone(&frontend).update_metrics_periodically()).detach();
         frontend
     }
 
@@ -52,6 +53,7 @@ impl Frontend {
                 let frontend = Rc::clone(self);
                 runtime::spawn_local(async move {
                     frontend.serve(accepted.bind_to_executor(), listener).await;
+                    // The connection has ended, so it no longer counts as a load of this shard.
                     frontend.shard.host().shared.shards.placement.release(frontend.shard.host().id);
                 })
                 .detach();
@@ -59,7 +61,7 @@ impl Frontend {
             ToShard::Listeners(listeners) => {
                 // The probe shard is an extra one that serves only `--listen-metrics-urls`.
                 assert!(self.is_probe_shard(), "invariant: only the probe shard gets listeners");
-                self.accepting.replace(net::accept_all(
+                self.accept_tasks.replace(net::accept_all(
                     listeners,
                     &self.service,
                     &self.connections,
@@ -67,12 +69,14 @@ impl Frontend {
             }
             // The member's end does not wait for probes.
             ToShard::Drain if self.is_probe_shard() => {
-                self.accepting.take();
+                // Dropping the tasks cancels them.
+                self.accept_tasks.take();
                 self.connections.drain();
             }
             // The member begins or ceases to send its clients to other members.
-            ToShard::Shed(sheds) => {
-                self.connections.set_shedding(sheds);
+            ToShard::Shed(sheds_clients) => {
+                self.connections.set_shedding(sheds_clients);
+                // While it sheds, requests have a shorter timeout. Fail those that exceed it, so that their clients go elsewhere.
                 self.shard.end_overdue(Instant::now());
             }
             ToShard::Drain => {
@@ -91,8 +95,8 @@ impl Frontend {
             // Nothing to do here: `End` only stops the loop in which a shard receives the log shard's messages.
             ToShard::End => {}
             ToShard::Response(response) => self.shard.receive(response),
-            ToShard::Tokens { tokens, has_ended } => {
-                self.shard.state().authenticator.learn(&tokens, has_ended)
+            ToShard::Tokens { tokens, are_earlier_tokens_invalid } => {
+                self.shard.state().authenticator.learn(&tokens, are_earlier_tokens_invalid)
             }
             ToShard::Published => self.shard.wake_watchers(),
         }
@@ -106,7 +110,7 @@ impl Frontend {
     }
 
     /// Runs a TLS handshake under the limit on concurrent handshakes that clients' connections share.
-    pub async fn handshake<T>(&self, handshake: impl Future<Output = T>) -> T {
+    pub async fn pace_handshake<T>(&self, handshake: impl Future<Output = T>) -> T {
         net::paced(&self.connections, handshake).await
     }
 
@@ -122,19 +126,20 @@ impl Frontend {
     }
 
     /// A task that adds the counters of this shard and of its connections to the member's metrics.
-    async fn count(self: Rc<Self>) {
-        let mut counted = ConnectionCounts::default();
+    async fn update_metrics_periodically(self: Rc<Self>) {
+        let mut previous_counts = ConnectionCounts::default();
         loop {
             runtime::tick(COUNT_INTERVAL).await;
-            self.shard.host().count(self.shard.state());
+            self.shard.host().update_metrics(self.shard.state());
             let statistics = self.connections.statistics();
-            let now = ConnectionCounts {
+            let current_counts = ConnectionCounts {
                 connections: self.connections.count() as u64,
                 bytes_received: statistics.message_received_bytes.get(),
                 bytes_sent: statistics.message_sent_bytes.get(),
             };
-            self.shard.host().shared.metrics.network(counted, now);
-            counted = now;
+            // This adds the difference to the totals of all shards.
+            self.shard.host().shared.metrics.network(previous_counts, current_counts);
+            previous_counts = current_counts;
         }
     }
 }

@@ -34,15 +34,15 @@ impl Listeners {
         certificates: &Certificates,
         stop: &Stop,
     ) -> Result<Self, RunError> {
-        let open = |scope| open(scope, config, certificates, stop);
+        let open_scope = |scope| open(scope, config, certificates, stop);
         // As in etcd, `--listen-client-urls` serves only gRPC if `--listen-client-http-urls` is given.
-        let scope = match config.listen_client_http_urls[..] {
+        let client_scope = match config.listen_client_http_urls[..] {
             [] => Scope::Clients,
             _ => Scope::Grpc,
         };
-        let mut clients = open(scope)?;
-        clients.extend(open(Scope::Http)?);
-        Ok(Self { clients, metrics, peers: open(Scope::Peers)? })
+        let mut clients = open_scope(client_scope)?;
+        clients.extend(open_scope(Scope::Http)?);
+        Ok(Self { clients, metrics, peers: open_scope(Scope::Peers)? })
     }
 }
 
@@ -61,7 +61,7 @@ pub fn open(
     };
     // A twin has the same address, and differs only in whether it uses TLS.
     let has_twin = |url: &ListenUrl| urls.iter().any(|other| url.is_twin(other));
-    let open = |url: &ListenUrl| {
+    let open_url = |url: &ListenUrl| {
         // Retry an address that is in use: the kernel closes a killed process's listener only after it has removed that
         // process's io_uring.
         let bound = stop
@@ -75,7 +75,7 @@ pub fn open(
         Ok((bound, ListenerOptions { scope, identity, is_tls_optional: has_twin(url) }))
     };
     // If an address is listed both with and without TLS, open it once: one socket serves both.
-    urls.iter().filter(|url| url.is_encrypted() || !has_twin(url)).map(open).collect()
+    urls.iter().filter(|url| url.is_encrypted() || !has_twin(url)).map(open_url).collect()
 }
 
 /// Second descriptors of `listeners`, for an executor that serves them for a while.
@@ -85,22 +85,23 @@ pub fn duplicate(listeners: &[Listening]) -> io::Result<Vec<Listening>> {
 
 fn bind(address: &ListenAddress, config: &Config) -> Result<Bound, BindError> {
     match address {
-        ListenAddress::Tcp(tcp) => Bound::bind_shared(*tcp, sharing(*tcp, config)),
+        ListenAddress::Tcp(tcp) => Bound::bind_shared(*tcp, port_sharing(*tcp, config)),
         ListenAddress::Unix(path) => Bound::bind_unix(path),
     }
 }
 
-/// How the socket of `address` shares its port. `0.0.0.0` includes IPv6, unless an IPv6 URL has the same port.
-fn sharing(address: SocketAddr, config: &Config) -> Sharing {
+/// How the socket of `address` shares its port: with other sockets if `SO_REUSEPORT` is configured, and with the other IP family.
+/// `0.0.0.0` includes IPv6, unless an IPv6 URL has the same port.
+fn port_sharing(address: SocketAddr, config: &Config) -> Sharing {
     let urls = [
         &config.listen_client_urls,
         &config.listen_client_http_urls,
         &config.listen_metrics_urls,
         &config.listen_peer_urls,
     ];
-    let other_family = urls.into_iter().flatten().any(|url| {
+    let has_url_of_other_family = urls.into_iter().flatten().any(|url| {
         matches!(url.address(), ListenAddress::Tcp(other)
             if other.port() == address.port() && other.is_ipv4() != address.is_ipv4())
     });
-    Sharing { address: config.network.reuses_ports, other_family }
+    Sharing { address: config.network.reuses_ports, other_family: has_url_of_other_family }
 }

@@ -23,7 +23,7 @@ const PEER_HANDSHAKES_MAX: usize = 1024;
 /// Number of bytes at the start of a connection that identify its protocol.
 const PROTOCOL_BYTES: usize = 4;
 /// Pause before peeking again if too few bytes have arrived to identify the protocol. That hardly ever happens.
-const PAUSE: Duration = Duration::from_millis(10);
+const PEEK_PAUSE: Duration = Duration::from_millis(10);
 
 struct PeerPort {
     options: ListenerOptions,
@@ -31,23 +31,24 @@ struct PeerPort {
     /// Serves HTTP on this port. With `None`, HTTP is not served.
     frontend: Option<Rc<Frontend>>,
     /// Each TLS handshake holds a permit.
-    handshakes: Semaphore,
+    handshake_permits: Semaphore,
 }
 
-/// Spawns a task for each peer listener, which accepts connections until it is cancelled.
+/// Spawns a task for each peer listener, which accepts connections until it is cancelled. The `transport` serves those of
+/// members. The `frontend` serves HTTP; without one, such connections are closed.
 pub fn accept_all(
     listeners: Vec<Listening>,
     transport: &Rc<Transport>,
     frontend: Option<&Rc<Frontend>>,
 ) -> Vec<Task<()>> {
-    let accepting = listeners.into_iter().map(|(bound, options)| {
+    let accept_tasks = listeners.into_iter().map(|(bound, options)| {
         let transport = Rc::clone(transport);
         let frontend = frontend.cloned();
         let port = Rc::new(PeerPort {
             options,
             transport,
             frontend,
-            handshakes: Semaphore::new(PEER_HANDSHAKES_MAX),
+            handshake_permits: Semaphore::new(PEER_HANDSHAKES_MAX),
         });
         runtime::spawn_local(accept(bound.listen(), port.options.scope, move |accepted| {
             let port = Rc::clone(&port);
@@ -55,14 +56,15 @@ pub fn accept_all(
             runtime::spawn_local(async move { port.serve(stream).await }).detach();
         }))
     });
-    accepting.collect()
+    accept_tasks.collect()
 }
 
 /// Cancels the tasks that accept peers, and waits for pending blocking work, which must not outlive the executor.
-pub async fn finish(accepting: Vec<Task<()>>) {
-    for task in accepting {
+pub async fn stop_accepting(accept_tasks: Vec<Task<()>>) {
+    for task in accept_tasks {
         task.cancel().await;
     }
+    // The executor has one thread for blocking work, so this empty job ends after all earlier ones.
     runtime::spawn_blocking(|| ()).await;
 }
 
@@ -78,14 +80,17 @@ impl PeerPort {
     /// Serves a connection to the peer port by the protocol that its first bytes show: TLS, the frames of members, or HTTP.
     async fn serve(&self, stream: TcpStream) {
         // Close the connection if it ends, or sends too few bytes in time to show its protocol.
-        let Some(protocol) = in_time(recognize(&stream)).await.flatten() else { return };
+        let Some(protocol) = within_handshake_timeout(detect_protocol(&stream)).await.flatten()
+        else {
+            return;
+        };
         match (protocol, &self.options.identity) {
             (Protocol::Tls, Some(identity)) => self.serve_encrypted(stream, identity).await,
             (Protocol::Frames, None) => self.transport.serve(PeerStream::Plain(stream), None),
             (Protocol::Frames, Some(_)) => {
-                let objection = "this address needs TLS: the member's peer URL must begin with https:// \
+                let refusal_reason = "this address needs TLS: the member's peer URL must begin with https:// \
                                  (`member update` changes it)";
-                self.transport.serve(PeerStream::Plain(stream), Some(objection.to_owned()));
+                self.transport.serve(PeerStream::Plain(stream), Some(refusal_reason.to_owned()));
             }
             // The HTTP server also gets TLS connections to a plaintext peer port, and rejects them as it does on a client port.
             (Protocol::Http, _) | (Protocol::Tls, None) => {
@@ -97,9 +102,9 @@ impl PeerPort {
     }
 
     /// Does the TLS handshake, and passes the connection to the transport if it asks for the members' protocol, or else to HTTP.
-    /// If the certificate does not name the remote host, HTTP is closed, and the transport gets that objection.
+    /// If the certificate does not name the remote host, an HTTP connection is closed, and the transport refuses the peer.
     async fn serve_encrypted(&self, stream: TcpStream, identity: &TlsIdentity) {
-        let Ok(permit) = self.handshakes.try_acquire() else {
+        let Ok(permit) = self.handshake_permits.try_acquire() else {
             tracing::debug!(
                 "too many TLS handshakes on the peer port: closing the newest connection"
             );
@@ -107,27 +112,28 @@ impl PeerPort {
         };
         let address = stream.peer_addr().ok().map(|address| address.ip());
         let handshake = async {
-            let handshake = peer::accept_tls(stream, identity);
+            let accept_tls = peer::accept_tls(stream, identity);
             match &self.frontend {
-                Some(frontend) => frontend.handshake(handshake).await,
-                None => handshake.await,
+                Some(frontend) => frontend.pace_handshake(accept_tls).await,
+                None => accept_tls.await,
             }
         };
         // Box the TLS handshake's future, so that it does not enlarge the tasks of connections without TLS.
-        let accepted = Box::pin(in_time(handshake)).await;
+        let accepted = Box::pin(within_handshake_timeout(handshake)).await;
         drop(permit);
         let stream = match accepted {
             Some(Ok(stream)) => stream,
             Some(Err(error)) => return self.transport.log_tls_failure(address, &error),
             None => return,
         };
-        let checked = net::check_host(&stream, identity, "peer-skip-client-san-verification");
-        let timeout = || Err("looking up the certificate's hosts takes too long".to_owned());
-        let objection = in_time(checked).await.unwrap_or_else(timeout).err();
+        let host_check = net::check_host(&stream, identity, "peer-skip-client-san-verification");
+        let timeout_error = || Err("looking up the certificate's hosts takes too long".to_owned());
+        let refusal_reason =
+            within_handshake_timeout(host_check).await.unwrap_or_else(timeout_error).err();
         if stream.protocol() == Some(PROTOCOL) {
-            self.transport.serve(stream, objection);
-        } else if let Some(objection) = objection {
-            tracing::debug!(?address, "rejected connection on peer endpoint: {objection}");
+            self.transport.serve(stream, refusal_reason);
+        } else if let Some(refusal_reason) = refusal_reason {
+            tracing::debug!(?address, "rejected connection on peer endpoint: {refusal_reason}");
         } else if let Some(frontend) = &self.frontend {
             frontend.serve_encrypted(stream, self.options.clone()).await;
         }
@@ -135,23 +141,24 @@ impl PeerPort {
 }
 
 /// The output of `work`, or `None` if it takes longer than a handshake may.
-async fn in_time<T>(work: impl Future<Output = T>) -> Option<T> {
+async fn within_handshake_timeout<T>(work: impl Future<Output = T>) -> Option<T> {
     runtime::within(limits::PEER_HANDSHAKE_TIMEOUT, work).await
 }
 
 /// Detects a connection's protocol by peeking at its first four bytes. `None` if it fails, or ends without any byte.
-async fn recognize(stream: &TcpStream) -> Option<Protocol> {
+async fn detect_protocol(stream: &TcpStream) -> Option<Protocol> {
     let mut bytes = [0; PROTOCOL_BYTES];
     loop {
         match stream.peek(&mut bytes).await {
-            Ok(PROTOCOL_BYTES) => return Some(protocol(bytes)),
+            Ok(PROTOCOL_BYTES) => return Some(protocol_of(bytes)),
             Ok(0) | Err(_) => return None,
-            Ok(_) => runtime::sleep(PAUSE).await,
+            Ok(_) => runtime::sleep(PEEK_PAUSE).await,
         }
     }
 }
 
-fn protocol(bytes: [u8; PROTOCOL_BYTES]) -> Protocol {
+/// The protocol of a connection to the peer port that begins with `bytes`. `Frames` is the one between members, without TLS.
+fn protocol_of(bytes: [u8; PROTOCOL_BYTES]) -> Protocol {
     match bytes {
         // A TLS handshake record. No unencrypted peer connection begins like this: its first bytes are the little-endian length
         // of its first frame, which is below 0x0316.
@@ -168,11 +175,11 @@ mod tests {
 
     #[test]
     fn first_bytes_show_the_protocol() {
-        assert_eq!(protocol(*b"GET "), Protocol::Http);
-        assert_eq!(protocol(*b"PRI "), Protocol::Http);
-        assert_eq!(protocol([40, 0, 0, 0]), Protocol::Frames);
+        assert_eq!(protocol_of(*b"GET "), Protocol::Http);
+        assert_eq!(protocol_of(*b"PRI "), Protocol::Http);
+        assert_eq!(protocol_of([40, 0, 0, 0]), Protocol::Frames);
         // A short and a long TLS handshake record.
-        assert_eq!(protocol([0x16, 3, 1, 0]), Protocol::Tls);
-        assert_eq!(protocol([0x16, 3, 1, 2]), Protocol::Tls);
+        assert_eq!(protocol_of([0x16, 3, 1, 0]), Protocol::Tls);
+        assert_eq!(protocol_of([0x16, 3, 1, 2]), Protocol::Tls);
     }
 }

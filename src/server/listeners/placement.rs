@@ -16,41 +16,44 @@ const LOG_SHARD_WEIGHT_QUARTERS: usize = 5;
 
 /// The number of open connections of each shard, the log shard's first.
 pub struct Placement {
-    open: Vec<AtomicUsize>,
+    open_connections: Vec<AtomicUsize>,
 }
 
 impl Placement {
     pub fn new(shards: usize) -> Self {
-        Self { open: (0..shards).map(|_| AtomicUsize::new(0)).collect() }
+        Self { open_connections: (0..shards).map(|_| AtomicUsize::new(0)).collect() }
     }
 
     /// Chooses the shard for a new connection, and counts the connection as open on that shard.
     pub fn place(&self) -> usize {
-        let open: Vec<usize> = self.open.iter().map(|open| open.load(Relaxed)).collect();
-        let shard = choose(&open);
-        self.open[shard].fetch_add(1, Relaxed);
+        let counts: Vec<usize> =
+            self.open_connections.iter().map(|count| count.load(Relaxed)).collect();
+        let shard = choose_shard(&counts);
+        self.open_connections[shard].fetch_add(1, Relaxed);
         shard
     }
 
     /// Counts the end of a connection on `shard`.
     pub fn release(&self, shard: usize) {
-        let open = self.open[shard].fetch_sub(1, Relaxed);
+        let open = self.open_connections[shard].fetch_sub(1, Relaxed);
         assert!(open > 0, "invariant: a connection ends on the shard on which it was placed");
     }
 }
 
-/// The shard for a new connection, given the `open` connections of each. The first few go to shard 0, the log shard, where a put
-/// needs no message between threads. Later ones go to the least loaded shard; raft counts as a load of the log shard.
-fn choose(open: &[usize]) -> usize {
-    if open.iter().sum::<usize>() < FEW_CONNECTIONS {
+/// The shard for a new connection, given the number of open connections of each. The first few go to shard 0, the log shard,
+/// where a put needs no message between threads. Later ones go to the least loaded shard; raft counts as a load of the log shard.
+fn choose_shard(open_connections: &[usize]) -> usize {
+    if open_connections.iter().sum::<usize>() < FEW_CONNECTIONS {
         return 0;
     }
-    let weight = |shard: usize| if shard == 0 { LOG_SHARD_WEIGHT_QUARTERS } else { 4 };
-    let first = if limits::is_log_shard_dedicated(open.len()) { 1 } else { 0 };
-    open.iter()
+    let weight_quarters = |shard: usize| if shard == 0 { LOG_SHARD_WEIGHT_QUARTERS } else { 4 };
+    let first_candidate =
+        if limits::is_log_shard_dedicated(open_connections.len()) { 1 } else { 0 };
+    open_connections
+        .iter()
         .enumerate()
-        .skip(first)
-        .min_by_key(|(shard, open)| (*open + 1) * weight(*shard))
+        .skip(first_candidate)
+        .min_by_key(|(shard, count)| (*count + 1) * weight_quarters(*shard))
         .map_or(0, |(shard, _)| shard)
 }
 
@@ -71,7 +74,9 @@ mod tests {
     fn a_log_shard_among_many_gets_no_more() {
         let placement = Placement::new(4);
         (0..100).for_each(|_| _ = placement.place());
-        assert!(placement.open.iter().map(|open| open.load(Relaxed)).eq([4, 32, 32, 32]));
+        assert!(
+            placement.open_connections.iter().map(|open| open.load(Relaxed)).eq([4, 32, 32, 32])
+        );
     }
 
     #[test]
@@ -80,7 +85,7 @@ mod tests {
         for _ in 0..99 {
             placement.place();
         }
-        let open = &placement.open;
+        let open = &placement.open_connections;
         assert_eq!(open[0].load(Relaxed) + open[1].load(Relaxed), 99);
         assert!((40..50).contains(&open[0].load(Relaxed)), "{open:?}");
     }

@@ -24,10 +24,10 @@ pub struct Accepting {
     ports: Rc<[Port]>,
     shared: Arc<MemberShared>,
     /// The clients' listeners, until the member is ready.
-    clients: RefCell<Vec<Listening>>,
+    client_listeners: RefCell<Vec<Listening>>,
     /// The task that serves their addresses meanwhile, if the member may never be ready.
-    apart: RefCell<Option<Task<()>>>,
-    tasks: RefCell<Vec<Task<()>>>,
+    console_task: RefCell<Option<Task<()>>>,
+    accept_tasks: RefCell<Vec<Task<()>>>,
 }
 
 impl Accepting {
@@ -36,14 +36,15 @@ impl Accepting {
     pub fn start(listeners: Listeners, ports: &Rc<[Port]>, shared: &Arc<MemberShared>) -> Self {
         assert_eq!(ports.len(), shared.shards.count(), "invariant: every shard has a port");
         if let Some(id) = shared.shards.probe_shard() {
-            // The replay of the log has kept this shard's timer from running.
+            // The replay of the log has kept the timer of the log shard (0) from running. Record that it runs, so that probes do
+            // not take it for hung.
             shared.shards.progress.record_shard(0, Instant::now());
             ports[id].post(ToShard::Listeners(listeners.metrics));
         }
         Self {
-            tasks: RefCell::default(),
-            apart: RefCell::new(Some(spawn_apart(&listeners.clients, ports, shared))),
-            clients: RefCell::new(listeners.clients),
+            accept_tasks: RefCell::default(),
+            console_task: RefCell::new(Some(spawn_console_task(&listeners.clients, ports, shared))),
+            client_listeners: RefCell::new(listeners.clients),
             ports: Rc::clone(ports),
             shared: Arc::clone(shared),
         }
@@ -51,25 +52,25 @@ impl Accepting {
 
     /// Begins to accept clients once the member is ready, and ends the task that served only the console and probes until then.
     pub fn admit_clients(&self) {
-        let was_waiting = self.apart.take().is_some();
+        let was_waiting = self.console_task.take().is_some();
         assert!(was_waiting, "invariant: clients are admitted once, and not after the stop");
-        let tasks = spawn(self.clients.take(), &self.ports, &self.shared);
-        self.tasks.borrow_mut().extend(tasks);
+        let tasks = spawn_accept_tasks(self.client_listeners.take(), &self.ports, &self.shared);
+        self.accept_tasks.borrow_mut().extend(tasks);
     }
 
     pub fn end(&self) {
-        self.apart.take();
-        self.tasks.take();
+        self.console_task.take();
+        self.accept_tasks.take();
     }
 }
 
 /// Spawns a task for each listener, which hands each accepted connection to a shard through that shard's channel in `ports`.
-fn spawn(
+fn spawn_accept_tasks(
     listeners: Vec<Listening>,
     ports: &Rc<[Port]>,
     shared: &Arc<MemberShared>,
 ) -> Vec<Task<()>> {
-    let accepting = listeners.into_iter().map(|(bound, options)| {
+    let accept_tasks = listeners.into_iter().map(|(bound, options)| {
         let ports = Rc::clone(ports);
         let shared = Arc::clone(shared);
         runtime::spawn_local(accept(bound.listen(), options.scope, move |accepted| {
@@ -79,20 +80,20 @@ fn spawn(
             port.post(ToShard::Connection(accepted, options.clone()));
         }))
     });
-    accepting.collect()
+    accept_tasks.collect()
 }
 
 /// Serves only the console and health probes at the clients' addresses, once this member refuses a peer whose data conflict with
 /// its own, or has waited for long with a console. Such a member may never be ready, and an operator must see why.
-fn spawn_apart(
+fn spawn_console_task(
     listeners: &[Listening],
     ports: &Rc<[Port]>,
     shared: &Arc<MemberShared>,
 ) -> Task<()> {
-    let copy = |(bound, options): &Listening| {
+    let duplicate_for_console = |(bound, options): &Listening| {
         Some((bound.try_clone().ok()?, ListenerOptions { scope: Scope::Apart, ..options.clone() }))
     };
-    let listeners = listeners.iter().filter_map(copy).collect();
+    let listeners = listeners.iter().filter_map(duplicate_for_console).collect();
     let ports = Rc::clone(ports);
     let shared = Arc::clone(shared);
     runtime::spawn_local(async move {
@@ -101,7 +102,8 @@ fn spawn_apart(
         while shared.metrics.conflicts.get().is_empty() && !is_console_due() {
             runtime::sleep(limits::PEER_RETRY_MAX).await;
         }
-        let _accepting = spawn(listeners, &ports, &shared);
+        let _accept_tasks = spawn_accept_tasks(listeners, &ports, &shared);
+        // Keep those tasks until this one is dropped.
         pending().await
     })
 }

@@ -19,27 +19,28 @@ use crate::mesh::ToLog;
 /// The events that tasks of the log shard's executor have queued for the member.
 pub struct Inbox {
     events: RefCell<VecDeque<MemberEvent<runtime::Disk>>>,
-    signal: Signal,
+    wakeup: Signal,
     /// Requests of peers that wait for the member's response.
-    tickets: RefCell<Slab<oneshot::Sender<PeerResponse>>>,
+    response_senders: RefCell<Slab<oneshot::Sender<PeerResponse>>>,
     /// Reports the outcome of the most recently received snapshot to the task that waits for it.
     pub snapshot_outcome: RefCell<Option<oneshot::Sender<Result<(), String>>>>,
     /// The log's last index and the window's bytes after the last pass. The sender of a snapshot computes its pauses from them.
-    pub log: Cell<(Index, usize)>,
+    pub log_index_and_window_bytes: Cell<(Index, usize)>,
     /// The durable end of each segment of the log, as of the last raft tick.
-    pub log_parts: RefCell<Vec<urd_wal::LogPosition>>,
+    pub durable_segment_ends: RefCell<Vec<urd_wal::LogPosition>>,
     pub prefetcher: Prefetcher,
 }
 
 impl Inbox {
+    /// An empty queue of events for the member's loop, with the state that the loop shares with the other tasks of its executor.
     pub fn new(prefetcher: Prefetcher) -> Self {
         Self {
             events: RefCell::default(),
-            signal: Signal::default(),
-            tickets: RefCell::default(),
+            wakeup: Signal::default(),
+            response_senders: RefCell::default(),
             snapshot_outcome: RefCell::default(),
-            log: Cell::default(),
-            log_parts: RefCell::default(),
+            log_index_and_window_bytes: Cell::default(),
+            durable_segment_ends: RefCell::default(),
             prefetcher,
         }
     }
@@ -47,7 +48,7 @@ impl Inbox {
     /// Queues an event for the member, and wakes the log shard's loop.
     pub fn push(&self, event: MemberEvent<runtime::Disk>) {
         self.events.borrow_mut().push_back(event);
-        self.signal.set();
+        self.wakeup.set();
     }
 
     pub fn push_peer(&self, event: PeerEvent) {
@@ -59,24 +60,24 @@ impl Inbox {
     }
 
     /// Takes the queued events by swapping them with `empty`, whose allocation is reused.
-    pub fn swap(&self, empty: &mut VecDeque<MemberEvent<runtime::Disk>>) {
+    pub fn take_events(&self, empty: &mut VecDeque<MemberEvent<runtime::Disk>>) {
         debug_assert!(empty.is_empty(), "invariant: the member has received all earlier events");
         std::mem::swap(&mut *self.events.borrow_mut(), empty);
     }
 
     /// Waits until an event is queued, or the log shard's loop is woken.
     pub async fn wait(&self) {
-        self.signal.wait().await;
+        self.wakeup.wait().await;
     }
 
     /// Wakes the log shard's loop without an event.
     pub fn wake(&self) {
-        self.signal.set();
+        self.wakeup.set();
     }
 
     /// Wakes the log shard's loop after a minimal sleep, during which the executor polls for I/O. An immediate wake would keep
     /// the loop runnable, and the executor would then look for new requests only every few milliseconds.
-    pub fn wake_after_arrivals(self: &Rc<Self>) {
+    pub fn wake_after_polling_io(self: &Rc<Self>) {
         let inbox = Rc::clone(self);
         runtime::spawn_local(async move {
             runtime::sleep(Duration::from_micros(1)).await;
@@ -88,11 +89,12 @@ impl Inbox {
     /// Registers a peer's request. Returns the ticket to pass to `respond`, and the channel on which the response then arrives.
     pub fn expect_response(&self) -> (Ticket, oneshot::Receiver<PeerResponse>) {
         let (sender, receiver) = oneshot::channel();
-        (self.tickets.borrow_mut().insert(sender), receiver)
+        (self.response_senders.borrow_mut().insert(sender), receiver)
     }
 
+    /// Passes the member's `response` to the task that waits with a peer's request. `expect_response` has returned the `ticket`.
     pub fn respond(&self, ticket: Ticket, response: PeerResponse) {
-        let sender = self.tickets.borrow_mut().try_remove(ticket);
+        let sender = self.response_senders.borrow_mut().try_remove(ticket);
         let sender = sender.expect("invariant: a request of a peer has one response");
         // The response is dropped if the peer has disconnected.
         sender.send(response).ok();

@@ -52,60 +52,68 @@ use crate::start::{member_list, options};
 use crate::tasks::{auto_compaction, member_reports, migration, publish, root_password, sampling};
 
 /// The raft index at which a new cluster's store begins, before any entry.
-const FIRST_STATE: Index = Index(1);
+const BOOTSTRAP_INDEX: Index = Index(1);
 
 /// The inputs of the log shard's thread, such as configuration and listeners, prepared before any executor starts.
 pub struct LogExecutor {
     pub config: Config,
-    pub raft: raft::DriverOptions,
+    pub raft_options: raft::DriverOptions,
     pub claim: IdentityClaim,
     pub shared: Arc<MemberShared>,
     pub listeners: Listeners,
     /// Answers health probes until the checkpoint and the log are open.
     pub early_probes: Option<EarlyProbes>,
     /// The certificate for connections with other members.
-    pub peer_identity: Arc<TlsIdentity>,
+    pub peer_certificate: Arc<TlsIdentity>,
     pub stop: Stop,
     /// Whether this start has converted the data of an etcd.
     pub has_taken_over: bool,
 }
 
 impl LogExecutor {
-    /// Runs the log shard until the member has ended. `archive` takes the applied entries, if the member has an archive.
+    /// Runs the log shard until the member has ended: opens the data, connects the other shards and the peers, starts the
+    /// background tasks, and runs the member's loop. `archive` takes the applied entries, if the member has an archive. `reports`
+    /// go to the main thread.
     pub async fn run(
         mut self,
-        log_ends: Vec<LogShardEnd>,
+        shard_channels: Vec<LogShardEnd>,
         archive: Option<ArchiveQueue>,
         reports: &mpsc::Sender<LogShardReport>,
     ) -> Result<MemberEnd, RunError> {
         // Sending fails only if the main thread has given up the start, so the error is ignored.
-        let report = |report| drop(reports.send(report));
+        let report = |change| drop(reports.send(change));
         let shared = Arc::clone(&self.shared);
-        lower_blocking_work(shared.shards.cpus.clone()).await;
+        lower_blocking_thread_priority(shared.shards.cpus.clone()).await;
         let inbox = Rc::new(Inbox::new(Prefetcher::new(&shared.shards.cpus)));
-        let local = new_shard(0, Arc::clone(&shared), Uplink::Local(Rc::clone(&inbox)));
-        self.start_proposing(&local);
-        let frontend =
-            Frontend::start(Rc::clone(&local), options::net(&self.config, &shared.memory));
-        let ports = connect_shards(&frontend, &inbox, log_ends);
+        let local_shard = new_shard(0, Arc::clone(&shared), Uplink::Local(Rc::clone(&inbox)));
+        self.start_proposing(&local_shard);
+        let frontend = Frontend::start(
+            Rc::clone(&local_shard),
+            options::connection_options(&self.config, &shared.memory),
+        );
+        let shard_ports = connect_shards(&frontend, &inbox, shard_channels);
 
         let OpenedData { mut driver, disk } = self.open_data(archive).await?;
-        migration::begin(&local, &driver.publish(), &self.config.state_dir())?;
+        migration::begin(&local_shard, &driver.publish(), &self.config.state_dir())?;
         let roster = self.open_roster(&driver)?;
-        root_password::begin(&local, driver.published(), &self.config)?;
-        self.warn_of_flags(&driver);
+        root_password::begin(&local_shard, driver.published(), &self.config)?;
+        self.warn_of_changed_flags(&driver);
         report(LogShardReport::Opened);
 
-        let end = driver.writer().log().durable_end();
-        let recorder = EndRecorder::start(&self.config.state_dir(), end, &shared.shards.cpus);
+        let log_end = driver.writer().log().durable_end();
+        let log_end_recorder =
+            EndRecorder::start(&self.config.state_dir(), log_end, &shared.shards.cpus);
         let hasher = Rc::new(Hasher::new(&shared.shards.cpus, Arc::clone(&shared.restarter)));
-        let service = self.peer_service(&inbox, &local, &disk, &hasher, &roster);
-        let (transport, peer_ports) = self.connect_peers(service, &frontend, &driver);
+        let peer_service = self.peer_service(&inbox, &local_shard, &disk, &hasher, &roster);
+        let (transport, peer_accept_tasks) = self.connect_peers(peer_service, &frontend, &driver);
         let comparer = self.comparer(&transport, hasher);
-        self.start_checks(&local, &comparer, &inbox);
-        let is_checked = Cell::new(!self.config.initial_corrupt_check || self.claim.is_first);
-        let opened = if is_checked.get() { None } else { Some(driver.publish()) };
-        let check = check_data(&local, &comparer, opened, &is_checked);
+        self.start_checks(&local_shard, &comparer, &inbox);
+        let has_passed_initial_check =
+            Cell::new(!self.config.initial_corrupt_check || self.claim.is_first_start);
+        let startup_view =
+            if has_passed_initial_check.get() { None } else { Some(driver.publish()) };
+        let initial_check =
+            run_initial_check(&local_shard, &comparer, startup_view, &has_passed_initial_check);
         if shared.limits.console {
             runtime::spawn_local(sampling::run(Arc::clone(&shared), Rc::clone(&transport)))
                 .detach();
@@ -113,19 +121,29 @@ impl LogExecutor {
                 .detach();
         }
 
-        let world = self.world(inbox, &ports, transport, &driver, &disk, roster);
+        let world = self.world(inbox, &shard_ports, transport, &driver, &disk, roster);
         let defragmentations = Arc::clone(&shared.defragmentations);
         let member = Member::new(world, self.member_settings(), driver, disk, defragmentations)?;
-        let tick = self.config.heartbeat_interval;
+        let tick_interval = self.config.heartbeat_interval;
         let stop = &self.stop;
+        // End the thread that has answered health probes during the start. A shard takes its listeners.
         drop(self.early_probes);
         // As in etcd, serve metrics and health probes at once. Clients are accepted only when a leader is known.
-        let accepting = Accepting::start(self.listeners, &ports, &shared);
-        let passes = log_shard::run(member, tick, stop, recorder, &is_checked, &accepting, report);
-        let ended = or(async { Ok(passes.await?) }, check).await;
+        let accepting = Accepting::start(self.listeners, &shard_ports, &shared);
+        let member_loop = log_shard::run(
+            member,
+            tick_interval,
+            stop,
+            log_end_recorder,
+            &has_passed_initial_check,
+            &accepting,
+            report,
+        );
+        // The initial corruption check runs beside the loop, and completes only if it fails.
+        let ended = or(async { Ok(member_loop.await?) }, initial_check).await;
         drop(accepting);
-        post_to_all(&ports, || ToShard::End);
-        peer_port::finish(peer_ports).await;
+        post_to_all(&shard_ports, || ToShard::End);
+        peer_port::stop_accepting(peer_accept_tasks).await;
         ended
     }
 
@@ -152,60 +170,65 @@ impl LogExecutor {
             ports: Rc::clone(ports),
             transport,
             state_dir: self.config.state_dir(),
-            last: Cell::default(),
-            learners: RefCell::new(world::learners(driver.members())),
+            last_published: Cell::default(),
+            known_learners: RefCell::new(world::learner_ids(driver.members())),
         }
     }
 
-    /// Opens the checkpoint and the log. With `--force-new-cluster`, this member becomes the only one, with the URLs of its
-    /// flags.
+    /// Opens the checkpoint and the log. With `--force-new-cluster`, this member becomes the only one. The peer URLs of its flags
+    /// count only if the store has none for it.
     async fn open_data(&self, archive: Option<ArchiveQueue>) -> Result<OpenedData, RunError> {
         let config = &self.config;
-        let alone = if config.force_new_cluster {
+        let forced_member = if config.force_new_cluster {
             let peer_ur_ls = url::texts(&config.initial_advertise_peer_urls);
             Some(ProtoMember { peer_ur_ls, ..self.shared.startup.advertised.clone() })
         } else {
             None
         };
         let cpus = &self.shared.shards.cpus;
-        OpenedData::open(config, &self.raft, &self.claim, archive, alone, cpus).await
+        OpenedData::open(config, &self.raft_options, &self.claim, archive, forced_member, cpus)
+            .await
     }
 
     /// Writes the file that has the random ids of this member's raft log and of each member's data directory (its disk), from
     /// the file's former content and the ids in the store. With the returned `Roster`, handshakes refuse a peer that has another
     /// log, or another disk than before.
     fn open_roster(&self, driver: &MemberDriver) -> Result<Rc<Roster>, RunError> {
-        let own = self.shared.identity.member;
+        let own_id = self.shared.identity.member;
         let state_dir = self.config.state_dir();
-        let record =
-            DiskRecord::of_running(self.claim.record.clone(), own, driver.members().recorded());
+        let record = DiskRecord::of_running(
+            self.claim.disk_record.clone(),
+            own_id,
+            driver.members().recorded(),
+        );
         disk_file::write(&state_dir, &record)?;
         if let Some(history) = driver.members().history() {
             tracing::info!(origin = %history.origin, timeline = %history.timeline, disk = %record.disk, "opened the data");
         }
-        let member = OpenMember {
+        let open_member = OpenMember {
             publication: Arc::clone(&self.shared.publication),
             metrics: Arc::clone(&self.shared.metrics),
         };
-        Ok(Roster::new(own, state_dir, record, Some(member)))
+        Ok(Roster::new(own_id, state_dir, record, Some(open_member)))
     }
 
     /// Starts the tasks that propose without a client: compactions, and this member's name and URLs.
-    fn start_proposing(&self, local: &Rc<Shard>) {
-        let compacting = auto_compaction::run(Rc::clone(local), self.config.auto_compaction);
+    fn start_proposing(&self, local_shard: &Rc<Shard>) {
+        let compacting = auto_compaction::run(Rc::clone(local_shard), self.config.auto_compaction);
         runtime::spawn_local(compacting).detach();
-        let own = self.shared.startup.advertised.clone();
-        let publishing = publish::run(Rc::clone(local), own);
+        let own_member = self.shared.startup.advertised.clone();
+        let publishing = publish::run(Rc::clone(local_shard), own_member);
         runtime::spawn_local(publishing).detach();
     }
 
     /// Warns if bootstrap flags such as `--initial-cluster` have changed since the member's first start. The new values are
     /// ignored, which may explain why this member has no leader.
-    fn warn_of_flags(&self, driver: &MemberDriver) {
+    fn warn_of_changed_flags(&self, driver: &MemberDriver) {
         let flags = &self.claim.first_flags;
-        let own = self.shared.identity.member;
-        let warnings = if driver.node().last_index() > FIRST_STATE {
-            flags.warnings(own, &driver.members().to_vec())
+        let own_id = self.shared.identity.member;
+        // A log that ends at the bootstrap index has no entry of any leader: this member has never been in a quorum.
+        let warnings = if driver.node().last_index() > BOOTSTRAP_INDEX {
+            flags.warnings(own_id, &driver.members().to_vec())
         } else {
             Vec::from_iter(flags.warning_without_quorum())
         };
@@ -214,17 +237,17 @@ impl LogExecutor {
         }
     }
 
-    /// Builds the handler of the other members' messages, requests and snapshots. `local` is the shard of this executor.
+    /// Builds the handler of the other members' messages, requests and snapshots. `local_shard` is the shard of this executor.
     fn peer_service(
         &self,
         inbox: &Rc<Inbox>,
-        local: &Rc<Shard>,
+        local_shard: &Rc<Shard>,
         disk: &runtime::Disk,
         hasher: &Rc<Hasher>,
         roster: &Rc<Roster>,
     ) -> PeerService {
         PeerService {
-            rejoins: Rc::new(Rejoins::new(local, roster, self.config.auto_rejoin)),
+            rejoins: Rc::new(Rejoins::new(local_shard, roster, self.config.auto_rejoin)),
             roster: Rc::clone(roster),
             stop: self.stop.clone(),
             inbox: Rc::clone(inbox),
@@ -245,33 +268,35 @@ impl LogExecutor {
         frontend: &Rc<Frontend>,
         driver: &MemberDriver,
     ) -> (Rc<Transport>, Vec<Task<()>>) {
-        let own = self.shared.identity.member;
-        let options = options::peer(
+        let own_id = self.shared.identity.member;
+        let options = options::transport_options(
             &self.config,
             self.shared.identity,
-            self.raft.start_id,
-            &self.peer_identity,
+            self.raft_options.start_id,
+            &self.peer_certificate,
         );
         let rejoins = Rc::clone(&service.rejoins);
         let roster = Rc::clone(&service.roster);
         let transport = Transport::start(options, Rc::new(service), roster);
+        // The transport owns the service, so the service refers back to it only weakly.
         rejoins.transport.get_or_init(|| Rc::downgrade(&transport));
         // A member that joins has no members in its store yet, so it uses the list that the running cluster has sent.
-        let peers = match &self.claim.running {
+        let peers = match &self.claim.running_members {
             Some(running) if driver.members().is_empty() => {
-                member_list::peers(running.members.iter(), own)
+                member_list::peers(running.members.iter(), own_id)
             }
-            _ => member_list::peers(driver.members().iter(), own),
+            _ => member_list::peers(driver.members().iter(), own_id),
         };
         transport.set_peers(&peers);
         let listeners = std::mem::take(&mut self.listeners.peers);
-        let accepting = peer_port::accept_all(listeners, &transport, Some(frontend));
-        (transport, accepting)
+        let accept_tasks = peer_port::accept_all(listeners, &transport, Some(frontend));
+        (transport, accept_tasks)
     }
 
+    /// Builds the part that compares this member's `HashKV` with those of its peers.
     fn comparer(&self, transport: &Rc<Transport>, hasher: Rc<Hasher>) -> Comparer {
         Comparer {
-            own: self.shared.identity.member,
+            own_id: self.shared.identity.member,
             request_timeout: self.shared.limits.request_timeout(),
             transport: Rc::clone(transport),
             hasher,
@@ -279,10 +304,10 @@ impl LogExecutor {
     }
 
     /// Starts the tasks that look for damaged files, and for data that differ between members.
-    fn start_checks(&self, local: &Rc<Shard>, comparer: &Comparer, inbox: &Rc<Inbox>) {
-        corruption::start(local, comparer, &self.stop, &self.config);
+    fn start_checks(&self, local_shard: &Rc<Shard>, comparer: &Comparer, inbox: &Rc<Inbox>) {
+        corruption::start(local_shard, comparer, &self.stop, &self.config);
         let scrubber = Scrubber {
-            shard: Rc::clone(local),
+            shard: Rc::clone(local_shard),
             comparer: comparer.clone(),
             inbox: Rc::clone(inbox),
             config: self.config.clone(),
@@ -293,6 +318,7 @@ impl LogExecutor {
         runtime::spawn_local(scrubber.run()).detach();
     }
 
+    /// The settings of the member's loop, from the flags and from what this start has found.
     fn member_settings(&self) -> MemberSettings {
         let config = &self.config;
         // In a new cluster no member can go back to an older release, so the cluster version is raised at once.
@@ -315,6 +341,7 @@ impl LogExecutor {
                 silence_min: config.silence_min(),
                 sheds_clients: config.sheds_clients,
                 takes_clients: !config.is_arbiter,
+                // After a take-over from etcd all members start together, so the first election need not wait for a timeout.
                 campaigns_at_start: self.has_taken_over,
             },
             v2_history: config.v2_history,
@@ -325,32 +352,36 @@ impl LogExecutor {
                 disarms: config.auto_disarm,
             },
             upgrade_after,
-            random: self.raft.start_id,
+            random: self.raft_options.start_id,
             slow_request: config.monitoring.slow_request,
             bounds: WorkBounds { heap_bytes, ..WorkBounds::default() },
         }
     }
 }
 
-/// Runs the initial corruption check, if `opened` is given: compares that view, taken at the start, with the other members' data.
-/// Returns only if the check fails. If it passes, sets `is_checked` and stays pending.
-async fn check_data(
+/// Runs the initial corruption check, if `startup_view` is given: compares that view, taken at the start, with the other members'
+/// data. Returns only if the check fails. If it passes, sets `has_passed` and stays pending.
+async fn run_initial_check(
     shard: &Rc<Shard>,
     comparer: &Comparer,
-    opened: Option<View>,
-    is_checked: &Cell<bool>,
+    startup_view: Option<View>,
+    has_passed: &Cell<bool>,
 ) -> Result<MemberEnd, RunError> {
-    if let Some(opened) = opened {
-        initial_check::run(shard, comparer, opened).await?;
-        is_checked.set(true);
+    if let Some(startup_view) = startup_view {
+        initial_check::run(shard, comparer, startup_view).await?;
+        has_passed.set(true);
     }
     pending().await
 }
 
 /// Connects the log shard's channels with the other shards. Returns a sending handle for each shard, indexed by its number.
-fn connect_shards(own: &Rc<Frontend>, inbox: &Rc<Inbox>, ends: Vec<LogShardEnd>) -> Rc<[Port]> {
-    let mut ports = vec![Port::Local(Rc::clone(own))];
-    for (to_shard, mut receiver) in ends {
+fn connect_shards(
+    local_frontend: &Rc<Frontend>,
+    inbox: &Rc<Inbox>,
+    shard_channels: Vec<LogShardEnd>,
+) -> Rc<[Port]> {
+    let mut ports = vec![Port::Local(Rc::clone(local_frontend))];
+    for (to_shard, mut receiver) in shard_channels {
         ports.push(Port::Mesh(to_shard));
         let inbox = Rc::clone(inbox);
         runtime::spawn_local(async move {
@@ -364,7 +395,7 @@ fn connect_shards(own: &Rc<Frontend>, inbox: &Rc<Inbox>, ends: Vec<LogShardEnd>)
 }
 
 /// Lowers the priority of the executor's thread for blocking work, so that it does not delay the shards.
-async fn lower_blocking_work(cpus: Vec<usize>) {
+async fn lower_blocking_thread_priority(cpus: Vec<usize>) {
     if let Err(error) = runtime::spawn_blocking(move || runtime::make_background(&cpus)).await {
         tracing::info!(%error, "blocking work runs at the shards' own priority");
     }

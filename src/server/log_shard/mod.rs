@@ -42,7 +42,7 @@ enum Clients {
 }
 
 /// Waits for an event, but not beyond `deadline`.
-async fn wait(inbox: &Inbox, deadline: Option<Instant>) {
+async fn wait_for_event(inbox: &Inbox, deadline: Option<Instant>) {
     let Some(deadline) = deadline else { return inbox.wait().await };
     runtime::within(deadline.saturating_duration_since(Instant::now()), inbox.wait()).await;
 }
@@ -51,11 +51,11 @@ async fn wait(inbox: &Inbox, deadline: Option<Instant>) {
 fn start_clock(inbox: &Rc<Inbox>, interval: Duration) -> Rc<Cell<u32>> {
     let ticks = Rc::new(Cell::new(0));
     let inbox = Rc::clone(inbox);
-    let counted = Rc::clone(&ticks);
+    let task_ticks = Rc::clone(&ticks);
     runtime::spawn_local(async move {
         loop {
             runtime::tick(interval).await;
-            counted.set(counted.get() + 1);
+            task_ticks.set(task_ticks.get() + 1);
             inbox.wake();
         }
     })
@@ -66,36 +66,37 @@ fn start_clock(inbox: &Rc<Inbox>, interval: Duration) -> Rc<Cell<u32>> {
 /// Once in each heartbeat interval, updates the metrics, and records for systemd's watchdog since when a log write is pending.
 struct Heartbeat {
     interval: Duration,
-    last: Instant,
+    last_beat_at: Instant,
     /// When the counters of peer traffic were last copied to the metrics.
-    counted: Instant,
+    traffic_copied_at: Instant,
 }
 
 impl Heartbeat {
     fn new(interval: Duration) -> Self {
-        Self { interval, last: Instant::now(), counted: Instant::now() }
+        Self { interval, last_beat_at: Instant::now(), traffic_copied_at: Instant::now() }
     }
 
-    /// Runs at each raft tick. Updates the metrics, the log's durable parts for the scrubber, and the age of a pending log write
-    /// for systemd's watchdog.
+    /// Runs at each raft tick. Updates the metrics, the durable end of each log segment for the scrubber, and the age of a
+    /// pending log write for systemd's watchdog.
     fn beat(&mut self, member: &Member<ServerWorld>) {
         let now = Instant::now();
         let world = member.world();
-        let passed = now.duration_since(self.last);
-        self.last = now;
+        let since_last_beat = now.duration_since(self.last_beat_at);
+        self.last_beat_at = now;
         let driver = member.driver();
         let shared = &world.shared;
         // A leader's heartbeat counts as late if more than two intervals have passed since the last one.
-        if passed > 2 * self.interval && driver.node().leads() && !driver.node().is_alone() {
+        if since_last_beat > 2 * self.interval && driver.node().leads() && !driver.node().is_alone()
+        {
             shared.metrics.server.heartbeats_late.fetch_add(1, Ordering::Relaxed);
         }
-        world.inbox.log_parts.replace(driver.writer().log().durable_parts());
+        world.inbox.durable_segment_ends.replace(driver.writer().log().durable_parts());
         shared.metrics.disk.transfers.store(driver.disks().transfers(), Ordering::Relaxed);
-        let waited = self.interval * driver.disks().write_ticks();
-        let begun = if waited.is_zero() { None } else { now.checked_sub(waited) };
-        shared.shards.progress.record_write(begun);
-        if now.duration_since(self.counted) >= limits::PEER_COUNT_INTERVAL {
-            self.counted = now;
+        let write_age = self.interval * driver.disks().write_ticks();
+        let write_started_at = if write_age.is_zero() { None } else { now.checked_sub(write_age) };
+        shared.shards.progress.record_write(write_started_at);
+        if now.duration_since(self.traffic_copied_at) >= limits::PEER_COUNT_INTERVAL {
+            self.traffic_copied_at = now;
             let members = driver.published().members().iter();
             let traffic = members.filter_map(|it| world.transport.traffic(MemberId(it.id)));
             shared.metrics.peers.store(Arc::new(traffic.collect()));
@@ -105,33 +106,33 @@ impl Heartbeat {
 
 /// Runs the log shard's loop until `stop` is set, every shard has drained and nothing is in flight; then closes the log.
 ///
-/// `tick` is the heartbeat interval. Clients are admitted once the member can serve them and the initial corruption check has
-/// passed or is skipped (`is_checked`). The shards drain when `stop` is set or asks to drain, or this member was removed from the
-/// cluster. `report` gets each of the two changes at most once.
+/// `tick_interval` is the heartbeat interval. Clients are admitted once the member can serve them and the initial corruption
+/// check has passed or is skipped (`has_passed_initial_check`). The shards drain when `stop` is set or asks to drain, or this
+/// member was removed from the cluster. `report` gets `Ready` and `Stopping`, each at most once.
 ///
 /// # Errors
 /// The member cannot go on, for example after a failed write to its log.
 pub async fn run(
     mut member: Member<ServerWorld>,
-    tick: Duration,
+    tick_interval: Duration,
     stop: &Stop,
-    mut recorder: EndRecorder,
-    is_checked: &Cell<bool>,
+    mut log_end_recorder: EndRecorder,
+    has_passed_initial_check: &Cell<bool>,
     accepting: &Accepting,
     report: impl Fn(LogShardReport),
 ) -> Result<MemberEnd, MemberFailure> {
     let inbox = Rc::clone(&member.world().inbox);
-    let ticks = start_clock(&inbox, tick);
+    let ticks = start_clock(&inbox, tick_interval);
     let mut deadline = None;
-    let mut heartbeat = Heartbeat::new(tick);
+    let mut heartbeat = Heartbeat::new(tick_interval);
     let mut events = VecDeque::new();
     let mut clients = Clients::Waiting;
     inbox.wake();
     loop {
-        wait(&inbox, deadline).await;
+        wait_for_event(&inbox, deadline).await;
         // Let the runnable tasks go first, so that their requests are handled in this pass.
         futures_lite::future::yield_now().await;
-        inbox.swap(&mut events);
+        inbox.take_events(&mut events);
         for event in events.drain(..) {
             member.receive(event)?;
         }
@@ -141,21 +142,25 @@ pub async fn run(
             member.tick();
             heartbeat.beat(&member);
         }
-        let next = member.pass()?;
-        recorder.update(member.driver().writer().log().durable_end(), has_ticked);
-        inbox.log.set((member.driver().node().last_index(), member.driver().node().window_bytes()));
-        if next.is_now {
-            inbox.wake_after_arrivals();
+        let next_pass = member.pass()?;
+        log_end_recorder.update(member.driver().writer().log().durable_end(), has_ticked);
+        // The sender of a snapshot computes its pauses from these.
+        inbox
+            .log_index_and_window_bytes
+            .set((member.driver().node().last_index(), member.driver().node().window_bytes()));
+        // Work is left, so the next pass must not wait for an event.
+        if next_pass.is_now {
+            inbox.wake_after_polling_io();
         }
-        deadline = next.at;
-        if clients == Clients::Waiting && is_checked.get() && is_ready(&member) {
+        deadline = next_pass.at;
+        if clients == Clients::Waiting && has_passed_initial_check.get() && is_ready(&member) {
             clients = Clients::Served;
-            member.world().shared.startup.complete();
+            member.world().shared.startup.set_complete();
             accepting.admit_clients();
             report(LogShardReport::Ready);
         }
-        let is_signalled = stop.is_set();
-        let is_ending = is_signalled || member.is_removed();
+        let is_stop_requested = stop.is_set();
+        let is_ending = is_stop_requested || member.is_removed();
         if clients != Clients::Draining && (is_ending || stop.is_draining()) {
             clients = Clients::Draining;
             tracing::info!("stopping: no new connections, answering calls in flight");
@@ -164,9 +169,10 @@ pub async fn run(
             post_to_all(&member.world().ports, || ToShard::Drain);
         }
         if is_ending {
-            if let Some(end) = member.stop(is_signalled) {
+            // The member's shutdown takes several passes, and returns its result after the last one.
+            if let Some(end) = member.stop(is_stop_requested) {
                 member.world().transport.stop().await;
-                recorder.finish(member.driver().writer().log().durable_end());
+                log_end_recorder.finish(member.driver().writer().log().durable_end());
                 member.into_driver().close().await.map_err(MemberFailure::Close)?;
                 return Ok(end);
             }
@@ -183,5 +189,5 @@ fn is_ready(member: &Member<ServerWorld>) -> bool {
     let shared = &member.world().shared;
     member.can_serve()
         && is_published(&shared.publication.load(), &shared.startup.advertised)
-        && !root_password::is_due(shared)
+        && !root_password::must_enable_auth(shared)
 }

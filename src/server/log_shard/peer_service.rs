@@ -53,18 +53,18 @@ impl Handler for PeerService {
     fn request(&self, from: Option<MemberId>, kind: u8, body: Bytes) -> ResponseFuture {
         let response = match (PeerRequestKind::from_byte(kind), from) {
             (Some(PeerRequestKind::Members), _) => self.list_members(&body),
-            (Some(PeerRequestKind::Admission), _) => Ok(self.describe()),
-            (Some(PeerRequestKind::Rejoin), _) => return self.rejoin(body),
+            (Some(PeerRequestKind::Admission), _) => Ok(self.admission_response()),
+            (Some(PeerRequestKind::Rejoin), _) => return self.respond_to_rejoin(body),
             // The leader has found that this member's data differ from a majority's.
             (Some(PeerRequestKind::Differs), Some(_)) => {
-                divergence::replace_own(&self.shared.restarter, &self.stop);
+                divergence::stop_to_replace_own_data(&self.shared.restarter, &self.stop);
                 Ok(Bytes::new())
             }
-            (Some(PeerRequestKind::Hash), Some(_)) => return self.hash(&body),
+            (Some(PeerRequestKind::Hash), Some(_)) => return self.respond_with_hash(&body),
             (Some(PeerRequestKind::Report), Some(_)) => {
-                Ok(member_reports::own(&self.shared).encode_to_vec().into())
+                Ok(member_reports::own_report(&self.shared).encode_to_vec().into())
             }
-            (Some(kind), Some(_)) => return self.hand_over(kind, body),
+            (Some(kind), Some(_)) => return self.forward_to_member(kind, body),
             (Some(_), None) => Err("only members may send this request"),
             (None, _) => Err("unknown kind of request"),
         };
@@ -75,6 +75,7 @@ impl Handler for PeerService {
         Rc::clone(&self.snapshots).receive(from, &header, reader);
     }
 
+    /// Handles a peer's refusal of this member's connection. If the cluster has removed this member, notifies the member's loop.
     fn refused(&self, refusal: &PeerRefusal) {
         if refusal.reason == RefusalReason::Removed {
             self.inbox.push_peer(PeerEvent::Removed);
@@ -91,6 +92,7 @@ impl Handler for PeerService {
 }
 
 impl PeerService {
+    /// Responds to a request for the list of members, as from a process that starts. `body` has only the request's format number.
     fn list_members(&self, body: &[u8]) -> Result<Bytes, &'static str> {
         if !member_list::is_request(body) {
             return Err("a request of another version");
@@ -99,18 +101,22 @@ impl PeerService {
         if published.view.members().is_empty() {
             return Err("this member has not joined the cluster yet");
         }
-        Ok(member_list::response(self.shared.identity.cluster, published.view.members().to_vec()))
+        Ok(member_list::encode_response(
+            self.shared.identity.cluster,
+            published.view.members().to_vec(),
+        ))
     }
 
-    /// Tells a newcomer what this member knows of its cluster.
-    fn describe(&self) -> Bytes {
+    /// The response to a process that looks for its cluster: what this running member knows of the cluster, its log and its
+    /// disks.
+    fn admission_response(&self) -> Bytes {
         let published = self.shared.publication.load();
         let running = RunningMember::new(self.shared.identity, &self.roster.record(), &published);
         wire::encode_response(&AdmissionResponse::Running(running))
     }
 
     /// Serves `--auto-rejoin` in a detached task, so that its membership changes complete even if the requester gives up.
-    fn rejoin(&self, body: Bytes) -> ResponseFuture {
+    fn respond_to_rejoin(&self, body: Bytes) -> ResponseFuture {
         let rejoins = Rc::clone(&self.rejoins);
         let (sender, response) = oneshot::channel();
         runtime::spawn_local(async { drop(sender.send(rejoins.respond(body).await)) }).detach();
@@ -118,10 +124,11 @@ impl PeerService {
     }
 
     /// Queues a peer's request for the member's loop, and returns the future of its response.
-    fn hand_over(&self, kind: PeerRequestKind, body: Bytes) -> ResponseFuture {
+    fn forward_to_member(&self, kind: PeerRequestKind, body: Bytes) -> ResponseFuture {
         let Some(request) = PeerRequest::decode(kind, body) else {
             return refuse("malformed request");
         };
+        // The member's loop names the request by the ticket when it responds.
         let (ticket, response) = self.inbox.expect_response();
         self.inbox.push_peer(PeerEvent::Request { ticket, request });
         Box::pin(async move {
@@ -131,7 +138,7 @@ impl PeerService {
     }
 
     /// Responds to a peer that compares data: hashes the keys' history up to the revision in `body`.
-    fn hash(&self, body: &[u8]) -> ResponseFuture {
+    fn respond_with_hash(&self, body: &[u8]) -> ResponseFuture {
         let Some(revision) = body.first_chunk::<8>().map(|bytes| i64::from_le_bytes(*bytes)) else {
             return refuse("malformed request for a hash");
         };

@@ -4,10 +4,10 @@
 //! separate connection, and another thread reads its pages.
 //!
 //! A snapshot shares the disk, the network and both ends' CPUs with writes. So the receiver pauses after each piece as long
-//! as the piece took. The sender sends a chunk when the receiver has written the one before, and then pauses [`PAUSES`] times as
-//! long as that took. It does not pause while nobody writes, or while the entries after the snapshot fill their memory
-//! budget faster than the snapshot is sent ([`Pace`]). Pauses never slow it
-//! below [`BYTES_PER_SECOND_MIN`].
+//! as the piece took. The sender sends a chunk when the receiver has written the one before, and then pauses
+//! [`SENDER_PAUSE_FACTOR`] times as long as that took. It does not pause while nobody writes, or while the entries after the
+//! snapshot fill their memory budget faster than the snapshot is sent ([`Pace`]). Pauses never slow it below
+//! [`BYTES_PER_SECOND_MIN`].
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -37,7 +37,7 @@ use crate::shard::MemberShared;
 /// Longest pause after writing a part of a received snapshot. The pauses leave the disk to clients' writes.
 const RECEIVER_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// After sending a chunk of a snapshot, the leader pauses this many times as long as the chunk took.
-const PAUSES: u32 = 3;
+const SENDER_PAUSE_FACTOR: u32 = 3;
 /// Longest pause after sending a snapshot chunk. Pauses grow with the time that a chunk took, so a slow disk needs this cap.
 const SENDER_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Snapshots are never throttled below this rate (30 s a gigabyte): fault tolerance is reduced while a member waits for one.
@@ -45,7 +45,7 @@ const BYTES_PER_SECOND_MIN: f64 = 36e6;
 /// Memory budget, beyond the usual window, for the raft entries that the leader retains while it sends a snapshot. The transfer
 /// is not throttled while the budget fills faster than the snapshot is sent. The value leaves a margin below
 /// [`limits::CATCH_UP_BYTES_MAX`], since more entries arrive while the follower catches up, and transfer times vary.
-const SPARE_BYTES: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX) / 2;
+const RETAINED_BYTES_BUDGET: usize = (limits::CATCH_UP_BYTES_MAX - limits::WINDOW_BYTES_MAX) / 2;
 
 /// Receives snapshots, one at a time.
 pub struct SnapshotReceiver {
@@ -53,7 +53,7 @@ pub struct SnapshotReceiver {
     shared: Arc<MemberShared>,
     disk: runtime::Disk,
     /// Held while a snapshot is received, so that the next snapshot waits until this one's files are installed or removed.
-    turn: Mutex<()>,
+    receive_lock: Mutex<()>,
 }
 
 /// Sends snapshots to members that lag.
@@ -69,40 +69,53 @@ pub struct SnapshotSender {
 #[derive(Default)]
 struct Pace {
     /// The raft log's last index when the previous snapshot chunk was sent. If it has not changed, no client is writing.
-    last: Index,
+    previous_last_index: Index,
 }
 
 impl Pace {
-    /// How long to pause after a snapshot chunk whose transfer lasted `took`. `sent` is the fraction of the snapshot sent so far.
-    /// `last` is the raft log's last index, and `bytes` the size of its entries in memory.
-    fn pause(&mut self, took: Duration, sent: f64, last: Index, bytes: usize) -> Duration {
-        let is_idle = self.last == last;
-        self.last = last;
-        let used = bytes.saturating_sub(limits::WINDOW_BYTES_MAX);
-        let is_urgent = used as f64 > sent * SPARE_BYTES as f64;
-        if is_idle || is_urgent { Duration::ZERO } else { (took * PAUSES).min(SENDER_PAUSE_MAX) }
+    /// How long to pause after a snapshot chunk whose transfer lasted `took`, to leave disk and network to clients' writes.
+    /// `last_index` is the raft log's, and `window_bytes` the size of its entries in memory.
+    fn pause(
+        &mut self,
+        took: Duration,
+        sent_fraction: f64,
+        last_index: Index,
+        window_bytes: usize,
+    ) -> Duration {
+        let is_idle = self.previous_last_index == last_index;
+        self.previous_last_index = last_index;
+        // The leader retains the entries after the snapshot. Hurry if they fill their budget faster than the snapshot is sent.
+        let retained_bytes = window_bytes.saturating_sub(limits::WINDOW_BYTES_MAX);
+        let is_urgent = retained_bytes as f64 > sent_fraction * RETAINED_BYTES_BUDGET as f64;
+        if is_idle || is_urgent {
+            Duration::ZERO
+        } else {
+            (took * SENDER_PAUSE_FACTOR).min(SENDER_PAUSE_MAX)
+        }
     }
 }
 
 impl SnapshotReceiver {
     /// A receiver that writes snapshots to `disk`, the directory of the checkpoint.
     pub fn new(inbox: Rc<Inbox>, shared: Arc<MemberShared>, disk: runtime::Disk) -> Rc<Self> {
-        Rc::new(Self { inbox, shared, disk, turn: Mutex::new(()) })
+        Rc::new(Self { inbox, shared, disk, receive_lock: Mutex::new(()) })
     }
 
     /// Starts a task that receives and installs a snapshot, and reports the outcome to its sender.
     pub fn receive(self: Rc<Self>, from: MemberId, header: &[u8], mut reader: SnapshotReader) {
         let message = snapshot_message(header, from, self.shared.identity.member);
         runtime::spawn_local(async move {
-            let turn = self.turn.lock().await;
-            let begun = Instant::now();
+            let receive_guard = self.receive_lock.lock().await;
+            let started_at = Instant::now();
             let received = match message {
                 Err(malformed) => Err(format!("malformed announcement: {malformed}")),
-                Ok(message) => self.hand_over(message, &mut reader).await,
+                Ok(message) => self.write_and_install(message, &mut reader).await,
             };
-            drop(turn);
+            drop(receive_guard);
             match &received {
-                Ok(()) => tracing::info!(%from, took = ?begun.elapsed(), "installed a snapshot"),
+                Ok(()) => {
+                    tracing::info!(%from, took = ?started_at.elapsed(), "installed a snapshot")
+                }
                 Err(reason) => tracing::warn!(%from, "did not install a snapshot: {reason}"),
             }
             // An error is ignored: a leader that has disconnected will send another snapshot.
@@ -111,27 +124,34 @@ impl SnapshotReceiver {
         .detach();
     }
 
-    /// Writes a snapshot to disk, hands it to the member, and waits for the outcome.
-    async fn hand_over(&self, message: Message, reader: &mut SnapshotReader) -> Result<(), String> {
-        let start = Instant::now();
-        let writing = Cell::new(Duration::ZERO);
-        let begun = Cell::new(start);
-        let next = async || {
+    /// Writes a snapshot to disk, passes it to the member's loop to install, and waits for the outcome. `message` announces it.
+    async fn write_and_install(
+        &self,
+        message: Message,
+        reader: &mut SnapshotReader,
+    ) -> Result<(), String> {
+        let started_at = Instant::now();
+        let total_write_time = Cell::new(Duration::ZERO);
+        let write_started_at = Cell::new(started_at);
+        let next_chunk = async || {
             let chunk = reader.next().await.map_err(|error| error.to_string());
-            begun.set(Instant::now());
+            write_started_at.set(Instant::now());
             chunk
         };
         // Pause after each piece as long as writing it took, which leaves the disk to clients' writes.
         let pause = async || {
-            writing.set(writing.get() + begun.get().elapsed());
-            runtime::sleep(begun.get().elapsed().min(RECEIVER_PAUSE_MAX)).await;
-            begun.set(Instant::now());
+            total_write_time.set(total_write_time.get() + write_started_at.get().elapsed());
+            runtime::sleep(write_started_at.get().elapsed().min(RECEIVER_PAUSE_MAX)).await;
+            write_started_at.set(Instant::now());
         };
-        let arrived = snapshots::receive(self.disk.clone(), message, next, pause).await?;
-        self.shared.metrics.snapshot_saved(start.elapsed(), writing.get() + begun.get().elapsed());
+        let arrived = snapshots::receive(self.disk.clone(), message, next_chunk, pause).await?;
+        self.shared.metrics.snapshot_saved(
+            started_at.elapsed(),
+            total_write_time.get() + write_started_at.get().elapsed(),
+        );
         let (sender, outcome) = oneshot::channel();
-        let former = self.inbox.snapshot_outcome.replace(Some(sender));
-        debug_assert!(former.is_none(), "invariant: the member gets one snapshot at a time");
+        let former_sender = self.inbox.snapshot_outcome.replace(Some(sender));
+        debug_assert!(former_sender.is_none(), "invariant: the member gets one snapshot at a time");
         self.inbox.push(MemberEvent::SnapshotArrived(Box::new(arrived)));
         outcome.await.unwrap_or_else(|_| Err("this member is stopping".to_owned()))
     }
@@ -167,42 +187,49 @@ impl SnapshotSender {
             tracing::info!(%to, "converting the snapshot for a member that runs an earlier release");
         }
         // A random number for the name of a converted snapshot's file.
-        let number = random::unpredictable().map_err(|error| error.to_string())?;
-        let export = SnapshotExport::for_version(disk, &view, version, number).await;
+        let file_number = random::unpredictable().map_err(|error| error.to_string())?;
+        let export = SnapshotExport::for_version(disk, &view, version, file_number).await;
         if let Err(EngineError::Damaged(damage)) = &export {
-            restarter.read_failed(damage);
+            // This member's files are damaged, so the process restarts to repair them.
+            restarter.restart_after_failed_read(damage);
         }
         let mut export = Some(export.map_err(|error| error.to_string())?);
+        // The export has all that the transfer needs, so do not hold the view for that long.
         drop(view);
-        let mut begun: Option<Instant> = None;
+        let mut chunk_started_at: Option<Instant> = None;
         let mut pace = Pace::default();
-        let start = Instant::now();
-        let mut bytes = 0;
-        let next = async || {
+        let started_at = Instant::now();
+        let mut sent_bytes = 0;
+        let next_chunk = async || {
+            // The export moves to the reading thread and back for each chunk.
             let mut source = export.take().ok_or("the chunk before has failed")?;
-            if let Some(begun) = begun {
-                let took = begun.elapsed();
-                let sent = source.progress();
-                let due = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND_MIN);
-                let spare = due.saturating_sub(start.elapsed());
-                let (last_index, window_bytes) = inbox.log.get();
-                runtime::sleep(pace.pause(took, sent, last_index, window_bytes).min(spare)).await;
+            if let Some(chunk_started_at) = chunk_started_at {
+                let took = chunk_started_at.elapsed();
+                let sent_fraction = source.progress();
+                let time_at_min_rate =
+                    Duration::from_secs_f64(sent_bytes as f64 / BYTES_PER_SECOND_MIN);
+                let pause_max = time_at_min_rate.saturating_sub(started_at.elapsed());
+                let (last_index, window_bytes) = inbox.log_index_and_window_bytes.get();
+                runtime::sleep(
+                    pace.pause(took, sent_fraction, last_index, window_bytes).min(pause_max),
+                )
+                .await;
             }
-            begun = Some(Instant::now());
+            chunk_started_at = Some(Instant::now());
             // Read the snapshot's next chunk on another thread, so that the log shard does not wait for the disk.
-            let read = move || {
+            let read_chunk = move || {
                 let chunk = source.next_chunk();
                 (source, chunk)
             };
-            let (source, chunk) = disk.compute(read).await;
+            let (source, chunk) = disk.compute(read_chunk).await;
             export = Some(source);
-            bytes += chunk.iter().flatten().map(|it| it.len()).sum::<usize>();
+            sent_bytes += chunk.iter().flatten().map(|it| it.len()).sum::<usize>();
             chunk.map_err(|damage| {
-                restarter.record(RepairCause::Damaged, &damage.to_string());
+                restarter.record_damage(RepairCause::Damaged, &damage.to_string());
                 damage.to_string()
             })
         };
-        let sent = transport.send_snapshot(to, header, next).await;
+        let sent = transport.send_snapshot(to, header, next_chunk).await;
         sent.map_err(|error| error.to_string())
     }
 }
@@ -216,12 +243,12 @@ mod tests {
         let mut pace = Pace::default();
         let took = Duration::from_millis(10);
         let usual = limits::WINDOW_BYTES_MAX;
-        assert_eq!(pace.pause(took, 0.1, Index(5), usual), took * PAUSES);
+        assert_eq!(pace.pause(took, 0.1, Index(5), usual), took * SENDER_PAUSE_FACTOR);
         assert_eq!(pace.pause(took, 0.1, Index(5), usual), Duration::ZERO, "nobody writes");
         assert_eq!(pace.pause(took * 100, 0.1, Index(6), usual), SENDER_PAUSE_MAX);
         // A tenth of the allowance is used up. That is fine with a fifth of the snapshot sent, not with a twentieth.
-        let tenth = usual + SPARE_BYTES / 10;
-        assert_eq!(pace.pause(took, 0.2, Index(7), tenth), took * PAUSES);
+        let tenth = usual + RETAINED_BYTES_BUDGET / 10;
+        assert_eq!(pace.pause(took, 0.2, Index(7), tenth), took * SENDER_PAUSE_FACTOR);
         assert_eq!(pace.pause(took, 0.05, Index(8), tenth), Duration::ZERO);
         let all = limits::CATCH_UP_BYTES_MAX;
         assert_eq!(pace.pause(took, 1.0, Index(9), all), Duration::ZERO);

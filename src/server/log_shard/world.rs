@@ -51,9 +51,9 @@ pub struct ServerWorld {
     pub roster: Rc<Roster>,
     pub state_dir: PathBuf,
     pub snapshots: Rc<SnapshotSender>,
-    pub last: Cell<LastPublished>,
+    pub last_published: Cell<LastPublished>,
     /// The learners as of the last membership change, to count promotions.
-    pub learners: RefCell<Vec<MemberId>>,
+    pub known_learners: RefCell<Vec<MemberId>>,
 }
 
 /// A summary of the last published state, to detect what the next one changes.
@@ -102,13 +102,14 @@ impl World for ServerWorld {
         runtime::spawn_local(async move { inbox.push(job.await) }).detach();
     }
 
-    fn write(&self, write: PendingLogWrite) {
+    /// Awaits a write to the raft log in a task, which then reports its result and its duration to the member.
+    fn write(&self, pending_write: PendingLogWrite) {
         self.spawn(async move {
             let begun = Instant::now();
-            let result = write.done.await;
+            let result = pending_write.done.await;
             MemberEvent::Written(CompletedLogWrite {
                 result,
-                bytes: write.bytes,
+                bytes: pending_write.bytes,
                 begun,
                 ended: Instant::now(),
             })
@@ -120,8 +121,8 @@ impl World for ServerWorld {
         let state_dir = if view.fits_first_release() { None } else { Some(self.state_dir.clone()) };
         async move {
             let Some(state_dir) = state_dir else { return };
-            let noted = move || refuse_first_release(&state_dir);
-            if let Err(error) = runtime::spawn_blocking(noted).await {
+            let raise_format = move || refuse_first_release(&state_dir);
+            if let Err(error) = runtime::spawn_blocking(raise_format).await {
                 // Failing to raise the format in `identity.json` is not fatal: Urd's first release refuses the newer checkpoint
                 // anyway, only with a less clear error.
                 tracing::warn!("{error}");
@@ -132,6 +133,7 @@ impl World for ServerWorld {
     /// Whether the store's pages do not fit into memory, so that the member must prefetch them. Read-ahead is off meanwhile.
     fn is_under_memory_pressure(&self, view: &View) -> bool {
         let prefetcher = &self.inbox.prefetcher;
+        // This samples page faults and disk reads, and is true when memory pressure begins or ends.
         if prefetcher.look(Instant::now(), view.revision()) {
             let is_on = prefetcher.is_on();
             tracing::debug!(is_on, "prefetching has changed");
@@ -155,8 +157,9 @@ impl World for ServerWorld {
     fn publish(&self, published: Published) {
         let shared = &self.shared;
         let view = &published.view;
+        // The id of the raft log, the members' disks, and the random mark with which each leader has begun its term.
         let recorded = view.members().recorded();
-        let now = LastPublished {
+        let current = LastPublished {
             recorded: RecordedSummary {
                 has_log_id: recorded.log.is_some(),
                 disks: recorded.disks.len(),
@@ -174,54 +177,63 @@ impl World for ServerWorld {
                 revision: view.auth().revision(),
             },
         };
-        let last = self.last.replace(now);
-        if now.leader != last.leader {
-            if now.leader.is_some() {
+        let previous = self.last_published.replace(current);
+        if current.leader != previous.leader {
+            if current.leader.is_some() {
                 shared.metrics.server.leader_changes.fetch_add(1, Relaxed);
             }
             log_leader(&published, shared.identity.member);
         }
-        if now.recorded != last.recorded {
-            self.roster.learn(recorded);
+        if current.recorded != previous.recorded {
+            self.roster.adopt_ids(recorded);
         }
-        // The card tells peers this member's log, the disks that it knows, and the random marks of its newest terms.
-        if now.recorded != last.recorded || now.logged_mark != last.logged_mark {
+        // Peers compare those ids and marks with their own, so send them this member's changed summary, its card.
+        if current.recorded != previous.recorded || current.logged_mark != previous.logged_mark {
             self.transport.show_card();
         }
-        if now.is_v2_open && !last.is_v2_open {
+        if current.is_v2_open && !previous.is_v2_open {
             tracing::warn!(
                 "authentication is enabled, but --enable-v2=true lets anybody use the v2 API and fill the quota: \
                  remove that setting, or enable v2's own authentication"
             );
         }
-        if now.compacted != last.compacted {
-            let bytes = published.sizes.bytes_in_use;
-            shared.compaction_hashes.hash(view, bytes, &shared.shards.cpus, &shared.restarter);
+        if current.compacted != previous.compacted {
+            let store_bytes = published.sizes.bytes_in_use;
+            shared.compaction_hashes.hash_in_background(
+                view,
+                store_bytes,
+                &shared.shards.cpus,
+                &shared.restarter,
+            );
         }
         let is_migrating = view.mirror().is_some() || shared.migration.is_on();
         shared.publication.store(published, self.inbox.prefetcher.is_on());
         if is_migrating {
             shared.migration.update_progress(&shared.publication.load().view);
         }
-        if now.sheds_clients != last.sheds_clients {
-            post_to_all(&self.ports, || ToShard::Shed(now.sheds_clients));
+        if current.sheds_clients != previous.sheds_clients {
+            post_to_all(&self.ports, || ToShard::Shed(current.sheds_clients));
         }
         // Watchers are woken for a change of users or roles as well, since their user may have lost a permission.
-        let has_news = (now.revision, now.auth) != (last.revision, last.auth);
-        let has_v2_news = (now.v2_index, now.auth) != (last.v2_index, last.auth);
-        if has_news || has_v2_news {
-            self.notify_watchers(has_news, has_v2_news);
+        let has_v3_changes = (current.revision, current.auth) != (previous.revision, previous.auth);
+        let has_v2_changes = (current.v2_index, current.auth) != (previous.v2_index, previous.auth);
+        if has_v3_changes || has_v2_changes {
+            self.notify_watchers(has_v3_changes, has_v2_changes);
         }
     }
 
     /// Sends all shards the auth tokens of newly applied logins, and whether disabling authentication has ended the earlier ones.
     fn update_tokens(&self, changes: Vec<TokenChange>) {
         let published = self.shared.publication.load();
-        let (tokens, has_ended) = tokens::after(changes, published.view.auth(), Instant::now());
-        if tokens.is_empty() && !has_ended {
+        let (tokens, are_earlier_tokens_invalid) =
+            tokens::created_by(changes, published.view.auth(), Instant::now());
+        if tokens.is_empty() && !are_earlier_tokens_invalid {
             return;
         }
-        post_to_all(&self.ports, || ToShard::Tokens { tokens: Arc::clone(&tokens), has_ended });
+        post_to_all(&self.ports, || ToShard::Tokens {
+            tokens: Arc::clone(&tokens),
+            are_earlier_tokens_invalid,
+        });
     }
 
     fn has_watchers_before(&self, revision: Revision) -> bool {
@@ -236,6 +248,7 @@ impl World for ServerWorld {
         Rc::clone(&self.snapshots).send(message, view);
     }
 
+    /// Reports whether the member has installed a snapshot to the task that has received it, which passes that on to the sender.
     fn end_snapshot(&self, outcome: Result<(), String>) {
         if let Some(sender) = self.inbox.snapshot_outcome.take() {
             // Ignore a failed send: the task that received the snapshot waits for this outcome until the executor ends.
@@ -284,12 +297,12 @@ impl World for ServerWorld {
     /// Connects to the current `members` after they have changed. If this member `leads`, counts promoted learners for the
     /// metrics.
     fn update_connections(&self, members: &Members, leads: bool) {
-        let own = self.shared.identity.member;
-        self.transport.set_peers(&member_list::peers(members.iter(), own));
+        let own_id = self.shared.identity.member;
+        self.transport.set_peers(&member_list::peers(members.iter(), own_id));
         let is_promoted = |id: &&MemberId| members.get(**id).is_some() && !members.is_learner(**id);
-        let before = self.learners.replace(learners(members));
+        let former_learners = self.known_learners.replace(learner_ids(members));
         if leads {
-            let promoted = before.iter().filter(is_promoted).count();
+            let promoted = former_learners.iter().filter(is_promoted).count();
             self.shared.metrics.server.learners_promoted.fetch_add(promoted as u64, Relaxed);
         }
     }
@@ -298,24 +311,25 @@ impl World for ServerWorld {
         self.transport.require_version(version);
     }
 
+    /// Adds a measurement of the member's loop to the metrics, and warns if applying entries was slow.
     fn measure(&self, measurement: Measurement<'_>) {
-        let slow = self.shared.monitors.slow.apply;
+        let slow_apply_threshold = self.shared.monitors.slow.apply;
         if let Measurement::Applied { applied, took } = measurement
-            && took > slow
+            && took > slow_apply_threshold
         {
             self.warn_of_slow_apply(applied, took);
         }
-        self.shared.metrics.measure(measurement, slow);
+        self.shared.metrics.measure(measurement, slow_apply_threshold);
     }
 }
 
 impl ServerWorld {
     /// Notifies each shard with affected v3 or v2 watchers that a new view is published, unless its last notice is still pending.
-    fn notify_watchers(&self, has_news: bool, has_v2_news: bool) {
-        for (watching, port) in self.shared.shards.watching.iter().zip(self.ports.iter()) {
-            let is_wanted = (has_news && watching.has_watchers.load(SeqCst))
-                || (has_v2_news && watching.has_v2_watchers.load(SeqCst));
-            if is_wanted && !watching.is_notified.swap(true, SeqCst) {
+    fn notify_watchers(&self, has_v3_changes: bool, has_v2_changes: bool) {
+        for (shard_watchers, port) in self.shared.shards.watching.iter().zip(self.ports.iter()) {
+            let is_wanted = (has_v3_changes && shard_watchers.has_watchers.load(SeqCst))
+                || (has_v2_changes && shard_watchers.has_v2_watchers.load(SeqCst));
+            if is_wanted && !shard_watchers.is_notified.swap(true, SeqCst) {
                 port.post(ToShard::Published);
             }
         }
@@ -324,30 +338,32 @@ impl ServerWorld {
     /// Warns that applying entries took too long, and describes the first request. Silent if they had no requests.
     #[cold]
     fn warn_of_slow_apply(&self, applied: &PassResults, took: Duration) {
-        let requests = applied.outcomes().map(Vec::len).sum();
-        if requests == 0 {
+        let request_count = applied.outcomes().map(Vec::len).sum();
+        if request_count == 0 {
             return;
         }
         let details = || {
             let batch = applied.first_entry().and_then(|entry| Batch::decode(entry.clone()).ok());
-            let first = batch.as_ref().and_then(|batch| batch.commands().first());
-            first
+            let first_command = batch.as_ref().and_then(|batch| batch.commands().first());
+            first_command
                 .map_or_else(SlowCallDetails::default, |it| SlowCallDetails::of_command(it, None))
-                .among(requests)
+                .among(request_count)
         };
+        // The empty string is the log field `prefix`, which etcd leaves empty for writes.
         self.shared.monitors.slow.warn_of_apply(took, "", details);
     }
 }
 
-pub fn learners(members: &Members) -> Vec<MemberId> {
+pub fn learner_ids(members: &Members) -> Vec<MemberId> {
     let learners = members.iter().filter(|member| member.is_learner);
     learners.map(|member| MemberId(member.id)).collect()
 }
 
-fn log_leader(published: &Published, own: MemberId) {
+/// Logs a change of the leader.
+fn log_leader(published: &Published, own_id: MemberId) {
     let term = published.term.0;
     match published.leader {
-        Some(leader) if leader == own => tracing::info!(term, "this member leads"),
+        Some(leader) if leader == own_id => tracing::info!(term, "this member leads"),
         Some(leader) => tracing::info!(%leader, term, "a member leads"),
         None => tracing::warn!(term, "there is no leader"),
     }

@@ -29,7 +29,7 @@ pub enum ToShard {
     Tokens {
         tokens: Arc<[Arc<SimpleToken>]>,
         /// Whether authentication was disabled, which invalidates all tokens sent before this message.
-        has_ended: bool,
+        are_earlier_tokens_invalid: bool,
     },
     /// Wakes the shard's watchers, because a new view was published.
     Published,
@@ -52,8 +52,8 @@ pub type ShardEnd = (UnboundedSender<ToLog>, UnboundedReceiver<ToShard>);
 pub type LogShardEnd = (UnboundedSender<ToShard>, UnboundedReceiver<ToLog>);
 
 /// Creates the channels between the log shard and one other shard, before their executors run.
-pub fn link() -> (LogShardEnd, ShardEnd) {
-    let (to_shard, at_shard) = unbounded_channel();
-    let (to_log, at_log) = unbounded_channel();
-    ((to_shard, at_log), (to_log, at_shard))
+pub fn channel_pair() -> (LogShardEnd, ShardEnd) {
+    let (to_shard, from_log) = unbounded_channel();
+    let (to_log, from_shard) = unbounded_channel();
+    ((to_shard, from_shard), (to_log, from_log))
 }

@@ -15,6 +15,8 @@ pub enum Port {
 }
 
 impl Port {
+    /// Sends `message` to this port's shard: by a direct call on the same executor, or else through a channel. It is dropped if
+    /// that shard has ended.
     pub fn post(&self, message: ToShard) {
         match self {
             Self::Local(frontend) => frontend.receive(message),

@@ -16,6 +16,8 @@ pub enum Uplink {
 }
 
 impl Uplink {
+    /// Sends `message` to the log shard: directly into its inbox on the same executor, or else through a channel. It is dropped
+    /// if the log shard has ended.
     pub fn post(&self, message: ToLog) {
         match self {
             Self::Local(inbox) => inbox.push_request(message),

@@ -6,8 +6,8 @@ use urd_system::stop::Stop;
 use super::restart::Restarter;
 
 /// Marks this member's data as differing from the majority's, and stops it. The restart replaces the data.
-pub fn replace_own(restarter: &Restarter, stop: &Stop) {
-    restarter.record(RepairCause::Differs, REASON);
+pub fn stop_to_replace_own_data(restarter: &Restarter, stop: &Stop) {
+    restarter.record_damage(RepairCause::Differs, REASON);
     stop.request();
 }
 

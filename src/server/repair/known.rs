@@ -20,18 +20,22 @@ pub struct KnownMembers {
 }
 
 impl KnownMembers {
+    /// This member's `identity`, and the ids, names and peer URLs of all `members`: what a repair needs if the store is damaged.
     pub fn new<'a>(identity: &StoredIdentity, members: impl Iterator<Item = &'a Member>) -> Self {
-        let short = |it: &Member| InitialMember {
+        let id_name_and_urls = |it: &Member| InitialMember {
             id: it.id,
             name: it.name.clone(),
             peer_urls: it.peer_ur_ls.clone(),
         };
-        Self { identity: identity.clone(), members: members.map(short).collect() }
+        Self { identity: identity.clone(), members: members.map(id_name_and_urls).collect() }
     }
 
+    /// Reads the file `members`, which has the peers' URLs and a copy of this member's identity. `None` if it is missing or
+    /// damaged.
     pub fn read(state_dir: &Path) -> Option<Self> {
         let text = fs::read_to_string(state_dir.join(MEMBERS)).ok()?;
         let known: Self = serde_json::from_str(text.lines().next()?).ok()?;
+        // Encoding it again verifies the checksum in the second line.
         if known.encode() == text { Some(known) } else { None }
     }
 
@@ -55,7 +59,7 @@ impl KnownMembers {
     /// Restores `identity.json` from its copy in the file `members`, if it is missing, damaged or differs from that copy.
     pub fn restore_identity(&self, state_dir: &Path) -> Result<(), DataDirError> {
         match data_dir::read_identity(state_dir) {
-            Ok(Some(found)) if found.is_like(&self.identity) => Ok(()),
+            Ok(Some(found)) if found.is_equivalent_to(&self.identity) => Ok(()),
             Ok(_) | Err(DataDirError::Identity { .. }) => {
                 let path = state_dir.join(IDENTITY);
                 tracing::warn!("{} is missing or damaged: restoring it", path.display());

@@ -23,7 +23,7 @@ use urd_wal::salvage;
 use super::divergence;
 use super::known::KnownMembers;
 use super::restart::Restarter;
-use super::session::REPAIRED;
+use super::session::REPAIRED_FILE;
 use super::slow_reader::SlowReader;
 use crate::clock::unix_seconds;
 use crate::data_dir::StoredIdentity;
@@ -34,13 +34,13 @@ use crate::tasks::member_reports;
 
 /// The file whose modification time records the last scrub. If it is not empty, no scrub has run yet, and the time is that of the
 /// member's first start.
-const SCRUBBED: &str = "scrubbed";
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const SCRUBBED_FILE: &str = "scrubbed";
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A page's checksum is verified at its first read. Doing so at every read is too slow, so only this many repeated reads per
-/// `LOOK_INTERVAL`, of all pages together, verify a checksum again.
-const RECHECKS: u32 = 512;
+/// `CHECK_INTERVAL`, of all pages together, verify a checksum again.
+const PAGE_RECHECKS_MAX: u32 = 512;
 /// Interval at which a damaged member checks whether it can stop for a repair.
-const STOP_INTERVAL: Duration = Duration::from_millis(500);
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct Scrubber {
     pub shard: Rc<Shard>,
@@ -56,49 +56,62 @@ impl Scrubber {
     /// Restores the times of the last scrub and repair from their files. Then, for as long as the member runs, scrubs (reads all
     /// files to find damage) when that is due, and stops a damaged member for its repair.
     pub async fn run(self) {
-        let state = self.config.state_dir();
+        let state_dir = self.config.state_dir();
         let scrubs = &self.shard.state().scrubs;
-        let time = |name| fs::metadata(state.join(name)).and_then(|it| it.modified()).ok();
-        // The interval counts from the first start. An empty file would mean that a scrub has run.
-        if time(SCRUBBED).is_none() {
-            let path = state.join(SCRUBBED);
+        let modified_at =
+            |name| fs::metadata(state_dir.join(name)).and_then(|it| it.modified()).ok();
+        // The scrub interval counts from this file's modification time, so create it at the first start. It gets contents, since
+        // an empty file means that a scrub has run.
+        if modified_at(SCRUBBED_FILE).is_none() {
+            let path = state_dir.join(SCRUBBED_FILE);
             self.pool.run(move || fs::write(path, "not yet\n").ok()).await;
         }
-        let was_scrubbed = fs::metadata(state.join(SCRUBBED)).is_ok_and(|file| file.len() == 0);
+        let was_scrubbed =
+            fs::metadata(state_dir.join(SCRUBBED_FILE)).is_ok_and(|file| file.len() == 0);
         scrubs.update(|it| {
-            it.repaired = time(REPAIRED)
+            it.repaired = modified_at(REPAIRED_FILE)
                 .and_then(|it| it.duration_since(UNIX_EPOCH).ok())
                 .unwrap_or_default();
-            it.scrubbed = if was_scrubbed { time(SCRUBBED).map_or(0, unix_seconds) } else { 0 };
+            it.scrubbed =
+                if was_scrubbed { modified_at(SCRUBBED_FILE).map_or(0, unix_seconds) } else { 0 };
         });
-        let last = time(SCRUBBED).unwrap_or_else(SystemTime::now);
-        zip(zip(self.scrub_when_due(last), self.watch()), self.stop_when_damaged()).await;
+        let last_scrub = modified_at(SCRUBBED_FILE).unwrap_or_else(SystemTime::now);
+        zip(
+            zip(self.scrub_when_due(last_scrub), self.do_periodic_upkeep()),
+            self.stop_when_damaged(),
+        )
+        .await;
     }
 
     /// Periodically saves a changed member list for use in repairs, reports known damage to health probes, and refills the
     /// engine's budget for verifying page checksums on repeated reads.
-    async fn watch(&self) {
-        let mut written = None;
+    async fn do_periodic_upkeep(&self) {
+        let mut last_saved = None;
         loop {
+            // The archiver's thread reads the store, too, and reports damage in the metrics.
             if let Some(damage) = self.shard.host().shared.metrics.archive.damage.get()
-                && self.restarter().found().is_none()
+                && self.restarter().first_damage().is_none()
             {
-                self.restarter().record(RepairCause::Damaged, &damage.to_string());
+                self.restarter().record_damage(RepairCause::Damaged, &damage.to_string());
             }
-            let damage = self.restarter().found();
-            urd_engine::allow_rechecks(if damage.is_some() { u32::MAX } else { RECHECKS });
+            let damage = self.restarter().first_damage();
+            // Once damage is known, every read verifies its pages again.
+            urd_engine::allow_rechecks(if damage.is_some() { u32::MAX } else { PAGE_RECHECKS_MAX });
             self.shard.state().scrubs.update(|it| it.damage = damage);
-            if let Some(known) = self.known().filter(|known| written.as_ref() != Some(known)) {
+            if let Some(known) =
+                self.known_members().filter(|known| last_saved.as_ref() != Some(known))
+            {
                 self.restarter().set_has_peers(known.members().len() > 1);
-                let copy = known.clone();
-                let state = self.config.state_dir();
+                let to_save = known.clone();
+                let state_dir = self.config.state_dir();
                 // Only warn if the member list for repairs cannot be saved, as on a full disk: the next scrub saves it.
-                if let Err(error) = runtime::spawn_blocking(move || copy.write(&state)).await {
+                if let Err(error) = runtime::spawn_blocking(move || to_save.write(&state_dir)).await
+                {
                     tracing::warn!("{error}");
                 }
-                written = Some(known);
+                last_saved = Some(known);
             }
-            runtime::tick(LOOK_INTERVAL).await;
+            runtime::tick(CHECK_INTERVAL).await;
         }
     }
 
@@ -107,7 +120,7 @@ impl Scrubber {
     }
 
     /// The members and this member's identity, to be saved for a repair. `None` while a joining member has no list yet.
-    fn known(&self) -> Option<KnownMembers> {
+    fn known_members(&self) -> Option<KnownMembers> {
         let published = self.shard.published();
         let members = published.view.members();
         if members.is_empty() {
@@ -116,70 +129,76 @@ impl Scrubber {
         Some(KnownMembers::new(&self.identity, members.iter()))
     }
 
-    /// Reads all files to find damage, in each scrub interval after `last` and on request. If they are intact, also compares the
-    /// data with those of the other members.
-    async fn scrub_when_due(&self, mut last: SystemTime) {
+    /// Reads all files to find damage, in each scrub interval after `last_scrub` and on request. If they are intact, also
+    /// compares the data with those of the other members.
+    async fn scrub_when_due(&self, mut last_scrub: SystemTime) {
         let scrubs = &self.shard.state().scrubs;
         let interval = self.config.scrub_interval;
         loop {
-            runtime::tick(LOOK_INTERVAL).await;
+            runtime::tick(CHECK_INTERVAL).await;
             // A last scrub in the future means a wrong clock, so a scrub is due.
-            let is_due = !interval.is_zero() && !last.elapsed().is_ok_and(|it| it < interval);
-            let Some(number) = scrubs.begin(is_due && !self.shard.is_starting()) else { continue };
+            let is_due = !interval.is_zero() && !last_scrub.elapsed().is_ok_and(|it| it < interval);
+            // This also begins a scrub that a client has requested.
+            let Some(scrub_number) = scrubs.begin(is_due && !self.shard.is_starting()) else {
+                continue;
+            };
             tracing::info!("scrubbing the files");
-            let mut bytes = 0;
-            let mut outcome = self.scrub_store(&mut bytes).await;
+            let mut read_bytes = 0;
+            let mut outcome = self.scrub_store(&mut read_bytes).await;
             if outcome.is_ok() {
-                outcome = self.scrub_log(&mut bytes).await;
+                outcome = self.scrub_log(&mut read_bytes).await;
             }
             match outcome {
-                Err(damage) => self.restarter().record(RepairCause::Damaged, &damage),
+                Err(damage) => self.restarter().record_damage(RepairCause::Damaged, &damage),
                 Ok(()) => {
                     self.compare_data().await;
-                    self.write_small_files().await;
+                    self.record_clean_scrub().await;
                 }
             }
-            let damage = self.restarter().found();
-            last = SystemTime::now();
+            let damage = self.restarter().first_damage();
+            last_scrub = SystemTime::now();
             if damage.is_none() {
-                tracing::info!(bytes, "the scrub has found no damage");
+                tracing::info!(bytes = read_bytes, "the scrub has found no damage");
             }
             scrubs.update(|it| {
                 if damage.is_none() {
-                    it.scrubbed = unix_seconds(last);
+                    it.scrubbed = unix_seconds(last_scrub);
                 }
-                it.ended = number;
-                it.bytes = bytes;
+                it.ended = scrub_number;
+                it.bytes = read_bytes;
                 it.damage = damage;
             });
         }
     }
 
-    /// Verifies each file of the store, and adds the bytes read to `bytes`. The error describes the first damage.
-    async fn scrub_store(&self, bytes: &mut u64) -> Result<(), String> {
-        let files = || self.shard.published().view.snapshot().files();
-        let mut all = Vec::new();
+    /// Verifies each file of the store, and adds the bytes read to `read_bytes`. The error describes the first damage.
+    async fn scrub_store(&self, read_bytes: &mut u64) -> Result<(), String> {
+        let listed_files = || self.shard.published().view.snapshot().files();
+        let mut files_to_verify = Vec::new();
+        // The manifest, which lists the files of a checkpoint, exists only after the first checkpoint.
         if self.shard.published().sizes.checkpoint > 0 {
-            all.push(StoredFile::manifest());
+            files_to_verify.push(StoredFile::manifest());
         }
-        all.extend(files());
-        for file in all {
+        files_to_verify.extend(listed_files());
+        for file in files_to_verify {
             let path = self.config.engine_dir().join(&file.name);
             let is_manifest = file.name == CHECKPOINT_FILE;
-            let listed = file.clone();
+            let file_to_verify = file.clone();
             let verified = self.pool.run(move || {
-                read(&path, |name, reader| {
-                    let last = reader.last().map_err(|error| format!("{name}: {error}"))?;
-                    listed.verify(name, &last, |out| reader.read(out))
+                verify_file(&path, |name, reader| {
+                    // The trailer at the end of the file has the length of its data, which the verification needs first.
+                    let last_chunk =
+                        reader.read_last_chunk().map_err(|error| format!("{name}: {error}"))?;
+                    file_to_verify.verify(name, &last_chunk, |out| reader.read(out))
                 })
             });
             match verified.await {
-                Ok(read) => *bytes += read,
+                Ok(file_bytes) => *read_bytes += file_bytes,
                 Err(damage) => {
                     // Damage counts only if the store still lists the file. Wait before checking: installing a snapshot
                     // deletes the old files before it updates that list.
-                    runtime::sleep(STOP_INTERVAL).await;
-                    if is_manifest || files().contains(&file) {
+                    runtime::sleep(STOP_CHECK_INTERVAL).await;
+                    if is_manifest || listed_files().contains(&file) {
                         self.shard
                             .state()
                             .scrubs
@@ -192,23 +211,24 @@ impl Scrubber {
         Ok(())
     }
 
-    /// Verifies the durable part of each log segment, and adds the bytes read to `bytes`. The error describes the first damage.
-    async fn scrub_log(&self, bytes: &mut u64) -> Result<(), String> {
-        let parts = || self.inbox.log_parts.borrow().clone();
-        for end in parts() {
+    /// Verifies the durable part of each log segment, and adds the bytes read to `read_bytes`. The error describes the first
+    /// damage.
+    async fn scrub_log(&self, read_bytes: &mut u64) -> Result<(), String> {
+        let segment_ends = || self.inbox.durable_segment_ends.borrow().clone();
+        for end in segment_ends() {
             let path = self.config.log_dir().join(salvage::file_name(end.segment));
             let verified = self.pool.run(move || {
-                read(&path, |name, reader| {
+                verify_file(&path, |name, reader| {
                     salvage::verify(name, end, |out| reader.read(out)).map_err(|it| it.to_string())
                 })
             });
             match verified.await {
-                Ok(read) => *bytes += read,
+                Ok(file_bytes) => *read_bytes += file_bytes,
                 Err(damage) => {
                     // Damage counts only if the log still uses the segment. Wait for the list of used segments, which is
                     // refreshed only once per heartbeat interval.
-                    runtime::sleep(STOP_INTERVAL + 2 * self.config.heartbeat_interval).await;
-                    if parts().iter().any(|part| part.segment == end.segment) {
+                    runtime::sleep(STOP_CHECK_INTERVAL + 2 * self.config.heartbeat_interval).await;
+                    if segment_ends().iter().any(|used| used.segment == end.segment) {
                         return Err(damage);
                     }
                 }
@@ -222,17 +242,18 @@ impl Scrubber {
         let view = self.shard.published().view.clone();
         // With fewer than three members, the others cannot be a majority.
         if view.members().len() > 2 && self.comparer.is_outvoted(&view).await {
-            divergence::replace_own(self.restarter(), &self.stop);
+            divergence::stop_to_replace_own_data(self.restarter(), &self.stop);
         }
     }
 
     /// After a scrub without damage, records its time, and rewrites the files `members` and `identity.json` if they are wrong.
-    async fn write_small_files(&self) {
-        let known = self.known();
-        let state = self.config.state_dir();
+    async fn record_clean_scrub(&self) {
+        let known = self.known_members();
+        let state_dir = self.config.state_dir();
         let write = move || {
-            fs::write(state.join(SCRUBBED), "").ok();
-            known.map(|it| it.write(&state).and_then(|()| it.restore_identity(&state)))
+            // An empty file means that a scrub has run, at its modification time.
+            fs::write(state_dir.join(SCRUBBED_FILE), "").ok();
+            known.map(|it| it.write(&state_dir).and_then(|()| it.restore_identity(&state_dir)))
         };
         if let Some(Err(error)) = self.pool.run(write).await {
             tracing::warn!("{error}");
@@ -244,9 +265,9 @@ impl Scrubber {
     async fn stop_when_damaged(&self) {
         let mut has_warned = false;
         loop {
-            runtime::sleep(STOP_INTERVAL).await;
-            let state = self.shard.state().scrubs.get();
-            if state.damage.is_none() {
+            runtime::sleep(STOP_CHECK_INTERVAL).await;
+            let scrub_status = self.shard.state().scrubs.get();
+            if scrub_status.damage.is_none() {
                 continue;
             }
             let is_alone = !self.restarter().has_peers();
@@ -255,9 +276,10 @@ impl Scrubber {
                 id: self.shard.state().identity.member,
                 published: &published,
                 has_peers: !is_alone,
-                is_index_damaged: state.is_index_damaged,
+                is_index_damaged: scrub_status.is_index_damaged,
             };
-            if member.may_stop(async |voter| self.is_damaged(voter).await).await {
+            if member.may_stop(async |voter| self.is_peer_damaged(voter).await).await {
+                // After the stop, the recorded damage makes the process restart and repair its files.
                 return self.stop.request();
             }
             if !has_warned {
@@ -275,7 +297,7 @@ impl Scrubber {
     }
 
     /// Whether another member reports damage. `None` if it is not connected, or does not respond.
-    async fn is_damaged(&self, member: MemberId) -> Option<bool> {
+    async fn is_peer_damaged(&self, member: MemberId) -> Option<bool> {
         let transport = &self.comparer.transport;
         transport.connected_since(member)?;
         let report = member_reports::request(transport, member).await.ok()?;
@@ -284,7 +306,7 @@ impl Scrubber {
 }
 
 /// Verifies a file, reading it at a throttled rate. Returns the number of bytes read, or a description of the damage.
-fn read(
+fn verify_file(
     path: &Path,
     verify: impl FnOnce(&str, &mut SlowReader) -> Result<(), String>,
 ) -> Result<u64, String> {

@@ -43,21 +43,21 @@ use crate::start::{discovery, options};
 /// The member's status text during a repair, for responses to health probes and for systemd.
 pub const STATUS: &str = urd_api::http::starting::REPAIRING;
 /// A file that describes the last repaired damage. Its modification time is that of the repair.
-pub(super) const REPAIRED: &str = "repaired";
+pub(super) const REPAIRED_FILE: &str = "repaired";
 /// The subdirectory that keeps a member's old files for inspection, after its data differed from the majority's.
-const KEPT: &str = "differing";
-const RETRY: Duration = Duration::from_millis(200);
+const DIFFERING_DIR: &str = "differing";
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
 /// The pause between two attempts doubles with each snapshot that could not be received, as on a full disk, up to this long.
-const RETRY_MAX: Duration = Duration::from_secs(60);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Time before failed repair attempts are logged. Early failures are normal: the other members may be electing a leader.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
 /// Number of election timeouts for which a repair waits for a leader's snapshot, before it accepts one from any member.
-const LEADER_WAIT: u32 = 4;
+const LEADER_WAIT_ELECTIONS: u32 = 4;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Whether an earlier process has left a marker file that asks for a repair.
-pub fn is_due(config: &Config) -> bool {
+pub fn is_repair_due(config: &Config) -> bool {
     let markers = [Marker::Check, Marker::Replace, Marker::Differs];
     markers.iter().any(|marker| config.engine_dir().join(marker.file_name()).exists())
 }
@@ -85,35 +85,39 @@ pub fn run(
     start: StartContext<'_>,
 ) -> Result<Option<MemberEnd>, RunError> {
     let StartContext { certificates, cpus, stop, manager, .. } = start;
-    data_dir::make_private(&config.engine_dir())?;
-    data_dir::make_private(&config.log_dir())?;
+    // Either directory may be lost.
+    data_dir::create_private_dir(&config.engine_dir())?;
+    data_dir::create_private_dir(&config.log_dir())?;
     keep_differing_files(config)?;
     let mut members = known_members(config, identity);
     // Without the saved list, the initial members may be outdated. They still serve if no peer sends a newer list.
     if KnownMembers::read(&config.state_dir()).is_none()
-        && let Ok(list) = discovery::members(config, &certificates.peer, stop)
+        && let Ok(list) = discovery::request_members(config, &certificates.peer, stop)
         && list.cluster.0 == identity.cluster_id
     {
         members = list.members;
     }
+    // A member that goes on alone takes no data from the others.
     if config.force_new_cluster {
         members.clear();
     }
     let seed = urd_base::random::unpredictable().map_err(RunError::Random)?;
-    let options = options::peer(config, identity.ids(), seed, &certificates.peer);
+    let options = options::transport_options(config, identity.ids(), seed, &certificates.peer);
     let session = Session {
         config: config.clone(),
+        // This member takes no part in raft meanwhile, so its peers count it as not connected.
         options: peer::TransportOptions { is_absent: true, ..options },
-        first: if identity.initial_members.is_empty() { Index(0) } else { Index(1) },
+        // The store of an initial member begins at index 1, and that of a member which has joined at 0.
+        initial_index: if identity.initial_members.is_empty() { Index(0) } else { Index(1) },
         cpus: cpus.to_vec(),
         members,
     };
     let listeners = listen::open(Scope::Peers, config, certificates, stop)?;
-    let report = || {
+    let report_to_service_manager = || {
         manager.starting(STATUS);
         manager.ping_watchdog();
     };
-    start.run_on_executor("urd-repair", move || session.run(listeners), report)
+    start.run_on_executor("urd-repair", move || session.run(listeners), report_to_service_manager)
 }
 
 /// If this member's data differ from the majority's, keeps its files for inspection in a directory that `urdutl` reads. Then
@@ -125,10 +129,10 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
     if !marker.exists() {
         return Ok(());
     }
-    // `path` gets the layout of a data directory without `--wal-dir`.
-    let path = state.join(KEPT);
-    let kept_state = urd_config::state_dir(&path);
-    let link = |from: &Path, to: PathBuf| -> io::Result<()> {
+    // `kept_dir` gets the layout of a data directory without `--wal-dir`.
+    let kept_dir = state.join(DIFFERING_DIR);
+    let kept_state = urd_config::state_dir(&kept_dir);
+    let link_files = |from: &Path, to: PathBuf| -> io::Result<()> {
         fs::create_dir_all(&to)?;
         // Leave out the marker, the log's spare segments, which have no entries, and the file that ties a log to its directory.
         let is_data = |name: &String| {
@@ -144,13 +148,15 @@ fn keep_differing_files(config: &Config) -> Result<(), RunError> {
         }
         Ok(())
     };
-    fs::remove_dir_all(&path).ok();
-    let linked = link(&config.engine_dir(), urd_config::engine_dir(&kept_state))
-        .and_then(|()| link(&config.log_dir(), urd_config::log_dir(&path, None)))
+    fs::remove_dir_all(&kept_dir).ok();
+    let linked = link_files(&config.engine_dir(), urd_config::engine_dir(&kept_state))
+        .and_then(|()| link_files(&config.log_dir(), urd_config::log_dir(&kept_dir, None)))
         .and_then(|()| fs::copy(state.join(IDENTITY), kept_state.join(IDENTITY)));
     match linked {
-        Ok(_) => tracing::warn!("the data that differ stay in {}: remove it later", path.display()),
-        Err(error) => tracing::warn!(%error, "cannot keep the data in {}", path.display()),
+        Ok(_) => {
+            tracing::warn!("the data that differ stay in {}: remove it later", kept_dir.display())
+        }
+        Err(error) => tracing::warn!(%error, "cannot keep the data in {}", kept_dir.display()),
     }
     let renamed = fs::rename(&marker, config.engine_dir().join(Marker::Replace.file_name()));
     renamed.map_err(|source| io_error("rename", &marker, source))?;
@@ -161,7 +167,7 @@ struct Session {
     config: Config,
     options: peer::TransportOptions,
     /// The index at which this member's store began: 1 for an initial member, and 0 for one that has joined.
-    first: Index,
+    initial_index: Index,
     cpus: Vec<usize>,
     members: Vec<Member>,
 }
@@ -170,9 +176,9 @@ impl Session {
     /// Finds the damage in the member's files, and repeats attempts to repair it with the peers' data. Returns `None` once the
     /// files are whole, or `Removed` if the cluster has removed this member. Without peers, the first failed attempt is an error.
     async fn run(self, listeners: Vec<Listening>) -> Result<Option<MemberEnd>, RunError> {
-        let files = self.files().await?;
-        let begun = Instant::now();
-        let disk = files.store.clone();
+        let files = self.open_files().await?;
+        let started_at = Instant::now();
+        let store_disk = files.store.clone();
         tracing::info!("reading all files, to find the damage");
         let mut repair =
             Repair::begin(files).await.map_err(|it| RunError::Repair(it.to_string()))?;
@@ -181,44 +187,57 @@ impl Session {
             Some(damage) => tracing::warn!("repairing: {damage}"),
             None => tracing::info!("the files have no damage now"),
         }
-        let service = Rc::new(Service { pieces: repair.pieces(), ..Service::default() });
+        // Other damaged members may ask this one for its intact pieces meanwhile.
+        let service =
+            Rc::new(RepairService { pieces: repair.pieces(), ..RepairService::default() });
         let transport =
-            Transport::start(self.options.clone(), Rc::clone(&service) as _, self.records()?);
-        let accepting = peer_port::accept_all(listeners, &transport, None);
-        let own = self.options.member;
+            Transport::start(self.options.clone(), Rc::clone(&service) as _, self.disk_records()?);
+        let accept_tasks = peer_port::accept_all(listeners, &transport, None);
+        let own_id = self.options.member;
         let state_dir = self.config.state_dir();
-        let leader_due = Instant::now() + self.config.election_timeout * LEADER_WAIT;
-        let peers = RefCell::default();
-        let pause = Cell::new(RETRY);
-        let others =
-            RepairPeers { own, transport, service, disk, state_dir, peers, leader_due, pause };
-        others.set_members(&self.members);
-        let mut warnings = Throttle::starting_at(begun + WARNING_DELAY, WARNING_INTERVAL);
+        let leader_deadline = Instant::now() + self.config.election_timeout * LEADER_WAIT_ELECTIONS;
+        let peer_ids = RefCell::default();
+        let retry_pause = Cell::new(RETRY_PAUSE_MIN);
+        let repair_peers = RepairPeers {
+            own_id,
+            transport,
+            service,
+            disk: store_disk,
+            state_dir,
+            peer_ids,
+            leader_deadline,
+            retry_pause,
+        };
+        repair_peers.set_members(&self.members);
+        let mut warnings = Throttle::starting_at(started_at + WARNING_DELAY, WARNING_INTERVAL);
         let ended = loop {
-            let setback = match repair.attempt(&others).await {
+            let setback = match repair.attempt(&repair_peers).await {
                 Ok(()) => break Ok(None),
-                Err(_) if others.service.is_removed.get() => break Ok(Some(MemberEnd::Removed)),
-                Err(setback) if others.peers().is_empty() => {
-                    break Err(self.failure(setback, repair.damage()));
+                Err(_) if repair_peers.service.is_removed.get() => {
+                    break Ok(Some(MemberEnd::Removed));
+                }
+                Err(setback) if repair_peers.peers().is_empty() => {
+                    break Err(self.unrepairable_error(setback, repair.damage()));
                 }
                 Err(setback) => setback,
             };
             if warnings.admit() {
                 tracing::error!("the repair waits: {setback}. See docs/repair.md if that lasts");
             }
-            runtime::sleep(others.pause.get()).await;
-            others.update_members().await;
+            runtime::sleep(repair_peers.retry_pause.get()).await;
+            repair_peers.update_members().await;
         };
         if let (Ok(None), Some(damage)) = (&ended, damage) {
-            tracing::info!(took = ?begun.elapsed(), "repaired the files");
-            fs::write(others.state_dir.join(REPAIRED), damage + "\n").ok();
+            tracing::info!(took = ?started_at.elapsed(), "repaired the files");
+            // The scrubber reports the time of this file as that of the last repair.
+            fs::write(repair_peers.state_dir.join(REPAIRED_FILE), damage + "\n").ok();
         }
-        peer_port::finish(accepting).await;
+        peer_port::stop_accepting(accept_tasks).await;
         ended
     }
 
     /// The ids of the log and of the members' disks, for the handshakes with peers. Empty if the directory has no record of them.
-    fn records(&self) -> Result<Rc<dyn DiskRecords>, RunError> {
+    fn disk_records(&self) -> Result<Rc<dyn DiskRecords>, RunError> {
         let state_dir = self.config.state_dir();
         Ok(match disk_file::read(&state_dir)? {
             Some(record) => Roster::new(self.options.member, state_dir, record, None),
@@ -227,7 +246,7 @@ impl Session {
     }
 
     /// Opens the directories of the store and the log for the repair.
-    async fn files(&self) -> Result<RepairFiles<runtime::Disk>, RunError> {
+    async fn open_files(&self) -> Result<RepairFiles<runtime::Disk>, RunError> {
         let open = async |path: PathBuf| {
             let opened = runtime::open_disk(&path, &self.cpus).await;
             opened.map_err(|source| RunError::from(io_error("open", &path, source)))
@@ -239,18 +258,28 @@ impl Session {
         // The recorded end is only a lower bound, so an unreadable record counts as position 0.
         let known_end = log_end::read(&self.config.state_dir()).unwrap_or_default().position;
         let engine_sizes = urd_engine::EngineSizes::PRODUCTION;
-        Ok(RepairFiles { store, log, log_options, engine_sizes, known_end, first: self.first })
+        Ok(RepairFiles {
+            store,
+            log,
+            log_options,
+            engine_sizes,
+            known_end,
+            first: self.initial_index,
+        })
     }
 
     /// The error for a failed repair of a member without peers. If data are lost, it names the backup to restore.
-    fn failure(&self, setback: Setback, damage: Option<String>) -> RunError {
+    fn unrepairable_error(&self, setback: Setback, damage: Option<String>) -> RunError {
         let (Setback::Lacks(_), Some(damage)) = (&setback, damage) else {
             return RunError::Repair(setback.to_string());
         };
-        let archive = self.config.archive.as_ref().map(|archive| archive.place.to_string());
-        let spans =
+        let archive_place = self.config.archive.as_ref().map(|archive| archive.place.to_string());
+        let newest_span_in =
             |place| archive::ArchiveSource::open(Path::new(place), None).ok()?.newest_span();
-        let backup = match archive.as_ref().map(|place| (place, spans(place))) {
+        let restore_advice = match archive_place
+            .as_ref()
+            .map(|place| (place, newest_span_in(place)))
+        {
             Some((place, Some(span))) => format!(
                 "restore revision {} of {} with `urdutl restore --archive '{place}'`",
                 span.end().revision,
@@ -259,24 +288,24 @@ impl Session {
             Some((place, None)) => format!("restore it with `urdutl restore --archive '{place}'`"),
             None => "restore the newest backup with `urdutl snapshot restore`".to_owned(),
         };
-        let marker = self.config.engine_dir().join("repair.*");
+        let marker_pattern = self.config.engine_dir().join("repair.*");
         RunError::Repair(format!(
-            "{damage}. No other member has these data: {backup}. To start and read what is left, remove {}",
-            marker.display()
+            "{damage}. No other member has these data: {restore_advice}. To start and read what is left, remove {}",
+            marker_pattern.display()
         ))
     }
 }
 
 /// Serves peers during a repair: accepts snapshots, sends intact data to other damaged members, and drops raft's messages.
 #[derive(Default)]
-struct Service {
+struct RepairService {
     pieces: Rc<Pieces>,
     /// The newest incoming snapshot: its sender, its header, and the reader of its chunks.
-    snapshot: RefCell<Option<(MemberId, Bytes, SnapshotReader)>>,
+    incoming_snapshot: RefCell<Option<(MemberId, Bytes, SnapshotReader)>>,
     is_removed: Cell<bool>,
 }
 
-impl Handler for Service {
+impl Handler for RepairService {
     fn message(&self, _: Message) {}
 
     fn unreachable(&self, _: MemberId) {}
@@ -296,9 +325,11 @@ impl Handler for Service {
     }
 
     fn snapshot(&self, from: MemberId, header: Bytes, reader: SnapshotReader) {
-        self.snapshot.replace(Some((from, header, reader)));
+        self.incoming_snapshot.replace(Some((from, header, reader)));
     }
 
+    /// Handles a peer's refusal of this member's connection: records if the cluster has removed this member, which ends the
+    /// repair.
     fn refused(&self, refusal: &PeerRefusal) {
         if refusal.reason == RefusalReason::Removed {
             self.is_removed.set(true);
@@ -312,23 +343,24 @@ impl Handler for Service {
 
 /// The other members, from which a repair gets intact data.
 struct RepairPeers {
-    own: MemberId,
+    own_id: MemberId,
     transport: Rc<Transport>,
-    service: Rc<Service>,
+    service: Rc<RepairService>,
     /// The store's directory.
     disk: runtime::Disk,
     state_dir: PathBuf,
-    peers: RefCell<Vec<MemberId>>,
+    peer_ids: RefCell<Vec<MemberId>>,
     /// The deadline until which the repair waits for the other members to elect a leader.
-    leader_due: Instant,
+    leader_deadline: Instant,
     /// The pause before the next attempt.
-    pause: Cell<Duration>,
+    retry_pause: Cell<Duration>,
 }
 
 impl RepairPeers {
+    /// Makes all `members` except this one the peers that the repair connects to, and asks for data.
     fn set_members(&self, members: &[Member]) {
-        let peers = member_list::peers(members.iter(), self.own);
-        self.peers.replace(peers.iter().map(|peer| peer.id).collect());
+        let peers = member_list::peers(members.iter(), self.own_id);
+        self.peer_ids.replace(peers.iter().map(|peer| peer.id).collect());
         self.transport.set_peers(&peers);
     }
 
@@ -351,19 +383,19 @@ impl RepairServices for RepairPeers {
     type Disk = runtime::Disk;
 
     fn peers(&self) -> Vec<MemberId> {
-        self.peers.borrow().clone()
+        self.peer_ids.borrow().clone()
     }
 
     fn expects_leader(&self) -> bool {
         // In a cluster of two, no leader can be elected while this member is under repair, so do not wait for one.
-        self.peers.borrow().len() > 1 && Instant::now() < self.leader_due
+        self.peer_ids.borrow().len() > 1 && Instant::now() < self.leader_deadline
     }
 
     /// Asks `peer` for a piece of intact data. `None` if it does not respond or lacks the piece.
     async fn request(&self, peer: MemberId, wanted: WantedPiece) -> Option<Bytes> {
         // Drop a snapshot that an earlier request has caused.
-        self.service.snapshot.take();
-        let (kind, body) = PeerRequest::Repair(self.own, wanted).encode();
+        self.service.incoming_snapshot.take();
+        let (kind, body) = PeerRequest::Repair(self.own_id, wanted).encode();
         let response = self.transport.request(peer, kind as u8, body, REQUEST_TIMEOUT).await;
         response.ok().filter(|body| !body.is_empty())
     }
@@ -371,20 +403,22 @@ impl RepairServices for RepairPeers {
     /// Waits for the snapshot that was requested from `peer`, and writes it to disk. A failed transfer doubles the pause before
     /// the next attempt, since the disk may be full.
     async fn receive(&self, peer: MemberId) -> Result<ArrivedSnapshot<runtime::Disk>, String> {
-        let give_up = Instant::now() + limits::PEER_STALL_MAX;
+        let deadline = Instant::now() + limits::PEER_STALL_MAX;
         let (header, mut reader) = loop {
-            match self.service.snapshot.take() {
+            match self.service.incoming_snapshot.take() {
                 Some((from, header, reader)) if from == peer => break (header, reader),
-                _ if Instant::now() >= give_up => return Err("it has not begun".to_owned()),
+                _ if Instant::now() >= deadline => return Err("it has not begun".to_owned()),
                 _ => runtime::sleep(POLL_INTERVAL).await,
             }
         };
-        let message = urd_member::raft::message::snapshot_message(&header, peer, self.own)?;
-        let next = async || reader.next().await.map_err(|error| error.to_string());
-        let arrived = snapshots::receive(self.disk.clone(), message, next, async || {}).await;
+        let message = urd_member::raft::message::snapshot_message(&header, peer, self.own_id)?;
+        let next_chunk = async || reader.next().await.map_err(|error| error.to_string());
+        // No pauses between the chunks: this member serves no clients.
+        let arrived = snapshots::receive(self.disk.clone(), message, next_chunk, async || {}).await;
+        // Report the outcome to the sender, if it is still connected.
         reader.finish(arrived.as_ref().map(drop).map_err(String::clone)).await.ok();
         if arrived.is_err() {
-            self.pause.update(|pause| (2 * pause).min(RETRY_MAX));
+            self.retry_pause.update(|pause| (2 * pause).min(RETRY_PAUSE_MAX));
         }
         arrived
     }

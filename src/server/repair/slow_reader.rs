@@ -14,7 +14,7 @@ const READ_BYTES: usize = 128 << 10;
 /// The shortest pause after a read. It limits the rate to 32 MB a second.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
 /// The pause after a read, as a multiple of the read's duration. So a slow or busy disk gets fewer reads.
-const PAUSES: u32 = 9;
+const PAUSE_FACTOR: u32 = 9;
 const PAGE_BYTES: u64 = 4096;
 
 pub(super) struct SlowReader {
@@ -25,7 +25,9 @@ pub(super) struct SlowReader {
 }
 
 impl SlowReader {
+    /// Opens a file to read it from the disk, bypassing the page cache where the file system allows that.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
+        // A mapping is aligned, as `O_DIRECT` requires.
         let mut buffer = MmapMut::map_anon(READ_BYTES)?;
         let direct = File::options().read(true).custom_flags(libc::O_DIRECT).open(path);
         // Try one read: some file systems accept `O_DIRECT` when opening, and refuse it only when reading.
@@ -34,10 +36,10 @@ impl SlowReader {
     }
 
     /// Reads the chunk that contains the file's last page. The chunk begins at an aligned offset, as `O_DIRECT` requires.
-    pub(super) fn last(&mut self) -> io::Result<Vec<u8>> {
-        let begin = self.file.metadata()?.len().saturating_sub(PAGE_BYTES);
-        let begin = begin - begin % READ_BYTES as u64;
-        let bytes = self.file.read_at(&mut self.buffer, begin)?;
+    pub(super) fn read_last_chunk(&mut self) -> io::Result<Vec<u8>> {
+        let last_page_offset = self.file.metadata()?.len().saturating_sub(PAGE_BYTES);
+        let chunk_offset = last_page_offset - last_page_offset % READ_BYTES as u64;
+        let bytes = self.file.read_at(&mut self.buffer, chunk_offset)?;
         Ok(self.buffer[..bytes].to_vec())
     }
 
@@ -47,11 +49,12 @@ impl SlowReader {
         if !self.offset.is_multiple_of(READ_BYTES as u64) {
             return Ok(0);
         }
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let bytes = self.file.read_at(&mut self.buffer, self.offset)?;
         out.extend_from_slice(&self.buffer[..bytes]);
         self.offset += bytes as u64;
-        thread::sleep((begun.elapsed() * PAUSES).clamp(PAUSE_MIN, 25 * PAUSE_MIN));
+        // The pause grows with the read's duration, so a slow or busy disk gets fewer reads.
+        thread::sleep((started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, 25 * PAUSE_MIN));
         Ok(bytes)
     }
 }

@@ -18,7 +18,7 @@ pub struct ClientAccess {
 }
 
 impl ClientAccess {
-    /// Reads the keys that `--auth-token` names.
+    /// Collects the settings with which shards admit and authenticate clients. Reads the keys that `--auth-token` names.
     pub fn load(config: &Config) -> Result<Self, KeyError> {
         Ok(Self {
             origins: Origins::new(config.cors.clone()),

@@ -11,24 +11,24 @@ use urd_monitoring::metrics::Metrics;
 pub(super) struct Answers {
     /// For each raft entry, when readers first saw it, and how many of its responses this shard sends.
     entries: RefCell<Vec<(Instant, usize)>>,
-    added: Signal,
+    entry_added: Signal,
 }
 
 impl Answers {
     /// Records that the shard has written the responses of an entry to the send buffers.
     pub(super) fn push(&self, published: Instant, responses: usize) {
         self.entries.borrow_mut().push((published, responses));
-        self.added.set();
+        self.entry_added.set();
     }
 
     /// A task that records, for each entry, the time from its publication until its responses were sent. It takes its own wake-up
     /// as the time of sending: tasks run in wake-up order, and the connections' sending tasks are woken before it.
     pub(super) async fn measure(&self, metrics: &Metrics) {
         loop {
-            self.added.wait().await;
+            self.entry_added.wait().await;
             let now = Instant::now();
-            for (published, responses) in self.entries.borrow_mut().drain(..) {
-                metrics.answered(now.duration_since(published), responses as u64);
+            for (published_at, response_count) in self.entries.borrow_mut().drain(..) {
+                metrics.answered(now.duration_since(published_at), response_count as u64);
             }
         }
     }

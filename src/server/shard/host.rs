@@ -27,7 +27,7 @@ use crate::mesh::ToLog;
 use crate::mesh::uplink::Uplink;
 
 /// Interval at which requests are checked for timeouts, and a shard records that it runs.
-const TIMEOUT_INTERVAL: Duration = Duration::from_millis(500);
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const READ_THREADS: usize = 8;
 
 /// The surroundings of one shard of the server.
@@ -38,11 +38,11 @@ pub struct ServerHost {
     uplink: Uplink,
     answers: Answers,
     /// Served `Range` requests that have not been added to the metrics yet.
-    ranges: Cell<u64>,
+    uncounted_ranges: Cell<u64>,
     /// The thread for work that takes much CPU time.
-    computing: Pool,
+    compute_pool: Pool,
     /// The threads for reads of the store that may wait for the disk.
-    reading: Rc<Pool>,
+    read_pool: Rc<Pool>,
 }
 
 impl ServerHost {
@@ -57,16 +57,16 @@ impl ServerHost {
             id,
             uplink,
             answers: Answers::default(),
-            ranges: Cell::new(0),
-            computing: Pool::in_background("urd-compute", 1, shared.shards.cpus.clone()),
-            reading: Rc::new(Pool::new("urd-read", READ_THREADS, shared.shards.cpus.clone())),
+            uncounted_ranges: Cell::new(0),
+            compute_pool: Pool::in_background("urd-compute", 1, shared.shards.cpus.clone()),
+            read_pool: Rc::new(Pool::new("urd-read", READ_THREADS, shared.shards.cpus.clone())),
             shared,
         }
     }
 
     /// Updates the metrics with the `Range` requests that this shard has served, and with its current watchers.
-    pub fn count(&self, state: &ShardState) {
-        self.shared.metrics.ranges(self.ranges.take());
+    pub fn update_metrics(&self, state: &ShardState) {
+        self.shared.metrics.ranges(self.uncounted_ranges.take());
         self.shared.metrics.watched(self.id, state.watchers.borrow().watched());
     }
 
@@ -101,21 +101,23 @@ impl ShardHost for ServerHost {
         slices::pause()
     }
 
+    /// Waits until the next check for timed-out requests is due, and returns the time. Also records for the watchdog that this
+    /// shard still runs.
     async fn tick(&self) -> Instant {
-        runtime::tick(TIMEOUT_INTERVAL).await;
+        runtime::tick(TIMEOUT_CHECK_INTERVAL).await;
         let now = Instant::now();
         self.shared.shards.progress.record_shard(self.id, now);
         now
     }
 
-    /// Runs `read` on a helper thread while reads of the store may wait for the disk, so that the shard goes on. Else runs it
-    /// here.
+    /// Runs `read` on a helper thread if reads of the store may wait for the disk, as under memory pressure, so that the shard
+    /// goes on. Otherwise runs it on the shard's thread.
     fn aside<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
-        let reads_aside = self.shared.publication.reads_aside();
-        let pool = if reads_aside { Some(Rc::clone(&self.reading)) } else { None };
+        let may_wait_for_disk = self.shared.publication.reads_aside();
+        let pool = if may_wait_for_disk { Some(Rc::clone(&self.read_pool)) } else { None };
         async move {
             match pool {
                 Some(pool) => pool.run(read).await,
@@ -124,11 +126,12 @@ impl ShardHost for ServerHost {
         }
     }
 
+    /// Runs a long computation on a low-priority thread, so that the shard goes on.
     fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
-        self.computing.run(work)
+        self.compute_pool.run(work)
     }
 
     fn post(&self, request: ShardRequest) {
@@ -136,7 +139,7 @@ impl ShardHost for ServerHost {
     }
 
     fn report_damage(&self, damage: &urd_store::Damage) {
-        self.shared.restarter.read_failed(damage);
+        self.shared.restarter.restart_after_failed_read(damage);
     }
 
     fn publication(&self) -> &Publication {
@@ -190,7 +193,7 @@ impl HostUpkeep for ServerHost {
     }
 
     fn count_range(&self) {
-        self.ranges.set(self.ranges.get() + 1);
+        self.uncounted_ranges.set(self.uncounted_ranges.get() + 1);
     }
 
     fn measure(&self, read: MeasuredRead, took: Duration) {
@@ -217,8 +220,9 @@ impl HostUpkeep for ServerHost {
         self.shared.console.samples.after(after)
     }
 
+    /// The member's metrics as the text of `/metrics`, after adding this shard's newest counts.
     fn metrics(&self, state: &ShardState) -> String {
-        self.count(state);
+        self.update_metrics(state);
         let MemberShared { metrics, identity, limits, publication, memory, monitors, .. } =
             &*self.shared;
         metrics.text(identity, limits, &publication.load(), memory, &monitors.v2_tally)

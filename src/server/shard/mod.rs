@@ -38,32 +38,34 @@ pub type Shard = urd_api::shard::Shard<ServerHost>;
 /// Creates the shard with number `id`. Call [`start_shard`] to start its tasks.
 pub fn new_shard(id: usize, shared: Arc<MemberShared>, uplink: Uplink) -> Rc<Shard> {
     // Give each shard another seed, so that the shards choose different lease ids.
-    let seed = SplitMix64::new(shared.startup.seed.wrapping_add(id as u64)).draw();
-    let state = state(id, &shared);
+    let seed = SplitMix64::new(shared.startup.lease_id_seed.wrapping_add(id as u64)).draw();
+    let state = new_shard_state(id, &shared);
     Shard::new(ServerHost::new(id, shared, uplink), state, seed)
 }
 
-/// Spawns a shard's own tasks, and those of its host, which grant the turns of large reads and measure responses.
+/// Spawns a shard's own tasks, and two more: one lets large reads run slice by slice, and one measures how long responses take to
+/// be sent.
 pub fn start_shard(shard: &Rc<Shard>) {
     shard.start();
     shard.spawn(slices::grant_turns(Rc::clone(shard)));
-    let measured = Rc::clone(shard);
-    shard.spawn(async move { measured.host().measure_answers().await });
+    let task_shard = Rc::clone(shard);
+    shard.spawn(async move { task_shard.host().measure_answers().await });
 }
 
 /// Builds the state of the API's services for the shard with this number: its own watchers and logins, and shared settings.
-fn state(shard: usize, shared: &MemberShared) -> ShardState {
+fn new_shard_state(shard_id: usize, shared: &MemberShared) -> ShardState {
     let mut hub = WatchHub::new(shared.limits.request_bytes + limits::REQUEST_OVERHEAD_BYTES);
+    // Encoded watch events count towards the member's memory budget.
     hub.count_in(Arc::clone(&shared.memory));
     ShardState {
         scrubs: Arc::clone(&shared.metrics.scrubs),
         identity: shared.identity,
         limits: shared.limits,
-        started: shared.startup.time,
+        started: shared.startup.started_unix_nanoseconds,
         origins: shared.access.origins.clone(),
         migration: Arc::clone(&shared.migration),
         authenticator: shared.access.authenticator(),
-        sampler: shared.console.busiest.as_ref().map(|busiest| busiest.sampler(shard)),
+        sampler: shared.console.busiest.as_ref().map(|busiest| busiest.sampler(shard_id)),
         slow_calls: Rc::new(SlowCalls::new(Arc::clone(&shared.monitors.slow))),
         large_responses: Cell::new(0),
         watchers: RefCell::new(hub),
@@ -82,6 +84,7 @@ impl Service for ShardService {
         self.0.call(call);
     }
 
+    /// Serves an HTTP request on this shard, and records it and its response in the audit log, if there is one.
     async fn http(
         self: &Rc<Self>,
         scope: Scope,
@@ -89,10 +92,11 @@ impl Service for ShardService {
         mut request: ::http::Request<Bytes>,
     ) -> ::http::Response<Body> {
         let audit = self.0.host().shared.monitors.audit.as_ref();
-        let entry = audit.and_then(|audit| audit::requests::begin(audit, client, &mut request));
+        let audit_entry =
+            audit.and_then(|audit| audit::requests::begin(audit, client, &mut request));
         let response = http::serve(&self.0, scope, client, request).await;
-        if let Some(entry) = entry {
-            entry.end(&response);
+        if let Some(audit_entry) = audit_entry {
+            audit_entry.end(&response);
         }
         response
     }
@@ -101,6 +105,7 @@ impl Service for ShardService {
         &self.0.host().shared.access.allowed_hosts
     }
 
+    /// The settings of the JSON gateway to the gRPC services. `None` if it is disabled.
     fn gateway(&self) -> Option<gateway::GatewaySettings<'_>> {
         if !self.0.host().shared.limits.gateway {
             return None;

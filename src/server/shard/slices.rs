@@ -17,14 +17,14 @@ use urd_runtime as runtime;
 const PAUSE_MIN: Duration = Duration::from_micros(1);
 /// The initial pause between slices of a large read when writes are being committed and another process competes for the shard's
 /// CPU. The pause doubles up to `PAUSE_MAX` as long as that is the case.
-const PAUSE_SHARED: Duration = Duration::from_micros(250);
+const PAUSE_CONTENDED_MIN: Duration = Duration::from_micros(250);
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 /// Interval at which a shard checks how long it had to wait for its CPU.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// The shard counts as sharing its CPU if it has waited for the CPU more than `1 / WAITED_PART` of the time.
-const WAITED_PART: u32 = 20;
+const ADAPT_INTERVAL: Duration = Duration::from_millis(20);
+/// The shard counts as sharing its CPU if it has waited for the CPU more than `1 / CPU_WAIT_DIVISOR` of the time.
+const CPU_WAIT_DIVISOR: u32 = 20;
 /// Interval at which a waiting large read checks whether there is memory for its response.
-const MEMORY_INTERVAL: Duration = Duration::from_millis(1);
+const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Yields until the shard's other runnable tasks have run, and the executor has polled for new packets.
 pub(super) async fn pause() {
@@ -34,41 +34,44 @@ pub(super) async fn pause() {
 /// Lets a waiting large read run its next slice whenever no other task of the shard can run.
 pub(super) async fn grant_turns<N: StateAccess>(shard: Rc<N>) {
     let turns = &shard.state().turns;
-    let waits = Waits::open();
+    let cpu_wait_time = CpuWaitTime::open();
     let mut pace = Pace::new(Instant::now());
     loop {
         turns.wanted().await;
+        // A sleep, however short, ends only when no task can run and the executor has polled for new packets.
         runtime::sleep(pace.pause).await;
         if !turns.grant() {
             // No waiting read has memory for its response yet, so try again later.
-            runtime::sleep(MEMORY_INTERVAL).await;
+            runtime::sleep(MEMORY_RETRY_INTERVAL).await;
         }
         let now = Instant::now();
-        if now.duration_since(pace.looked) >= LOOK_INTERVAL {
-            pace.look(now, waits.read(), shard.published().committed);
+        // Pause longer while another process competes for the CPU and there are writes.
+        if now.duration_since(pace.adapted_at) >= ADAPT_INTERVAL {
+            pace.adapt(now, cpu_wait_time.read(), shard.published().committed);
         }
     }
 }
 
 /// How long the shard's thread was ready and had to wait for a CPU, as the kernel counts it.
-struct Waits(Option<File>);
+struct CpuWaitTime(Option<File>);
 
-impl Waits {
+impl CpuWaitTime {
     /// Opens the calling thread's `schedstat`, in which the kernel counts the time spent waiting for a CPU.
     fn open() -> Self {
         // On a kernel without `schedstat`, the time spent waiting for a CPU counts as zero.
         Self(File::open("/proc/thread-self/schedstat").ok())
     }
 
+    /// The total time for which this thread has waited for a CPU, from its `schedstat`. Zero if that cannot be read.
     fn read(&self) -> Duration {
         let mut bytes = [0; 128];
         let len = self.0.as_ref().and_then(|file| file.read_at(&mut bytes, 0).ok()).unwrap_or(0);
-        Duration::from_nanos(waited(&bytes[..len]).unwrap_or(0))
+        Duration::from_nanos(parse_wait_nanoseconds(&bytes[..len]).unwrap_or(0))
     }
 }
 
 /// Nanoseconds spent waiting for a CPU: the second field of `schedstat`.
-fn waited(statistics: &[u8]) -> Option<u64> {
+fn parse_wait_nanoseconds(statistics: &[u8]) -> Option<u64> {
     std::str::from_utf8(statistics).ok()?.split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
@@ -76,30 +79,36 @@ fn waited(statistics: &[u8]) -> Option<u64> {
 #[derive(Debug)]
 struct Pace {
     pause: Duration,
-    looked: Instant,
+    adapted_at: Instant,
     /// The thread's total wait for a CPU, as of the last check.
-    waited: Duration,
+    total_cpu_wait: Duration,
     committed: Index,
 }
 
 impl Pace {
     fn new(now: Instant) -> Self {
-        Self { pause: PAUSE_MIN, looked: now, waited: Duration::MAX, committed: Index(0) }
+        Self {
+            pause: PAUSE_MIN,
+            adapted_at: now,
+            total_cpu_wait: Duration::MAX,
+            committed: Index(0),
+        }
     }
 
     /// Adapts the pause between slices of large reads. It doubles while writes are committed and the thread has to wait for its
-    /// CPU, so that puts are not delayed, and else shrinks. `waited` is the thread's total wait for a CPU so far.
-    fn look(&mut self, now: Instant, waited: Duration, committed: Index) {
-        let passed = now.duration_since(self.looked);
-        let is_shared = waited.saturating_sub(self.waited) > passed / WAITED_PART;
+    /// CPU, so that puts are not delayed, and else shrinks. `committed` is raft's commit index.
+    fn adapt(&mut self, now: Instant, total_cpu_wait: Duration, committed: Index) {
+        let elapsed = now.duration_since(self.adapted_at);
+        let is_cpu_contended =
+            total_cpu_wait.saturating_sub(self.total_cpu_wait) > elapsed / CPU_WAIT_DIVISOR;
         let has_writes = committed > self.committed;
-        self.pause = match is_shared && has_writes {
-            true => (2 * self.pause).clamp(PAUSE_SHARED, PAUSE_MAX),
-            false if self.pause <= PAUSE_SHARED => PAUSE_MIN,
+        self.pause = match is_cpu_contended && has_writes {
+            true => (2 * self.pause).clamp(PAUSE_CONTENDED_MIN, PAUSE_MAX),
+            false if self.pause <= PAUSE_CONTENDED_MIN => PAUSE_MIN,
             false => self.pause / 2,
         };
-        self.looked = now;
-        self.waited = waited;
+        self.adapted_at = now;
+        self.total_cpu_wait = total_cpu_wait;
         self.committed = committed;
     }
 }
@@ -112,27 +121,34 @@ mod tests {
     fn large_reads_pause_while_the_cpu_is_shared_and_there_are_writes() {
         let begin = Instant::now();
         let mut pace = Pace::new(begin);
-        let mut look = |millis: u64, waited: u64, committed| {
+        let mut adapt = |millis: u64, waited: u64, committed| {
             let now = begin + Duration::from_millis(millis);
-            pace.look(now, Duration::from_millis(waited), Index(committed));
+            pace.adapt(now, Duration::from_millis(waited), Index(committed));
             pace.pause
         };
-        assert_eq!(look(20, 500, 7), PAUSE_MIN, "waits before the first look do not count");
-        assert_eq!(look(40, 501, 8), PAUSE_MIN, "a short wait");
-        assert_eq!(look(60, 505, 8), PAUSE_MIN, "no writes");
-        assert_eq!(look(80, 510, 9), PAUSE_SHARED);
-        assert_eq!(look(100, 515, 10), 2 * PAUSE_SHARED);
+        assert_eq!(adapt(20, 500, 7), PAUSE_MIN, "waits before the first look do not count");
+        assert_eq!(adapt(40, 501, 8), PAUSE_MIN, "a short wait");
+        assert_eq!(adapt(60, 505, 8), PAUSE_MIN, "no writes");
+        assert_eq!(adapt(80, 510, 9), PAUSE_CONTENDED_MIN);
+        assert_eq!(adapt(100, 515, 10), 2 * PAUSE_CONTENDED_MIN);
         assert_eq!(
-            (5..20).map(|nth| look(20 * nth + 20, 515 + 5 * nth, 6 + nth)).last(),
+            (5..20).map(|nth| adapt(20 * nth + 20, 515 + 5 * nth, 6 + nth)).last(),
             Some(PAUSE_MAX)
         );
-        let back: Vec<Duration> = (20..26).map(|nth| look(20 * nth + 20, 610, 100)).collect();
+        let back: Vec<Duration> = (20..26).map(|nth| adapt(20 * nth + 20, 610, 100)).collect();
         assert_eq!((back[0], back[5]), (PAUSE_MAX / 2, PAUSE_MIN));
     }
 
     #[test]
     fn the_kernels_numbers_are_read() {
-        assert_eq!(waited(b"5072838 1234 9\n"), Some(1234));
-        assert_eq!((waited(b""), waited(b"1"), waited(b"a b c")), (None, None, None));
+        assert_eq!(parse_wait_nanoseconds(b"5072838 1234 9\n"), Some(1234));
+        assert_eq!(
+            (
+                parse_wait_nanoseconds(b""),
+                parse_wait_nanoseconds(b"1"),
+                parse_wait_nanoseconds(b"a b c")
+            ),
+            (None, None, None)
+        );
     }
 }

@@ -17,7 +17,8 @@ pub struct ShardTable {
 }
 
 impl ShardTable {
-    /// A table of one shard for each of `cpus`, and of the [probe shard](Self::probe_shard) if there is one.
+    /// The shared state of one shard for each of `cpus`, and of the [probe shard](Self::probe_shard), which serves only metrics
+    /// and health probes, if there is one.
     pub fn new(cpus: &[usize], has_probe_shard: bool) -> Self {
         let count = if has_probe_shard { cpus.len() + 1 } else { cpus.len() };
         Self {

@@ -8,13 +8,13 @@ use urd_rpc::Secret;
 use urd_store::auth::{Auth, TokenChange};
 
 /// The tokens that `changes` create, and whether they invalidate all earlier tokens. `auth` has the users after the changes.
-pub fn after(
+pub fn created_by(
     changes: Vec<TokenChange>,
     auth: &Auth,
     now: Instant,
 ) -> (Arc<[Arc<SimpleToken>]>, bool) {
     let mut tokens: Vec<Arc<SimpleToken>> = Vec::new();
-    let mut has_ended = false;
+    let mut are_earlier_tokens_invalid = false;
     for change in changes {
         match change {
             TokenChange::Login { user, token } => {
@@ -28,12 +28,12 @@ pub fn after(
             TokenChange::Logout { user } => tokens.retain(|token| token.user() != &*user),
             TokenChange::Disabled => {
                 tokens.clear();
-                has_ended = true;
+                are_earlier_tokens_invalid = true;
             }
             TokenChange::Enabled => {}
         }
     }
-    (tokens.into(), has_ended)
+    (tokens.into(), are_earlier_tokens_invalid)
 }
 
 #[cfg(test)]
@@ -60,8 +60,12 @@ mod tests {
         }
         store.apply(Index(2), Term(1), &Batch::decode(batch.finish()).unwrap()).unwrap();
         let left = |changes: Vec<TokenChange>| {
-            let (tokens, has_ended) = after(changes, store.auth(), Instant::now());
-            (tokens.iter().map(|token| token.user().to_owned()).collect::<Vec<_>>(), has_ended)
+            let (tokens, are_earlier_tokens_invalid) =
+                created_by(changes, store.auth(), Instant::now());
+            (
+                tokens.iter().map(|token| token.user().to_owned()).collect::<Vec<_>>(),
+                are_earlier_tokens_invalid,
+            )
         };
         let both = || vec![login("alice", "a"), login("bob", "b"), login("gone", "c")];
         assert_eq!(left(both()), (vec!["alice".to_owned(), "bob".to_owned()], false));

@@ -24,29 +24,29 @@ use crate::error::RunError;
 /// `entries`, the log that will be applied to the store, distinguishes the two cases.
 pub fn begin<D: ReadDisk>(
     store: &mut Store,
-    stored: &StoredIdentity,
+    identity: &StoredIdentity,
     entries: &LogEntries<'_, D>,
 ) -> Checked<()> {
-    let first: Vec<Member> = stored.initial_members.iter().map(record).collect();
-    if first.is_empty() || !store.members().is_empty() {
+    let initial_members: Vec<Member> = identity.initial_members.iter().map(record).collect();
+    if initial_members.is_empty() || !store.members().is_empty() {
         return Ok(());
     }
     // Only an earlier release's log has an entry 1. Bootstrapping would put the store at index 1, and so skip that entry.
-    let is_older = entries.first() == 1 && entries.last() > 0;
-    if store.applied() == Index(0) && !is_older {
-        store.bootstrap(&first)?;
+    let is_log_of_earlier_release = entries.first() == 1 && entries.last() > 0;
+    if store.applied() == Index(0) && !is_log_of_earlier_release {
+        store.bootstrap(&initial_members)?;
     } else {
-        store.set_members(&first)?;
+        store.set_members(&initial_members)?;
     }
     Ok(())
 }
 
 /// Converts an initial member from `identity.json` to etcd's `Member` message.
-pub fn record(first: &InitialMember) -> Member {
+pub fn record(initial_member: &InitialMember) -> Member {
     Member {
-        id: first.id,
-        name: first.name.clone(),
-        peer_ur_ls: first.peer_urls.clone(),
+        id: initial_member.id,
+        name: initial_member.name.clone(),
+        peer_ur_ls: initial_member.peer_urls.clone(),
         ..Member::default()
     }
 }
@@ -61,27 +61,28 @@ pub fn of_new_cluster(config: &Config) -> StoredIdentity {
 ///
 /// # Errors
 /// `--initial-cluster` has other members than the cluster. The error texts are etcd's.
-pub fn find_own(
+pub fn find_own_id(
     running: &MemberList,
     config: &Config,
     resolver: &Resolver,
 ) -> Result<MemberId, RunError> {
-    let local = &config.initial_cluster.members;
+    let flag_members = &config.initial_cluster.members;
     let invalid = |reason: String| RunError::Join { cluster: running.to_string(), reason };
-    if running.members.len() != local.len() {
+    if running.members.len() != flag_members.len() {
         return Err(invalid("member count is unequal".to_owned()));
     }
-    let mut own = None;
+    let mut own_member = None;
     for member in &running.members {
-        let known = peer_urls(member);
-        let mut reason = String::new();
+        let member_urls = peer_urls(member);
+        let mut dns_failure = String::new();
         // Compare peer URLs as text first, and use DNS only if none match: a stopped member's host name may not resolve.
-        let equal = local.iter().find(|(_, urls)| url::are_equivalent(&known, urls));
-        let found = equal.or_else(|| {
-            local.iter().find(|(_, urls)| match resolver.are_same(&known, urls) {
+        let same_text =
+            flag_members.iter().find(|(_, urls)| url::are_equivalent(&member_urls, urls));
+        let found = same_text.or_else(|| {
+            flag_members.iter().find(|(_, urls)| match resolver.are_same(&member_urls, urls) {
                 Ok(is_same) => is_same,
                 Err(unresolved) => {
-                    reason = format!("; {unresolved}");
+                    dns_failure = format!("; {unresolved}");
                     false
                 }
             })
@@ -89,20 +90,20 @@ pub fn find_own(
         let Some((name, _)) = found else {
             return Err(invalid(format!(
                 "unmatched member while checking PeerURLs: no match found for existing member \
-                     ({:x}, {:?}){reason}",
+                     ({:x}, {:?}){dns_failure}",
                 member.id, member.peer_ur_ls
             )));
         };
         if *name == config.name {
-            own = Some(member);
+            own_member = Some(member);
         }
     }
-    let Some(own) = own else {
+    let Some(own_member) = own_member else {
         return Err(invalid(format!("no member has the peer URLs of {:?}", config.name)));
     };
-    let learners = running.members.iter().filter(|member| member.is_learner).count() as u64;
-    if learners > config.max_learners {
+    let learner_count = running.members.iter().filter(|member| member.is_learner).count() as u64;
+    if learner_count > config.max_learners {
         return Err(invalid("too many learner members in cluster".to_owned()));
     }
-    Ok(MemberId(own.id))
+    Ok(MemberId(own_member.id))
 }

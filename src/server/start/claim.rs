@@ -27,13 +27,13 @@ pub struct IdentityClaim {
     /// The ids of the cluster and this member, and the initial members.
     pub identity: StoredIdentity,
     /// `None` in a directory of an earlier release or of etcd. At a first start it is not stored yet.
-    pub record: Option<DiskRecord>,
+    pub disk_record: Option<DiskRecord>,
     /// The members of the running cluster that this member joins. `None` in a new cluster, or if this member has data.
-    pub running: Option<MemberList>,
+    pub running_members: Option<MemberList>,
     /// The `--initial-...` flags of a restart, kept to warn if they differ from the member's data.
     pub first_flags: FirstFlags,
     /// Whether this is a first start: the data directory has no `identity.json` yet.
-    pub is_first: bool,
+    pub is_first_start: bool,
 }
 
 impl IdentityClaim {
@@ -44,10 +44,11 @@ impl IdentityClaim {
         start: StartContext<'_>,
     ) -> Result<Self, RunError> {
         start.manager.starting(session::STATUS);
-        let record = disk_file::read(&config.state_dir())?;
+        // The random ids of this data directory (its disk) and of its raft log, if a former start has stored them.
+        let disk_record = disk_file::read(&config.state_dir())?;
         let claim = match data_dir.stored_identity()? {
-            Some(identity) => Self::of_later_start(config, identity, record, start)?,
-            None => Self::of_first_start(config, record, start)?,
+            Some(identity) => Self::of_later_start(config, identity, disk_record, start)?,
+            None => Self::of_first_start(config, disk_record, start)?,
         };
         start.stop.check()?;
         Ok(claim)
@@ -55,54 +56,57 @@ impl IdentityClaim {
 
     /// Whether this start begins a new cluster, alone or with other members.
     pub fn begins_cluster(&self) -> bool {
-        self.is_first && self.running.is_none()
+        self.is_first_start && self.running_members.is_none()
     }
 
     /// Whether the directory has data with which `--force-new-cluster` can go on.
     pub fn has_data(&self) -> bool {
-        !self.is_first && self.running.is_none()
+        !self.is_first_start && self.running_members.is_none()
     }
 
-    /// Completes the stored `identity` of a directory that has a member. `record` has the ids of its disk and its raft log.
+    /// Completes the stored `identity` of a directory that has a member. `disk_record` has the ids of its disk and its raft log.
     fn of_later_start(
         config: &Config,
         mut identity: StoredIdentity,
-        mut record: Option<DiskRecord>,
+        mut disk_record: Option<DiskRecord>,
         start: StartContext<'_>,
     ) -> Result<Self, RunError> {
         let first_flags = FirstFlags::new(config, &identity);
         if config.discovery.is_some() {
             tracing::info!("ignoring the flags for discovery, which count for a first start only");
         }
-        identity.complete(&config.name, &url::texts(&config.initial_advertise_peer_urls));
+        identity
+            .fill_own_name_and_urls(&config.name, &url::texts(&config.initial_advertise_peer_urls));
         // A `seed` marks restored data whose members have not agreed on their new cluster yet. They do that now.
-        if let Some(restored) = record.take_if(|it| it.seed.is_some() && !config.force_new_cluster)
+        if let Some(restored) =
+            disk_record.take_if(|it| it.seed.is_some() && !config.force_new_cluster)
         {
             let plan = NewcomerPlan {
                 identity: identity.ids(),
                 founders: identity.initial_members.clone(),
-                ..session::plan(config, NewcomerRole::Founder)
+                ..session::newcomer_plan(config, NewcomerRole::Founder)
             };
-            record = Some(admit(config, plan, restored, start)?.1);
+            // `.1` is the record with the id of the log on which they have agreed.
+            disk_record = Some(join_or_found(config, plan, restored, start)?.1);
         }
-        if let Some(log) = record.as_ref().and_then(|record| record.log)
+        if let Some(log_id) = disk_record.as_ref().and_then(|it| it.log)
             && config.force_new_cluster
         {
-            forcing::check(config, identity.member_id, log, start)?;
+            forcing::check_majority_is_lost(config, identity.member_id, log_id, start)?;
         }
-        let has_state = std::fs::metadata(config.engine_dir().join(CHECKPOINT_FILE))
+        let has_checkpoint = std::fs::metadata(config.engine_dir().join(CHECKPOINT_FILE))
             .is_ok_and(|file| file.len() > 0);
         // This member has joined the cluster, and has not received a snapshot yet.
-        let is_joining = identity.initial_members.is_empty() && !has_state;
-        let running = if is_joining { Some(await_members(config, start)?) } else { None };
-        Ok(Self { identity, record, running, first_flags, is_first: false })
+        let is_joining = identity.initial_members.is_empty() && !has_checkpoint;
+        let running_members = if is_joining { Some(await_members(config, start)?) } else { None };
+        Ok(Self { identity, disk_record, running_members, first_flags, is_first_start: false })
     }
 
     /// Finds the identity of an empty data directory: this member joins the cluster if that runs, or founds it with the other
-    /// initial members. `record` has the disk's id and vote if an earlier attempt has stored them.
+    /// initial members. `disk_record` has the disk's id and vote if an earlier attempt has stored them.
     fn of_first_start(
         config: &Config,
-        record: Option<DiskRecord>,
+        disk_record: Option<DiskRecord>,
         start: StartContext<'_>,
     ) -> Result<Self, RunError> {
         if config.force_new_cluster {
@@ -115,41 +119,53 @@ impl IdentityClaim {
             drop(listen::open(Scope::Peers, config, start.certificates, start.stop)?);
         }
         let resolver = Resolver::new(start.stop);
-        let config = &discovery::complete(config, &resolver, start.stop)?;
-        let checked = config.validate_first_start(|urls, others| resolver.are_same(urls, others));
+        let config = &discovery::with_discovered_cluster(config, &resolver, start.stop)?;
+        let flags_check =
+            config.validate_first_start(|urls, others| resolver.are_same(urls, others));
+        // A signal makes DNS lookups fail, so report the signal first.
         start.stop.check()?;
-        checked?;
+        flags_check?;
         // A directory that was removed while its member ran must not become a new cluster.
         let was_wiped = start.restarter.had_opened_data();
         if was_wiped && !config.auto_rejoin {
             return Err(RunError::Wiped);
         }
-        let founds = config.initial_cluster_state == ClusterState::New && !was_wiped;
-        let plan = session::plan(
+        let may_found_cluster = config.initial_cluster_state == ClusterState::New && !was_wiped;
+        let plan = session::newcomer_plan(
             config,
-            if founds { NewcomerRole::Founder } else { NewcomerRole::Joiner },
+            if may_found_cluster { NewcomerRole::Founder } else { NewcomerRole::Joiner },
         );
-        let record = DiskRecord::of_first_start(record, disk_file::draw_id(&config.state_dir())?);
-        let (admitted, record) = match admit(config, plan, record, start) {
+        let disk_record = DiskRecord::of_first_start(
+            disk_record,
+            disk_file::random_disk_id(&config.state_dir())?,
+        );
+        let (admitted, disk_record) = match join_or_found(config, plan, disk_record, start) {
             Err(RunError::NothingToJoin { .. }) if was_wiped => return Err(RunError::Wiped),
             admitted => admitted?,
         };
         let MemberIdentity { cluster, member } = admitted.identity;
-        let running = admitted.running.map(|members| MemberList { cluster, members });
-        let identity = match running {
+        let running_members = admitted.running.map(|members| MemberList { cluster, members });
+        let identity = match running_members {
             Some(_) => {
                 tracing::info!(%member, "joining the cluster");
+                // A member that joins stores no initial members.
                 StoredIdentity::new(cluster.0, member.0, Vec::new())
             }
-            None => of_new_cluster(config),
+            None => identity_in_new_cluster(config),
         };
         let first_flags = FirstFlags::default();
-        Ok(Self { identity, record: Some(record), running, first_flags, is_first: true })
+        Ok(Self {
+            identity,
+            disk_record: Some(disk_record),
+            running_members,
+            first_flags,
+            is_first_start: true,
+        })
     }
 }
 
 /// Asks the other members until this one has joined or founded a cluster. Returns its ids, and the disk's record to store.
-fn admit(
+fn join_or_found(
     config: &Config,
     plan: NewcomerPlan,
     record: DiskRecord,
@@ -157,7 +173,9 @@ fn admit(
 ) -> Result<(Admitted, DiskRecord), RunError> {
     match session::run(config, plan, record, start)? {
         Decision::Admitted(admitted, record) => Ok((admitted, *record)),
-        Decision::Runs(_) => unreachable!("invariant: only a restorer gets this decision"),
+        Decision::IsClusterRunning(_) => {
+            unreachable!("invariant: only a restorer gets this decision")
+        }
     }
 }
 
@@ -165,7 +183,7 @@ fn admit(
 fn await_members(config: &Config, start: StartContext<'_>) -> Result<MemberList, RunError> {
     let config = match config.discovery {
         Some(Discovery::Dns(_)) => {
-            discovery::complete(config, &Resolver::new(start.stop), start.stop)?
+            discovery::with_discovered_cluster(config, &Resolver::new(start.stop), start.stop)?
         }
         // Without DNS discovery, a joining member finds its peers by `--initial-cluster`: `--discovery-token` works only for a
         // new cluster.
@@ -174,14 +192,15 @@ fn await_members(config: &Config, start: StartContext<'_>) -> Result<MemberList,
     discovery::await_members(&config, &start.certificates.peer, start.stop)
 }
 
-fn of_new_cluster(config: &Config) -> StoredIdentity {
-    let mut fresh = bootstrap::of_new_cluster(config);
+/// The identity of this member in a new cluster, from the flags.
+fn identity_in_new_cluster(config: &Config) -> StoredIdentity {
+    let mut identity = bootstrap::of_new_cluster(config);
     if let Some(Discovery::Dns(_)) = config.discovery {
         // All members must start with the same member list, but with DNS discovery each knows only its own name. So clear all
         // names: each member publishes its own later.
-        for member in &mut fresh.initial_members {
+        for member in &mut identity.initial_members {
             member.name.clear();
         }
     }
-    fresh
+    identity
 }

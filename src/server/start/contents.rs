@@ -17,17 +17,17 @@ use urd_member::repair::marker::Marker;
 
 use crate::data_dir::{
     CHECKPOINT_FILE, DataDir, DataDirError, DataDirLayout, IDENTITY, LOCK, MEMBERS, StoredIdentity,
-    etcd_paths, flat, has_log, has_member, io_error, is_of_log, log_end, log_move, log_owner,
-    make_private, names, nested,
+    create_private_dir, etcd_paths, flat, has_log, has_member, io_error, is_of_log, log_end,
+    log_move, log_owner, names, nested,
 };
 use crate::error::RunError;
 use crate::listeners::certificates;
 use crate::repair::known::KnownMembers;
 
 /// Names in `member` that a first start accepts. `etcd` and `urd.reverted` are kept by a take-over and by a revert.
-const KNOWN_IN_MEMBER: [&str; 5] = ["snap", "wal", "urd", "etcd", "urd.reverted"];
+const KNOWN_NAMES_IN_MEMBER: [&str; 5] = ["snap", "wal", "urd", "etcd", "urd.reverted"];
 /// Paths in `member` that `mv restored/member/snap DATA/member/snap` and the like create if their target exists.
-const MISPLACED: [&str; 2] = ["snap/snap", "wal/wal"];
+const MISPLACED_RESTORE_PATHS: [&str; 2] = ["snap/snap", "wal/wal"];
 
 /// Chooses the data directory if `--data-dir` is not given. Urd's default directory wins if it holds a member's data. Otherwise
 /// etcd's default, `NAME.etcd`, is used if it exists or this binary is called `etcd`.
@@ -36,15 +36,15 @@ pub fn with_data_dir(config: &Config) -> Config {
     if config.is_data_dir_given {
         return config;
     }
-    let of_etcd = PathBuf::from(format!("{}.etcd", config.name));
+    let etcd_default_dir = PathBuf::from(format!("{}.etcd", config.name));
     if [MEMBER, IDENTITY].iter().any(|name| config.data_dir.join(name).exists()) {
-        if of_etcd.join(MEMBER).exists() {
+        if etcd_default_dir.join(MEMBER).exists() {
             let used = config.data_dir.display();
-            let ignored = of_etcd.display();
+            let ignored = etcd_default_dir.display();
             tracing::warn!("using {used}, and ignoring {ignored}: choose one with --data-dir");
         }
-    } else if of_etcd.is_dir() || command_line::is_called("etcd") {
-        config.data_dir = of_etcd;
+    } else if etcd_default_dir.is_dir() || command_line::is_called("etcd") {
+        config.data_dir = etcd_default_dir;
     }
     config
 }
@@ -55,12 +55,13 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
     let wal_dir = config.wal_dir.as_deref();
     let layout = data_dir.update_layout()?;
     if layout != DataDirLayout::Current {
-        check_move(config, data_dir, layout)?;
-        data_dir.move_files(wal_dir)?;
+        check_layout_upgrade(config, data_dir, layout)?;
+        data_dir.upgrade_layout(wal_dir)?;
     }
-    let known = KnownMembers::read(&config.state_dir());
-    if let Some(known) = &known {
-        known.restore_identity(&config.state_dir())?;
+    // The file `members` has a copy of `identity.json`.
+    let known_members = KnownMembers::read(&config.state_dir());
+    if let Some(known_members) = &known_members {
+        known_members.restore_identity(&config.state_dir())?;
     }
     if data_dir.stored_identity()?.is_none() {
         let may_get_data = config.initial_cluster_state == ClusterState::Existing
@@ -68,64 +69,77 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
             || config.restore.is_some();
         return check_first_start(config, may_get_data);
     }
-    if let Some(other) = foreign_data(&config.data_dir) {
-        return Err(DataDirError::BesideMember { state: config.state_dir(), other });
+    if let Some(foreign_path) = find_foreign_data(&config.data_dir) {
+        return Err(DataDirError::BesideMember { state: config.state_dir(), other: foreign_path });
     }
-    log_move::unpack(&config.data_dir, wal_dir)?;
+    log_move::move_out_of_state_dir(&config.data_dir, wal_dir)?;
     // The member was restored without `--wal-dir`, so its log will move there. That place must be free.
-    if let Some(log) = wal_dir.filter(|log| log_move::brings_log(&config.data_dir, log)) {
+    if let Some(log) = wal_dir.filter(|log| log_move::must_move_to_wal_dir(&config.data_dir, log)) {
         if log_owner::is_paired(&config.state_dir(), log) {
             // An earlier start was killed while it copied the log there.
             return Ok(());
         }
         return log_owner::check_free(log, &config.data_dir);
     }
-    let has_peers = known.is_some_and(|known| known.members().len() > 1);
-    match find_log(config, data_dir) {
+    let has_peers = known_members.is_some_and(|it| it.members().len() > 1);
+    match check_own_log(config, data_dir) {
         // The directory is the right one, and has lost its segments. The peers can repair that.
         Err(DataDirError::NoLog { directory, .. })
             if has_peers && log_owner::is_paired(&config.state_dir(), &directory) =>
         {
-            make_private(&config.engine_dir())?;
+            create_private_dir(&config.engine_dir())?;
+            // This file makes the start run a repair.
             let marker = config.engine_dir().join(Marker::Check.file_name());
             tracing::error!("{} has no log", directory.display());
             fs::write(&marker, "").map_err(|source| io_error("create", &marker, source))
         }
-        found => found,
+        checked => checked,
     }
 }
 
-/// Checks that the files of an earlier release are complete, and that their new places are free.
-fn check_move(
+/// Checks that the files of an earlier release are complete, and that their new places are free. `Nested` is the layout of
+/// release 0.2.0, and the others are those of 0.1.0.
+fn check_layout_upgrade(
     config: &Config,
     data_dir: &DataDir,
     layout: DataDirLayout,
 ) -> Result<(), DataDirError> {
     let path = &config.data_dir;
-    let mut other = foreign_data(path);
-    other = other.or(Some(config.state_dir()).filter(|state| has_member(state)));
+    let mut conflicting_path = find_foreign_data(path);
+    conflicting_path =
+        conflicting_path.or(Some(config.state_dir()).filter(|state| has_member(state)));
     if layout == DataDirLayout::Nested {
         let log = log_dir(path, None);
-        // Only this release gives a log such a file.
-        let is_newer = names(&log).any(|name| urd_wal::is_owner_file(&name));
-        if other.is_none() && is_newer {
-            other = Some(log);
+        // Only this release puts a token file (`urd-TOKEN.wal`) beside a log.
+        let is_log_of_this_release = names(&log).any(|name| urd_wal::is_owner_file(&name));
+        if conflicting_path.is_none() && is_log_of_this_release {
+            conflicting_path = Some(log);
         }
-        if let Some(other) = other {
-            return Err(DataDirError::BesideMember { state: data_dir.state_dir(), other });
+        if let Some(conflicting_path) = conflicting_path {
+            return Err(DataDirError::BesideMember {
+                state: data_dir.state_dir(),
+                other: conflicting_path,
+            });
         }
         nested::check_movable(path)?;
     } else {
-        other = other.or(Some(nested::directory(path)).filter(|state| has_member(state)));
-        other = other.or(unknown_in_member(config)?.first().map(|it| path.join(MEMBER).join(it)));
-        if let Some(other) = other {
-            return Err(DataDirError::BesideFlat { data_dir: path.clone(), other });
+        conflicting_path = conflicting_path
+            .or(Some(nested::old_state_dir(path)).filter(|state| has_member(state)));
+        conflicting_path = conflicting_path
+            .or(unknown_in_member(config)?.first().map(|it| path.join(MEMBER).join(it)));
+        if let Some(conflicting_path) = conflicting_path {
+            return Err(DataDirError::BesideFlat {
+                data_dir: path.clone(),
+                other: conflicting_path,
+            });
         }
     }
+    // An interrupted move has passed the remaining checks before it began.
     if layout == DataDirLayout::Moving {
         return Ok(());
     }
     let state = data_dir.state_dir();
+    // The identity must be readable, or have a copy in the file `members` to be restored from.
     match data_dir.stored_identity() {
         Err(DataDirError::Identity { .. }) if KnownMembers::read(&state).is_some() => {}
         stored => drop(stored?),
@@ -135,55 +149,56 @@ fn check_move(
     if is_restored && log_end::read(&state) == Ok(urd_wal::KnownEnd::default()) {
         return Ok(());
     }
-    find_log(config, data_dir)
+    check_own_log(config, data_dir)
 }
 
-/// Creates and locks the member's directories. `fresh` is the identity to store at a first start, in which case an error removes
-/// the empty directories again.
+/// Creates and locks the member's directories. `first_identity` is the identity to store at a first start, in which case an error
+/// removes the empty directories again.
 pub fn create(
     config: &Config,
     data_dir: &mut DataDir,
-    fresh: Option<&StoredIdentity>,
+    first_identity: Option<&StoredIdentity>,
 ) -> Result<(), DataDirError> {
-    if let Some(identity) = fresh {
+    if let Some(identity) = first_identity {
         // Check again that the data directory has no member's data: files may have appeared while this start waited for peers.
+        // A member without initial members joins a cluster, and gets its data from there.
         check_first_start(config, identity.initial_members.is_empty())?;
     }
-    let created = create_directories(config, data_dir, fresh);
-    if fresh.is_some() && !matches!(created, Ok(()) | Err(DataDirError::InUse(_))) {
-        remove_empty(&config.data_dir);
+    let created = create_directories(config, data_dir, first_identity);
+    if first_identity.is_some() && !matches!(created, Ok(()) | Err(DataDirError::InUse(_))) {
+        remove_empty_directories(&config.data_dir);
     }
     created?;
-    if let Err(error) = etcd_paths::fill(&config.data_dir) {
+    if let Err(error) = etcd_paths::block_etcd_and_link_db(&config.data_dir) {
         tracing::warn!(%error, "cannot create member/snap/.touch and the link member/snap/db");
     }
     Ok(())
 }
 
-/// Creates and locks the directories of the log and the store. At a first start, sets a former log aside and stores the identity
-/// `fresh`. Later, moves the log of a member that was restored without `--wal-dir` there.
+/// Creates and locks the directories of the log and the store. At a first start, sets a former log aside and stores
+/// `first_identity`. At a later one, moves the log of a member that was restored without `--wal-dir` to that directory.
 fn create_directories(
     config: &Config,
     data_dir: &mut DataDir,
-    fresh: Option<&StoredIdentity>,
+    first_identity: Option<&StoredIdentity>,
 ) -> Result<(), DataDirError> {
     let log = config.log_dir();
-    make_private(&log)?;
-    make_private(&config.engine_dir())?;
-    data_dir.lock_member()?;
+    create_private_dir(&log)?;
+    create_private_dir(&config.engine_dir())?;
+    data_dir.lock_state_dir()?;
     data_dir.lock_directory(&log)?;
-    if let Some(identity) = fresh {
+    if let Some(identity) = first_identity {
         log_move::set_aside(&log)?;
-        return data_dir.claim(identity);
+        return data_dir.write_first_identity(identity);
     }
-    if log_move::brings_log(&config.data_dir, &log) {
-        log_move::adopt(&config.data_dir, &log)?;
+    if log_move::must_move_to_wal_dir(&config.data_dir, &log) {
+        log_move::move_to_wal_dir(&config.data_dir, &log)?;
     }
     Ok(())
 }
 
 /// Removes the lock file and the empty directories of a first start that has failed.
-fn remove_empty(data_dir: &Path) {
+fn remove_empty_directories(data_dir: &Path) {
     let state = state_dir(data_dir);
     fs::remove_file(state.join(LOCK)).ok();
     let member = data_dir.join(MEMBER);
@@ -192,8 +207,9 @@ fn remove_empty(data_dir: &Path) {
     }
 }
 
-/// Says in the error of a start that the data directory is an incomplete copy, if that explains the error.
-pub fn explain(config: &Config, error: RunError) -> RunError {
+/// Wraps the `error` of a start in an explanation, if it is about missing or damaged data and the file `log-end` shows that the
+/// data directory was copied from a running member.
+pub fn explain_incomplete_copy(config: &Config, error: RunError) -> RunError {
     let is_about_data = matches!(
         error,
         RunError::Repair(_)
@@ -209,28 +225,30 @@ pub fn explain(config: &Config, error: RunError) -> RunError {
 
 /// Whether the data directory or `--wal-dir` has data of an etcd, and there is no member of Urd yet.
 pub fn is_of_etcd(config: &Config, data_dir: &DataDir) -> bool {
-    let has_member = data_dir.is_of_earlier_release() || has_member(&config.state_dir());
-    let has_log = config.wal_dir.as_deref().is_some_and(etcd_paths::has_log);
-    !has_member && (has_log || etcd_paths::data(&config.data_dir).is_some())
+    let has_urd_member = data_dir.is_of_earlier_release() || has_member(&config.state_dir());
+    let has_etcd_log = config.wal_dir.as_deref().is_some_and(etcd_paths::has_log);
+    !has_urd_member && (has_etcd_log || etcd_paths::find_data(&config.data_dir).is_some())
 }
 
 /// Data of etcd in `member`, or a misplaced restore: `mv restored/member DATA/member` creates `member/member` if its target
 /// exists.
-fn foreign_data(data_dir: &Path) -> Option<PathBuf> {
+fn find_foreign_data(data_dir: &Path) -> Option<PathBuf> {
     let member = data_dir.join(MEMBER);
-    let mut misplaced = [MEMBER].into_iter().chain(MISPLACED).map(|name| member.join(name));
-    etcd_paths::data(data_dir).or(misplaced.find(|path| path.exists()))
+    let mut misplaced =
+        [MEMBER].into_iter().chain(MISPLACED_RESTORE_PATHS).map(|name| member.join(name));
+    etcd_paths::find_data(data_dir).or(misplaced.find(|path| path.exists()))
 }
 
-/// Names of the files and directories in `DATA/member` that neither Urd nor etcd uses.
+/// Names in `DATA/member` that neither Urd nor etcd uses, except a directory that contains `--wal-dir`. Includes `snap/snap` and
+/// `wal/wal`, which a misplaced restore creates.
 fn unknown_in_member(config: &Config) -> Result<Vec<String>, DataDirError> {
     let member = config.data_dir.join(MEMBER);
-    let mut found = entries(&member)?;
+    let mut found = significant_names(&member)?;
     found.retain(|name| {
-        !KNOWN_IN_MEMBER.contains(&name.as_str())
+        !KNOWN_NAMES_IN_MEMBER.contains(&name.as_str())
             && !flat::contains(&member.join(name), config.wal_dir.as_deref())
     });
-    let misplaced = MISPLACED.into_iter().filter(|name| member.join(name).exists());
+    let misplaced = MISPLACED_RESTORE_PATHS.into_iter().filter(|name| member.join(name).exists());
     found.extend(misplaced.map(str::to_owned));
     Ok(found)
 }
@@ -240,23 +258,24 @@ fn unknown_in_member(config: &Config) -> Result<Vec<String>, DataDirError> {
 fn check_first_start(config: &Config, gets_data: bool) -> Result<(), DataDirError> {
     let data_dir = &config.data_dir;
     let state = config.state_dir();
-    let default = log_dir(data_dir, None);
+    let default_log = log_dir(data_dir, None);
     if has_member(&state) {
         return Err(DataDirError::LogWithoutIdentity(state));
     }
-    if has_log(&default) {
-        return Err(DataDirError::LogWithoutIdentity(default));
+    if has_log(&default_log) {
+        return Err(DataDirError::LogWithoutIdentity(default_log));
     }
+    // A link to a member's files without those files shows an incomplete backup.
     let database = etcd_paths::database(data_dir);
-    if etcd_paths::is_checkpoint(&database) {
+    if etcd_paths::is_urd_checkpoint(&database) {
         return Err(DataDirError::OnlyLink(database));
     }
-    if fs::read_link(&default).is_ok_and(|target| target == Path::new("urd/wal")) {
-        return Err(DataDirError::OnlyLink(default));
+    if fs::read_link(&default_log).is_ok_and(|target| target == Path::new("urd/wal")) {
+        return Err(DataDirError::OnlyLink(default_log));
     }
     // Release 0.1.0 kept its files directly in the data directory. Such files prevent a first start, unless they are leftovers:
     // an upgrade moves the files to `member`, but cannot move a mount point.
-    if let Some(directory) = flat::data(data_dir, config.wal_dir.as_deref())
+    if let Some(directory) = flat::find_data(data_dir, config.wal_dir.as_deref())
         && !flat::was_moved(data_dir)
     {
         return Err(DataDirError::LogWithoutIdentity(directory));
@@ -277,68 +296,75 @@ fn check_first_start(config: &Config, gets_data: bool) -> Result<(), DataDirErro
     log_owner::check_free(&log, data_dir)
 }
 
-/// Checks that the member has its own log.
-fn find_log(config: &Config, data_dir: &DataDir) -> Result<(), DataDirError> {
+/// Checks that the directory of the log belongs to this member, and has segments if the member has ever served.
+fn check_own_log(config: &Config, data_dir: &DataDir) -> Result<(), DataDirError> {
     let wal_dir = config.wal_dir.as_deref();
     let state = data_dir.state_dir();
-    let tree = engine_dir(&state);
+    let store_dir = engine_dir(&state);
     // A missing log is no error if a repair was interrupted while it replaced all of this member's files.
-    let is_replaced = tree.join(Marker::Replace.file_name()).exists();
-    let has_served = tree.join(CHECKPOINT_FILE).exists() || state.join(MEMBERS).exists();
+    let is_being_replaced = store_dir.join(Marker::Replace.file_name()).exists();
+    let has_served = store_dir.join(CHECKPOINT_FILE).exists() || state.join(MEMBERS).exists();
+    // An earlier release's first start may have failed before it created a log.
     if !has_served && !has_log(&data_dir.log_dir(wal_dir)) && data_dir.is_of_earlier_release() {
         return Ok(());
     }
     data_dir.check_log(wal_dir)?;
-    if has_served && !is_replaced {
+    if has_served && !is_being_replaced {
         return data_dir.check_segments(wal_dir);
     }
     Ok(())
 }
 
 /// Sorted names of the files that block a restore to `data_dir`. Leftovers of a deleted member or a failed start do not.
-pub fn of_target(data_dir: &Path) -> Result<Vec<String>, DataDirError> {
-    let mut found = entries(data_dir)?;
+pub fn names_blocking_restore(data_dir: &Path) -> Result<Vec<String>, DataDirError> {
+    let mut found = significant_names(data_dir)?;
     let member = data_dir.join(MEMBER);
-    let is_free = |name: &String| {
-        let inner = entries(&member.join(name));
+    let is_leftover = |name: &String| {
+        let inner_names = significant_names(&member.join(name));
         match name.as_str() {
-            "snap" => inner.is_ok_and(|names| names.iter().all(|name| name == "urd")),
-            "wal" => inner.is_ok_and(|names| names.is_empty()),
-            name => KNOWN_IN_MEMBER.contains(&name),
+            "snap" => inner_names.is_ok_and(|names| names.iter().all(|name| name == "urd")),
+            "wal" => inner_names.is_ok_and(|names| names.is_empty()),
+            name => KNOWN_NAMES_IN_MEMBER.contains(&name),
         }
     };
-    let is_member_free = entries(&member).is_ok_and(|names| names.iter().all(is_free))
+    let has_only_leftovers = significant_names(&member)
+        .is_ok_and(|names| names.iter().all(is_leftover))
         && !has_member(&state_dir(data_dir))
-        && !has_member(&nested::directory(data_dir));
+        && !has_member(&nested::old_state_dir(data_dir));
     found.retain(|name| match name.as_str() {
-        MEMBER => !is_member_free,
-        LOCK | certificates::DIRECTORY => false,
+        MEMBER => !has_only_leftovers,
+        LOCK | certificates::SELF_SIGNED_DIR => false,
+        // An upgrade from release 0.1.0 leaves a placeholder and links in the data directory.
         IDENTITY => !flat::was_moved(data_dir),
-        name => !flat::is_left(data_dir, name),
+        name => !flat::is_move_leftover(data_dir, name),
     });
     Ok(found)
 }
 
 /// Sorted names of the files in `wal_dir` that block a restore to `data_dir`. A log that belonged to `data_dir` is left out.
-pub fn of_target_log(data_dir: &Path, wal_dir: &Path) -> Result<Vec<String>, DataDirError> {
-    let mut found = entries(wal_dir)?;
-    if log_owner::is_from(wal_dir, data_dir) {
-        found.retain(|name| !is_of_log(name) && !log_owner::is_owner(name));
+pub fn log_names_blocking_restore(
+    data_dir: &Path,
+    wal_dir: &Path,
+) -> Result<Vec<String>, DataDirError> {
+    let mut found = significant_names(wal_dir)?;
+    if log_owner::was_used_with(wal_dir, data_dir) {
+        found.retain(|name| !is_of_log(name) && !log_owner::is_log_token_file(name));
     }
     Ok(found)
 }
 
 /// Whether `name` is one that file systems, volumes, network storage, editors or backup tools leave in any directory.
-fn is_trace(name: &str) -> bool {
+fn is_stray_name(name: &str) -> bool {
     name.starts_with(['.', '#'])
         || name.ends_with('~')
         || ["lost+found", "aquota.user", "aquota.group", "@eaDir"].contains(&name)
 }
 
 /// Sorted names in a directory, without hidden files, `lost+found` and similar leftovers.
-fn entries(directory: &Path) -> Result<Vec<String>, DataDirError> {
+fn significant_names(directory: &Path) -> Result<Vec<String>, DataDirError> {
+    // `names` ignores errors, so report an unreadable directory here.
     if_present(fs::read_dir(directory)).map_err(|source| io_error("list", directory, source))?;
-    let mut found: Vec<String> = names(directory).filter(|name| !is_trace(name)).collect();
+    let mut found: Vec<String> = names(directory).filter(|name| !is_stray_name(name)).collect();
     found.sort_unstable();
     Ok(found)
 }

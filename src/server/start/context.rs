@@ -35,12 +35,13 @@ impl StartContext<'_> {
         step: impl FnOnce() -> F + Send + 'static,
         report: impl Fn(),
     ) -> Result<T, RunError> {
-        let (sender, ended) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let body = move || async move { drop(sender.send(step().await)) };
         let thread = executor::spawn(name, self.cpus[0], body)?;
         loop {
-            match ended.recv_timeout(POLL_INTERVAL) {
-                Ok(ended) => return executor::join(thread).map_err(RunError::from).and(ended),
+            match receiver.recv_timeout(POLL_INTERVAL) {
+                Ok(result) => return executor::join(thread).map_err(RunError::from).and(result),
+                // The thread has ended without a result. Joining it returns its error, if it has one.
                 Err(RecvTimeoutError::Disconnected) => {
                     executor::join(thread)?;
                     return Err(RunError::Stopped);

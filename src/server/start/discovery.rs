@@ -16,7 +16,7 @@ use urd_config::{Config, Discovery};
 use urd_runtime as runtime;
 use urd_system::stop::Stop;
 
-use super::member_list::{MemberList, address};
+use super::member_list::{MemberList, peer_address};
 use super::resolver::Resolver;
 use crate::admission::wire;
 use crate::error::RunError;
@@ -28,7 +28,11 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// The members cannot be found, or a signal ended the start.
-pub fn complete(config: &Config, resolver: &Resolver, stop: &Stop) -> Result<Config, RunError> {
+pub fn with_discovered_cluster(
+    config: &Config,
+    resolver: &Resolver,
+    stop: &Stop,
+) -> Result<Config, RunError> {
     match &config.discovery {
         None => Ok(config.clone()),
         Some(Discovery::Dns(domain)) => Ok(Config {
@@ -47,15 +51,15 @@ pub fn complete(config: &Config, resolver: &Resolver, stop: &Stop) -> Result<Con
 ///
 /// # Errors
 /// No member responds, the members are etcd, or a signal ended the start.
-pub fn members(
+pub fn request_members(
     config: &Config,
-    identity: &Arc<TlsIdentity>,
+    certificate: &Arc<TlsIdentity>,
     stop: &Stop,
 ) -> Result<MemberList, RunError> {
-    if others(config).next().is_some() {
+    if other_peer_urls(config).next().is_some() {
         tracing::info!("asking the other members for the members of the cluster");
     }
-    ask(config, identity, stop)
+    ask_each_peer(config, certificate, stop)
 }
 
 /// Requests the member list from the peers, when this member has joined a cluster but has no data yet. Retries until a peer
@@ -65,13 +69,13 @@ pub fn members(
 /// `--initial-cluster` has no other member, or a signal ended the start.
 pub fn await_members(
     config: &Config,
-    identity: &Arc<TlsIdentity>,
+    certificate: &Arc<TlsIdentity>,
     stop: &Stop,
 ) -> Result<MemberList, RunError> {
-    let mut found = members(config, identity, stop);
+    let mut found = request_members(config, certificate, stop);
     let mut warnings = Throttle::new(WARNING_INTERVAL);
     while let Err(error @ (RunError::NothingToJoin { .. } | RunError::MemberIsEtcd { .. })) = &found
-        && others(config).next().is_some()
+        && other_peer_urls(config).next().is_some()
     {
         if warnings.admit() {
             let reason = match error {
@@ -81,39 +85,49 @@ pub fn await_members(
             tracing::warn!("this member has no data yet, and waits for another one: {reason}");
         }
         stop.sleep(RETRY_INTERVAL)?;
-        found = ask(config, identity, stop);
+        found = ask_each_peer(config, certificate, stop);
     }
     found
 }
 
 /// The peer URLs of the other members in `--initial-cluster`.
-fn others(config: &Config) -> impl Iterator<Item = &Url> {
+fn other_peer_urls(config: &Config) -> impl Iterator<Item = &Url> {
     let others = config.initial_cluster.members.iter().filter(|(name, _)| **name != config.name);
     others.flat_map(|(_, urls)| urls)
 }
 
 /// Sends the request for the list of members to one address after another, until one responds.
-fn ask(config: &Config, identity: &Arc<TlsIdentity>, stop: &Stop) -> Result<MemberList, RunError> {
+fn ask_each_peer(
+    config: &Config,
+    certificate: &Arc<TlsIdentity>,
+    stop: &Stop,
+) -> Result<MemberList, RunError> {
     let mut reasons = Vec::new();
-    for url in others(config) {
-        let text = address(url).to_string();
+    for url in other_peer_urls(config) {
+        let address_text = peer_address(url).to_string();
         let url = url.to_string();
         // The request runs on a thread that can be abandoned, because a signal cannot interrupt a DNS lookup.
-        let identity = Arc::clone(identity);
-        let responded =
-            stop.run_until_stopped(2 * wire::PATIENCE, move || request(url, &identity))?;
+        let certificate = Arc::clone(certificate);
+        let responded = stop.run_until_stopped(2 * wire::RESPONSE_TIMEOUT, move || {
+            request_members_at(url, &certificate)
+        })?;
         match responded.unwrap_or_else(|| Err("no answer in time".to_owned())) {
             Ok(members) => return Ok(members),
-            Err(reason) if reason.starts_with(&text) => reasons.push(reason),
-            Err(reason) => reasons.push(format!("{text}: {reason}")),
+            Err(reason) if reason.starts_with(&address_text) => reasons.push(reason),
+            Err(reason) => reasons.push(format!("{address_text}: {reason}")),
         }
     }
-    Err(silence(config, reasons.join("; "), identity, stop))
+    Err(no_response_error(config, reasons.join("; "), certificate, stop))
 }
 
 /// The error for a start at which no other member has responded, for `reasons`. Finds out whether the others are etcd.
-pub fn silence(config: &Config, reasons: String, identity: &TlsIdentity, stop: &Stop) -> RunError {
-    match etcd::find(others(config).cloned().collect(), identity, stop) {
+pub fn no_response_error(
+    config: &Config,
+    reasons: String,
+    certificate: &TlsIdentity,
+    stop: &Stop,
+) -> RunError {
+    match etcd::find_etcd_peer(other_peer_urls(config).cloned().collect(), certificate, stop) {
         Ok(Some((url, version))) => RunError::MemberIsEtcd { url, version },
         Ok(None) => RunError::NothingToJoin { reasons },
         Err(error) => error,
@@ -121,7 +135,7 @@ pub fn silence(config: &Config, reasons: String, identity: &TlsIdentity, stop: &
 }
 
 /// Asks the process at `url` for its list of members, and blocks until it has responded.
-fn request(url: String, identity: &TlsIdentity) -> Result<MemberList, String> {
+fn request_members_at(url: String, certificate: &TlsIdentity) -> Result<MemberList, String> {
     let executor = runtime::Executor::new().map_err(|error| error.to_string())?;
-    executor.run(wire::ask_members(&[url], identity))
+    executor.run(wire::ask_members(&[url], certificate))
 }

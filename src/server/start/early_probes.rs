@@ -1,7 +1,7 @@
 //! Serves `--listen-metrics-urls` while a start has no data yet: it waits for discovery or for other members, or replays the log.
 //!
 //! The shards do not exist then, or the log shard is busy. A separate executor answers until the log shard takes the listeners.
-//! A start that is faster than [`DELAY`] does not need that executor: probes wait in the listen backlog.
+//! A start that is faster than [`START_DELAY`] does not need that executor: probes wait in the listen backlog.
 
 use std::io;
 use std::rc::Rc;
@@ -19,18 +19,19 @@ use urd_system::stop::POLL_INTERVAL;
 use crate::listeners::listen::{self, Listening};
 
 /// Time after which a member that is still starting begins to answer health probes: half of Kubernetes' default probe timeout.
-const DELAY: Duration = Duration::from_millis(500);
+const START_DELAY: Duration = Duration::from_millis(500);
 
 /// How long open health probe connections get to finish when the startup thread passes `--listen-metrics-urls` to the log shard.
 /// An idle connection delays the start by this whole time.
-const GRACE: Duration = Duration::from_millis(250);
+const CLOSE_GRACE: Duration = Duration::from_millis(250);
 
 /// A thread that answers health probes while the member starts. Dropping this blocks until the thread has closed its listeners.
 pub struct EarlyProbes(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl EarlyProbes {
-    /// Starts the thread that answers health probes while the member starts; a failed probe shows `reason`. It waits for `DELAY`
-    /// first, so a quick start needs no executor. `None` without listeners, or if creating a descriptor or the thread fails.
+    /// Starts the thread that answers health probes while the member starts; a failed probe shows `reason`. It waits for
+    /// `START_DELAY` first, so a quick start needs no executor. `None` without listeners, or if creating a descriptor or the
+    /// thread fails.
     pub fn start(listeners: &[Listening], reason: &'static str, cpus: &[usize]) -> Option<Self> {
         if listeners.is_empty() {
             return None;
@@ -38,48 +39,51 @@ impl EarlyProbes {
         // Answer health probes on the member's last CPU, since the log shard is busy on the first one.
 
         let cpu = *cpus.last()?;
-        let start = || -> io::Result<Self> {
+        let start_thread = || -> io::Result<Self> {
             let listeners = listen::duplicate(listeners)?;
-            let (end, ended) = mpsc::channel();
+            let (stop_sender, stop_receiver) = mpsc::channel();
             let thread = urd_base::thread::spawn("urd-probes", move || {
-                if ended.recv_timeout(DELAY) != Err(RecvTimeoutError::Timeout) {
+                // Nothing is ever sent: dropping the sender stops this thread.
+                if stop_receiver.recv_timeout(START_DELAY) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
-                let body = move || serve(listeners, reason, ended, GRACE);
+                let body = move || serve(listeners, reason, stop_receiver, CLOSE_GRACE);
                 match spawn("urd-probes", cpu, body) {
                     Ok(executor) => drop(executor.join()),
-                    Err(error) => warn(&error),
+                    Err(error) => warn_of_failure(&error),
                 }
             })?;
-            Ok(Self(Some((end, thread))))
+            Ok(Self(Some((stop_sender, thread))))
         };
-        start().inspect_err(|error| warn(error)).ok()
+        start_thread().inspect_err(|error| warn_of_failure(error)).ok()
     }
 }
 
 impl Drop for EarlyProbes {
+    /// Stops the thread that answers probes, by dropping its channel's sender, and waits until it has closed its listeners.
     fn drop(&mut self) {
-        if let Some((end, thread)) = self.0.take() {
-            drop(end);
+        if let Some((stop_sender, thread)) = self.0.take() {
+            drop(stop_sender);
             // Joining cannot fail, since a panic in the thread aborts the process.
             thread.join().ok();
         }
     }
 }
 
-/// Answers health probes with `reason` until the sender of `ended` is dropped. Open connections then get `grace` to finish.
+/// Answers health probes with `reason` until the sender of `stop_receiver` is dropped. Open connections then get `grace` to
+/// finish.
 async fn serve(
     listeners: Vec<Listening>,
     reason: &'static str,
-    ended: Receiver<()>,
+    stop_receiver: Receiver<()>,
     grace: Duration,
 ) {
     let connections = net::Connections::new(net::Options::default());
-    let accepting = accept_all(listeners, &Rc::new(Starting { reason }), &connections);
-    while ended.try_recv() == Err(TryRecvError::Empty) {
+    let accept_tasks = accept_all(listeners, &Rc::new(Starting { reason }), &connections);
+    while stop_receiver.try_recv() == Err(TryRecvError::Empty) {
         sleep(POLL_INTERVAL).await;
     }
-    drop(accepting);
+    drop(accept_tasks);
     // Let the task of the last accepted connection run, so that the connection counts as open.
     yield_now().await;
     // Let open probe connections finish first: `drain` would close those whose request has not been read yet.
@@ -88,7 +92,7 @@ async fn serve(
     within(POLL_INTERVAL, connections.drained()).await;
 }
 
-fn warn(error: &dyn std::error::Error) {
+fn warn_of_failure(error: &dyn std::error::Error) {
     tracing::warn!(%error, "--listen-metrics-urls is not served until the data are open");
 }
 

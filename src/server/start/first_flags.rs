@@ -17,9 +17,9 @@ use crate::data_dir::StoredIdentity;
 pub struct FirstFlags {
     name: String,
     /// `--initial-advertise-peer-urls`, if given.
-    advertised: Vec<Url>,
+    advertised_peer_urls: Vec<Url>,
     /// All URLs of `--initial-cluster`.
-    cluster: Vec<Url>,
+    initial_cluster_urls: Vec<Url>,
     difference: Option<Difference>,
 }
 
@@ -46,43 +46,53 @@ impl fmt::Display for Difference {
 }
 
 impl FirstFlags {
-    /// Compares the flags with the identity that the first start stored.
+    /// Keeps `--name` and the `--initial-...` flags for later warnings, and compares them with the identity that the first start
+    /// `stored`.
     pub fn new(config: &Config, stored: &StoredIdentity) -> Self {
         let advertised = &config.initial_advertise_peer_urls;
         let is_given = *advertised != Config::default().initial_advertise_peer_urls;
         Self {
             name: config.name.clone(),
-            advertised: if is_given { advertised.clone() } else { Vec::new() },
-            cluster: config.initial_cluster.members.values().flatten().cloned().collect(),
+            advertised_peer_urls: if is_given { advertised.clone() } else { Vec::new() },
+            initial_cluster_urls: config
+                .initial_cluster
+                .members
+                .values()
+                .flatten()
+                .cloned()
+                .collect(),
             // With discovery there is nothing to compare: the flags do not list the members.
             difference: if config.discovery.is_some() { None } else { difference(config, stored) },
         }
     }
 
     /// Warnings about `--name` and `--initial-...` flags that disagree with `members`. Call it once the member had a quorum.
-    pub fn warnings(&self, own: MemberId, members: &[Member]) -> Vec<String> {
+    pub fn warnings(&self, own_id: MemberId, members: &[Member]) -> Vec<String> {
         let mut warnings = Vec::new();
-        if let Some(own) = members.iter().find(|member| member.id == own.0) {
-            let known = own.peer_ur_ls.join(",");
-            let given = texts(&self.advertised).join(",");
-            if !given.is_empty() && !are_equivalent(&peer_urls(own), &self.advertised) {
+        if let Some(own_member) = members.iter().find(|member| member.id == own_id.0) {
+            let stored_urls = own_member.peer_ur_ls.join(",");
+            let flag_urls = texts(&self.advertised_peer_urls).join(",");
+            if !flag_urls.is_empty()
+                && !are_equivalent(&peer_urls(own_member), &self.advertised_peer_urls)
+            {
                 warnings.push(format!(
-                    "--initial-advertise-peer-urls is {given}, and counts for a first start only: the other members reach \
-                     this one at {known}, until `etcdctl member update {:x} --peer-urls={given}`",
-                    own.id
+                    "--initial-advertise-peer-urls is {flag_urls}, and counts for a first start only: the other members reach \
+                     this one at {stored_urls}, until `etcdctl member update {:x} --peer-urls={flag_urls}`",
+                    own_member.id
                 ));
             }
-            if !self.name.is_empty() && !own.name.is_empty() && own.name != self.name {
+            if !self.name.is_empty() && !own_member.name.is_empty() && own_member.name != self.name
+            {
                 warnings.push(format!(
                     "--name is {}, and was {}: the list of members will show the new name, and nothing else changes",
-                    self.name, own.name
+                    self.name, own_member.name
                 ));
             }
         }
-        let all: Vec<Url> = members.iter().flat_map(peer_urls).collect();
+        let all_peer_urls: Vec<Url> = members.iter().flat_map(peer_urls).collect();
         if let Some(difference) = &self.difference
             // Do not warn if `--initial-cluster` was updated to list the current members.
-            && (*difference == Difference::Token || !are_equivalent(&all, &self.cluster))
+            && (*difference == Difference::Token || !are_equivalent(&all_peer_urls, &self.initial_cluster_urls))
         {
             warnings.push(format!("{difference}: it counts for a first start only"));
         }
@@ -103,17 +113,21 @@ impl FirstFlags {
 /// How `--initial-cluster` or its token differs from the first start's. `None` if nothing does, if the flag has its default, or
 /// if this member has joined a running cluster and so stores no initial members.
 fn difference(config: &Config, stored: &StoredIdentity) -> Option<Difference> {
-    let given = config.initial_members();
-    let first = &stored.initial_members;
-    let defaults = texts(&Config::default().initial_advertise_peer_urls);
-    let is_given = given.iter().any(|member| member.peer_urls != defaults);
-    if first.is_empty() || !is_given || given == *first {
+    let given_members = config.initial_members();
+    let stored_members = &stored.initial_members;
+    let default_urls = texts(&Config::default().initial_advertise_peer_urls);
+    let is_given = given_members.iter().any(|member| member.peer_urls != default_urls);
+    if stored_members.is_empty() || !is_given || given_members == *stored_members {
         return None;
     }
-    let first = as_flag(first);
-    let given = as_flag(&given);
+    let stored_text = as_flag(stored_members);
+    let given_text = as_flag(&given_members);
     // With equal names and URLs, only the ids differ, and they are hashes of the URLs and the token.
-    Some(if first == given { Difference::Token } else { Difference::Members { given, first } })
+    Some(if stored_text == given_text {
+        Difference::Token
+    } else {
+        Difference::Members { given: given_text, first: stored_text }
+    })
 }
 
 /// Formats `members` as a value of `--initial-cluster`, with the `name=URL` pairs sorted as text.

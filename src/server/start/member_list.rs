@@ -41,7 +41,7 @@ pub fn is_request(bytes: &[u8]) -> bool {
 
 /// Encodes the list of members for a process that starts: a format byte, and etcd's `MemberListResponse`.
 #[must_use]
-pub fn response(cluster: ClusterId, members: Vec<Member>) -> Bytes {
+pub fn encode_response(cluster: ClusterId, members: Vec<Member>) -> Bytes {
     let header = Some(ResponseHeader { cluster_id: cluster.0, ..ResponseHeader::default() });
     let message = MemberListResponse { header, members };
     let mut bytes = vec![FORMAT];
@@ -95,19 +95,19 @@ impl fmt::Display for MemberList {
     }
 }
 
-/// The ids and addresses of all members except `own`, for the transport.
-pub fn peers<'a>(members: impl Iterator<Item = &'a Member>, own: MemberId) -> Vec<Peer> {
+/// The ids and addresses of all members except `own_id`, for the transport.
+pub fn peers<'a>(members: impl Iterator<Item = &'a Member>, own_id: MemberId) -> Vec<Peer> {
     members
-        .filter(|member| member.id != own.0)
+        .filter(|member| member.id != own_id.0)
         .map(|member| Peer {
             id: MemberId(member.id),
-            addresses: peer_urls(member).iter().map(address).collect(),
+            addresses: peer_urls(member).iter().map(peer_address).collect(),
         })
         .collect()
 }
 
 /// Converts a peer URL to the TCP address or unix socket that the transport connects to.
-pub fn address(url: &Url) -> PeerAddress {
+pub fn peer_address(url: &Url) -> PeerAddress {
     let endpoint = match url.scheme() {
         Scheme::Http | Scheme::Https => {
             PeerEndpoint::Tcp { host: url.host().to_owned(), port: url.port() }

@@ -51,7 +51,7 @@ use super::mesh::{self, ShardEnd, ToShard};
 use super::repair::restart::Restarter;
 use super::repair::session;
 use super::shard::{MemberShared, new_shard};
-use super::takeover::ahead::Ahead;
+use super::takeover::ahead::LiveConversion;
 use super::takeover::{self, TakeOver};
 use super::tasks::observers::CallMonitors;
 use super::tasks::{archiving, migration};
@@ -65,30 +65,34 @@ pub fn run(config: &Config) -> Result<(), RunError> {
     run_with(config, &stop, None, &|_, _| {})
 }
 
-/// Runs a member until it ends, and restarts the process if its files need a repair. `ahead` has the keys that were converted
-/// while a carried etcd still ran. Calls `on_start` before the executors start.
+/// Runs a member until it ends, and restarts the process if its files need a repair. `converted_data` has the keys that were
+/// converted while a carried etcd still ran. Calls `on_start` before the executors start.
 pub(super) fn run_with(
     config: &Config,
     stop: &Stop,
-    ahead: Option<Ahead>,
+    converted_data: Option<LiveConversion>,
     on_start: &dyn Fn(MemberIdentity, &Arc<Publication>),
 ) -> Result<(), RunError> {
+    // Set how long the allocator keeps free memory before it returns it to the kernel.
     runtime::keep_free_memory();
     let manager = ServiceManager::of_environment();
     let mut config = contents::with_data_dir(config);
     // `--survivor-file` may name this member as the one that continues the cluster alone.
-    config.force_new_cluster |= survivor::is_due(&config);
+    config.force_new_cluster |= survivor::must_force_new_cluster(&config);
     let restarter = Restarter::start(config.engine_dir(), stop).map_err(SystemError::Signals)?;
     // A restart for a repair must not force a new cluster again.
     config.force_new_cluster &= !restarter.had_opened_data();
-    let ended = start(&config, stop, &manager, &restarter, ahead, on_start);
+    let ended = start(&config, stop, &manager, &restarter, converted_data, on_start);
     match &ended {
         Ok(MemberEnd::Removed) => {}
         Ok(MemberEnd::Stopped) | Err(RunError::Stopped) => restarter.restart_if_needed(None),
         Err(error) => restarter.restart_if_needed(Some(error)),
     }
     match ended {
-        Ok(MemberEnd::Stopped) if !stop.is_signalled() && survivor::is_due(&config) => {
+        // `--survivor-file` has stopped this member. Exit with an error, so that its supervisor starts it again.
+        Ok(MemberEnd::Stopped)
+            if !stop.is_signalled() && survivor::must_force_new_cluster(&config) =>
+        {
             return Err(RunError::Survivor);
         }
         Ok(MemberEnd::Stopped) => tracing::info!("stopped"),
@@ -110,23 +114,23 @@ pub(super) fn run_with(
             tracing::info!("stopped during the start");
         }
         // The cluster runs without this member. Disarm `--survivor-file`, so that the next start is a normal one.
-        Err(RunError::MajorityRuns) if survivor::is_due(&config) => {
-            survivor::spend(&config);
+        Err(RunError::MajorityRuns) if survivor::must_force_new_cluster(&config) => {
+            survivor::mark_name_used(&config);
             return Err(RunError::MajorityRuns);
         }
-        Err(error) => return Err(contents::explain(&config, error)),
+        Err(error) => return Err(contents::explain_incomplete_copy(&config, error)),
     }
     Ok(())
 }
 
-/// Takes all steps of a start in their order, and then runs the member until it ends. `ahead` has the keys that were converted
-/// while a carried etcd still ran. Calls `on_start` before the executors start.
+/// Takes all steps of a start in their order, and then runs the member until it ends. `converted_data` has the keys that were
+/// converted while a carried etcd still ran. Calls `on_start` before the executors start.
 fn start(
     config: &Config,
     stop: &Stop,
     manager: &ServiceManager,
     restarter: &Arc<Restarter>,
-    ahead: Option<Ahead>,
+    converted_data: Option<LiveConversion>,
     on_start: &dyn Fn(MemberIdentity, &Arc<Publication>),
 ) -> Result<MemberEnd, RunError> {
     // Step 1: check the system's limits, and choose the CPUs, and io_uring or epoll.
@@ -134,40 +138,42 @@ fn start(
 
     // Step 2: lock and check the data directory. The lock is held until the member has ended.
     manager.starting("waiting for another process that uses the data directory");
-    let (mut data_dir, of_etcd) = open_data_dir(config, stop)?;
+    let (mut data_dir, take_over) = open_data_dir(config, stop)?;
 
     // Step 3: load the certificates, open the listeners for metrics, and convert, restore or repair the data.
-    let has_taken_over = of_etcd.is_some();
-    let stored = if has_taken_over { None } else { data_dir.stored_identity()? };
-    let is_first_start = !has_taken_over && stored.is_none();
-    if let Some(identity) = &stored {
+    let takes_over = take_over.is_some();
+    let stored_identity = if takes_over { None } else { data_dir.stored_identity()? };
+    let is_first_start = !takes_over && stored_identity.is_none();
+    if let Some(identity) = &stored_identity {
         restarter.set_has_peers(session::has_peers(config, identity));
     }
-    let is_damaged = stored.is_some() && session::is_due(config);
+    let is_damaged = stored_identity.is_some() && session::is_repair_due(config);
     let certificates = Certificates::load(config, is_first_start)?;
-    let etcd = migration::connect(config)?;
-    let metrics = listen::open(Scope::Metrics, config, &certificates, stop)?;
+    let migration_client = migration::connect(config)?;
+    let metrics_listeners = listen::open(Scope::Metrics, config, &certificates, stop)?;
+    // A process that has restarted itself for a repair must not restore a backup.
     let restores = is_first_start && config.restore.is_some() && !restarter.had_opened_data();
-    let reason = status(has_taken_over, is_damaged, restores);
-    let early_probes = EarlyProbes::start(&metrics, reason, &cpus);
-    let opened = OnceCell::new();
+    let probe_status = startup_status(takes_over, is_damaged, restores);
+    let early_probes = EarlyProbes::start(&metrics_listeners, probe_status, &cpus);
+    let opened_listeners = OnceCell::new();
     let start = StartContext {
         certificates: &certificates,
-        listeners: &opened,
+        listeners: &opened_listeners,
         cpus: &cpus,
         stop,
         manager,
         restarter,
     };
-    if has_taken_over || restores {
-        obtain_data(config, of_etcd, ahead, start)?;
+    if takes_over || restores {
+        obtain_data(config, take_over, converted_data, start)?;
         contents::prepare(config, &mut data_dir)?;
     }
     if is_first_start && !restores {
         restoring::require_empty_archive(config, start)?;
     }
     if is_damaged
-        && let Some(identity) = &stored
+        && let Some(identity) = &stored_identity
+        // This runs the repair. It ends the member only if the cluster has removed it.
         && let Some(end) = session::run(config, identity, start)?
     {
         return Ok(end);
@@ -179,23 +185,35 @@ fn start(
     let config = &Config { force_new_cluster, ..config.clone() };
 
     // Step 5: open the listeners for clients and peers, and create the member's directories.
-    let listeners = open_listeners(config, opened.into_inner(), metrics, &certificates, stop)?;
+    let listeners = open_listeners(
+        config,
+        opened_listeners.into_inner(),
+        metrics_listeners,
+        &certificates,
+        stop,
+    )?;
     create_member(config, &mut data_dir, &claim)?;
 
-    let shared = Arc::new(options::shared(config, claim.identity.ids(), &cpus, etcd, restarter)?);
+    let shared = Arc::new(options::member_shared(
+        config,
+        claim.identity.ids(),
+        &cpus,
+        migration_client,
+        restarter,
+    )?);
     on_start(shared.identity, &shared.publication);
-    let log = LogExecutor {
+    let log_executor = LogExecutor {
         config: config.clone(),
-        raft: options::raft(config, shared.identity.member)?,
+        raft_options: options::raft_options(config, shared.identity.member)?,
         claim,
         shared,
         listeners,
         early_probes,
-        peer_identity: certificates.peer,
+        peer_certificate: certificates.peer,
         stop: stop.clone(),
-        has_taken_over,
+        has_taken_over: takes_over,
     };
-    run_executors(log, manager)
+    run_executors(log_executor, manager)
 }
 
 /// Locks and checks the data directory. If it has the data of an etcd, locks those too.
@@ -203,7 +221,8 @@ fn open_data_dir<'a>(
     config: &'a Config,
     stop: &Stop,
 ) -> Result<(DataDir, Option<TakeOver<'a>>), RunError> {
-    let mut data_dir = lock(config, stop)?;
+    let mut data_dir = lock_data_dir(config, stop)?;
+    // A killed process may have left a take-over from etcd, or a revert to it, half done.
     takeover::finish_interrupted(config)?;
     if contents::is_of_etcd(config, &data_dir) {
         return Ok((data_dir, Some(TakeOver::open(config, stop)?)));
@@ -212,17 +231,18 @@ fn open_data_dir<'a>(
     Ok((data_dir, None))
 }
 
-/// Converts the data of an etcd, or else restores those of `--restore-from`.
+/// Converts the data of an etcd, or else restores those of `--restore-from`. `converted_data` has the keys that were converted
+/// while that etcd still ran.
 fn obtain_data(
     config: &Config,
-    of_etcd: Option<TakeOver<'_>>,
-    ahead: Option<Ahead>,
+    take_over: Option<TakeOver<'_>>,
+    converted_data: Option<LiveConversion>,
     start: StartContext<'_>,
 ) -> Result<(), RunError> {
     // Try the ports first, so that a start that cannot listen leaves the data directory unchanged.
     drop(Listeners::open(config, Vec::new(), start.certificates, start.stop)?);
-    match of_etcd {
-        Some(of_etcd) => of_etcd.run(ahead, start.stop),
+    match take_over {
+        Some(take_over) => take_over.run(converted_data, start.stop),
         None => restoring::run(config, start),
     }
 }
@@ -248,16 +268,16 @@ fn create_member(
     claim: &IdentityClaim,
 ) -> Result<(), DataDirError> {
     // The record of the disk's id comes before `identity.json`, with which the directory becomes a member.
-    if let Some(record) = &claim.record {
+    if let Some(record) = &claim.disk_record {
         disk_file::write(&config.state_dir(), record)?;
     }
-    let fresh = if claim.is_first { Some(&claim.identity) } else { None };
-    contents::create(config, data_dir, fresh)
+    let first_identity = if claim.is_first_start { Some(&claim.identity) } else { None };
+    contents::create(config, data_dir, first_identity)
 }
 
 /// Answers probes with `reason` after the member has stopped, until the result is dropped.
 pub(super) fn answer_probes(config: &Config, reason: &'static str) -> Option<EarlyProbes> {
-    // The member's own `Stop` is set.
+    // Use a new `Stop`: the member's own is set, and would end the wait for a port at once.
     let stop = Stop::default();
     let certificates = Certificates::load(config, false).ok()?;
     let metrics = listen::open(Scope::Metrics, config, &certificates, &stop).ok()?;
@@ -265,7 +285,7 @@ pub(super) fn answer_probes(config: &Config, reason: &'static str) -> Option<Ear
 }
 
 /// The text that failed probes show during this start.
-fn status(takes_over: bool, repairs: bool, restores: bool) -> &'static str {
+fn startup_status(takes_over: bool, repairs: bool, restores: bool) -> &'static str {
     if takes_over {
         takeover::STATUS
     } else if repairs {
@@ -289,7 +309,7 @@ pub(super) fn prepare_system(config: &Config) -> Result<Vec<usize>, SystemError>
 }
 
 /// Opens and locks the data directory. Waits up to `LOCK_TIMEOUT` for the lock, since a killed process takes some time to end.
-pub(super) fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
+pub(super) fn lock_data_dir(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
     let open = || {
         let mut data_dir = DataDir::open(&config.data_dir)?;
         if let Some(log) = &config.wal_dir {
@@ -297,15 +317,16 @@ pub(super) fn lock(config: &Config, stop: &Stop) -> Result<DataDir, RunError> {
         }
         Ok(data_dir)
     };
-    let waiting = Once::new();
-    let waits_for = |error: &DataDirError| {
+    let log_once = Once::new();
+    let should_retry = |error: &DataDirError| {
         let DataDirError::InUse(path) = error else { return false };
-        waiting.call_once(|| {
+        log_once.call_once(|| {
             tracing::info!(?path, "another process has the data directory: waiting for its end")
         });
         true
     };
-    match stop.retry(limits::LOCK_TIMEOUT, open, waits_for)? {
+    match stop.retry(limits::LOCK_TIMEOUT, open, should_retry)? {
+        // The only other locked directory is `--wal-dir`.
         Err(DataDirError::InUse(path)) if path != config.data_dir => {
             Err(DataDirError::LogInUse(path).into())
         }
@@ -322,39 +343,43 @@ impl Drop for Flushing<'_> {
     }
 }
 
-/// Starts the executors, and waits until they have ended.
-fn run_executors(log: LogExecutor, manager: &ServiceManager) -> Result<MemberEnd, RunError> {
-    let shared = Arc::clone(&log.shared);
+/// Starts an executor for each shard, the log shard's (0) last, and the threads of `--survivor-file` and the archive. Waits until
+/// the member has ended.
+fn run_executors(
+    log_executor: LogExecutor,
+    manager: &ServiceManager,
+) -> Result<MemberEnd, RunError> {
+    let shared = Arc::clone(&log_executor.shared);
     let cpus = &shared.shards.cpus;
-    let stop = log.stop.clone();
-    let _flushing = Flushing(&shared.monitors);
-    let mut log_ends = Vec::new();
+    let stop = log_executor.stop.clone();
+    let _flush_on_return = Flushing(&shared.monitors);
+    let mut log_shard_channels = Vec::new();
     let mut threads = Vec::new();
-    shared.memory.set_limit(memory_limit::of(log.config.memory_limit));
+    shared.memory.set_limit(memory_limit::of(log_executor.config.memory_limit));
     for id in 1..shared.shards.count() {
-        let (log_end, shard_end) = mesh::link();
-        log_ends.push(log_end);
-        let options = options::net(&log.config, &shared.memory);
-        let own = Arc::clone(&shared);
-        let body = move || run_shard(id, own, options, shard_end);
+        let (log_shard_channel, shard_channel) = mesh::channel_pair();
+        log_shard_channels.push(log_shard_channel);
+        let options = options::connection_options(&log_executor.config, &shared.memory);
+        let thread_shared = Arc::clone(&shared);
+        let body = move || run_shard(id, thread_shared, options, shard_channel);
         threads.push(spawn_shard("urd-shard", id, cpus, body)?);
     }
 
-    let watched = survivor::watch(&log.config, &shared.publication, &stop);
-    watched.map_err(|error| SystemError::Executor { what: error.to_string() })?;
-    let (archiver, archive) = archiving::start(&log.config, &shared, &stop)?.unzip();
-    let (reports, reported) = mpsc::channel();
+    let survivor_watch = survivor::watch(&log_executor.config, &shared.publication, &stop);
+    survivor_watch.map_err(|error| SystemError::Executor { what: error.to_string() })?;
+    let (archiver, archive_queue) = archiving::start(&log_executor.config, &shared, &stop)?.unzip();
+    let (report_sender, report_receiver) = mpsc::channel();
     let body = move || async move {
-        let ended = log.run(log_ends, archive, &reports).await;
+        let ended = log_executor.run(log_shard_channels, archive_queue, &report_sender).await;
         // Sending fails only if the main thread has given up the start, so the error is ignored.
-        reports.send(LogShardReport::Ended(ended)).ok();
+        report_sender.send(LogShardReport::Ended(ended)).ok();
     };
     threads.push(spawn_shard("urd-log", 0, cpus, body)?);
 
     let advertised = &shared.startup.advertised;
     let progress = &shared.shards.progress;
     let ended =
-        supervisor::run(&reported, manager, advertised, progress, &stop, &shared.restarter)?;
+        supervisor::run(&report_receiver, manager, advertised, progress, &stop, &shared.restarter)?;
     for thread in threads {
         join(thread)?;
     }
@@ -376,8 +401,13 @@ fn spawn_shard<T: Future<Output = ()> + 'static>(
 }
 
 /// Runs a shard that serves connections and nothing else.
-async fn run_shard(id: usize, shared: Arc<MemberShared>, options: net::Options, ends: ShardEnd) {
-    let (to_log, mut receiver) = ends;
+async fn run_shard(
+    id: usize,
+    shared: Arc<MemberShared>,
+    options: net::Options,
+    channels: ShardEnd,
+) {
+    let (to_log, mut receiver) = channels;
 
     let frontend = Frontend::start(new_shard(id, shared, Uplink::Mesh(to_log)), options);
     while let Some(message) = receiver.recv().await {

@@ -50,8 +50,11 @@ pub struct NewMemberTarget {
 /// # Errors
 /// One of the directories has files, or cannot be listed.
 pub fn check_place(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Error> {
-    let log = wal_dir.map(|wal_dir| (wal_dir, contents::of_target_log(data_dir, wal_dir)));
-    for (directory, names) in [(data_dir, contents::of_target(data_dir))].into_iter().chain(log) {
+    let log_blockers =
+        wal_dir.map(|wal_dir| (wal_dir, contents::log_names_blocking_restore(data_dir, wal_dir)));
+    for (directory, names) in
+        [(data_dir, contents::names_blocking_restore(data_dir))].into_iter().chain(log_blockers)
+    {
         let names = names?;
         if !names.is_empty() {
             return Err(Error::NotEmpty { directory: directory.to_owned(), names });
@@ -64,9 +67,9 @@ pub fn check_place(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Error>
 #[derive(Debug)]
 pub struct NewMember {
     target: NewMemberTarget,
-    building: PathBuf,
+    build_dir: PathBuf,
     /// The lock that keeps other processes out of the temporary directory in which the data directory is built.
-    lock: DataDir,
+    locked_build_dir: DataDir,
 }
 
 impl NewMember {
@@ -76,41 +79,42 @@ impl NewMember {
     /// `--data-dir` or `--wal-dir` has files, or another process is building there.
     pub fn begin(target: NewMemberTarget) -> Result<Self, Error> {
         check_place(&target.data_dir, target.wal_dir.as_deref())?;
-        let place = &target.data_dir;
+        let target_dir = &target.data_dir;
         // Build in the innermost directory that exists: it may be a mount point, which a rename cannot replace.
-        let parents = [snap_dir(place), place.join(MEMBER), place.clone()];
-        let building = match parents.iter().find(|path| path.exists()) {
+        let parents = [snap_dir(target_dir), target_dir.join(MEMBER), target_dir.clone()];
+        let build_dir = match parents.iter().find(|path| path.exists()) {
             Some(existing) => existing.join(".incomplete"),
             None => {
                 // Drop a trailing slash from the data directory's path before `.incomplete` is appended.
-                let mut name = place.components().collect::<PathBuf>().into_os_string();
+                let mut name = target_dir.components().collect::<PathBuf>().into_os_string();
                 name.push(".incomplete");
                 PathBuf::from(name)
             }
         };
-        let lock = DataDir::open(&building)?;
-        for name in data_dir::names(&building) {
+        let locked_build_dir = DataDir::open(&build_dir)?;
+        for name in data_dir::names(&build_dir) {
             // Remove what an interrupted attempt has left in the build directory.
-            let path = building.join(name);
+            let path = build_dir.join(name);
             let removed = fs::remove_dir_all(&path).or_else(|_| fs::remove_file(&path));
             removed.map_err(|source| io_error("remove", &path, source))?;
         }
-        let member = Self { target, building, lock };
-        data_dir::make_private(&member.engine_dir())?;
+        let member = Self { target, build_dir, locked_build_dir };
+        data_dir::create_private_dir(&member.engine_dir())?;
         Ok(member)
     }
 
     /// The future directory of the member's identity.
     pub fn state_dir(&self) -> PathBuf {
-        self.lock.state_dir()
+        self.locked_build_dir.state_dir()
     }
 
     /// The directory of the future store.
     pub fn engine_dir(&self) -> PathBuf {
-        engine_dir(&self.lock.state_dir())
+        engine_dir(&self.locked_build_dir.state_dir())
     }
 
-    /// Builds the store. `build` gets a function that writes the engine's data to disk if its memory is full.
+    /// Builds the store by calling `build`. That gets a function to call after each change, which writes a checkpoint if the
+    /// engine's memory is full.
     ///
     /// # Errors
     /// `build` fails, or the disk does.
@@ -145,7 +149,8 @@ impl NewMember {
     pub fn finish(self, mut store: Store) -> Result<(), Error> {
         let members = &self.target.identity.initial_members;
         store.begin_cluster(&members.iter().map(bootstrap::record).collect::<Vec<_>>())?;
-        disk_file::write_restored::<Error>(&self.lock.state_dir(), &store)?;
+        // This marks the data as restored, so that the members agree on their new cluster at their first start.
+        disk_file::write_restored::<Error>(&self.locked_build_dir.state_dir(), &store)?;
         let hard_state =
             HardState { term: store.term().0, commit: store.applied().0, ..HardState::default() };
         self.finish_with(Some(store), &hard_state, &[])
@@ -162,14 +167,20 @@ impl NewMember {
         hard_state: &HardState,
         entries: &[Entry],
     ) -> Result<(), Error> {
-        let built_log = self.log_directory();
-        data_dir::make_private(&built_log)?;
-        log_move::set_aside(&built_log)?;
-        log_owner::renew(&self.lock.state_dir(), &built_log, &self.target.data_dir)?;
-        let written = block_on(self.write(store, hard_state, entries, &built_log))
+        let new_log_dir = self.log_directory();
+        data_dir::create_private_dir(&new_log_dir)?;
+        // `--wal-dir` may still have the log of a former member of this data directory.
+        log_move::set_aside(&new_log_dir)?;
+        log_owner::renew_token(
+            &self.locked_build_dir.state_dir(),
+            &new_log_dir,
+            &self.target.data_dir,
+        )?;
+        let written = block_on(self.write(store, hard_state, entries, &new_log_dir))
             .and_then(|()| self.install());
+        // The log may be outside the temporary directory. Remove it after a failure, unless the member is already in place.
         if written.is_err() && !data_dir::has_member(&state_dir(&self.target.data_dir)) {
-            log_move::discard(&built_log);
+            log_move::discard(&new_log_dir);
         }
         written
     }
@@ -177,19 +188,21 @@ impl NewMember {
     /// Where to write the new log: in the temporary data directory, or directly in `--wal-dir` if renaming the temporary
     /// directory would not bring the log there.
     fn log_directory(&self) -> PathBuf {
-        let default = log_dir(&self.target.data_dir, None);
-        let Some(wal_dir) = self.target.wal_dir.as_ref().filter(|log| **log != default) else {
-            return log_move::packed(&self.lock.state_dir());
+        let default_log = log_dir(&self.target.data_dir, None);
+        let Some(wal_dir) = self.target.wal_dir.as_ref().filter(|log| **log != default_log) else {
+            return log_move::inner_log_dir(&self.locked_build_dir.state_dir());
         };
         match wal_dir.strip_prefix(&self.target.data_dir) {
-            Ok(inner) if !self.is_within() => self.building.join(inner),
+            Ok(relative_path) if !self.is_built_inside_target() => {
+                self.build_dir.join(relative_path)
+            }
             _ => wal_dir.clone(),
         }
     }
 
     /// Whether the new member's files are built inside `--data-dir`, which already existed, instead of beside it.
-    fn is_within(&self) -> bool {
-        self.building.starts_with(&self.target.data_dir)
+    fn is_built_inside_target(&self) -> bool {
+        self.build_dir.starts_with(&self.target.data_dir)
     }
 
     /// Writes a checkpoint of `store`; `None` removes the store's files. Returns whether the data have records that
@@ -214,50 +227,50 @@ impl NewMember {
         log_directory: &Path,
     ) -> Result<(), Error> {
         let applied = store.as_ref().map_or(Index(0), Store::applied);
-        let is_for_newer = self.write_checkpoint(store).await?;
+        let needs_newer_release = self.write_checkpoint(store).await?;
         write_log(log_directory, applied, hard_state, entries).await.map_err(|reason| {
             let directory = log_directory.to_owned();
             Error::Log { directory, reason }
         })?;
-        self.lock.claim(&self.target.identity)?;
+        self.locked_build_dir.write_first_identity(&self.target.identity)?;
         // Urd's first release cannot read this checkpoint, and must ask for an upgrade instead of reporting damage.
-        if is_for_newer {
-            data_dir::refuse_first_release(&self.lock.state_dir())?;
+        if needs_newer_release {
+            data_dir::refuse_first_release(&self.locked_build_dir.state_dir())?;
         }
         Ok(())
     }
 
     /// Renames the finished temporary directory to `--data-dir`. If that exists, moves only the member's directories into it.
     fn install(&self) -> Result<(), Error> {
-        let place = &self.target.data_dir;
+        let target_dir = &self.target.data_dir;
         let rename = |from: &Path, to: &Path| {
             fs::rename(from, to).map_err(|source| io_error("move to its place", to, source))
         };
-        if self.is_within() {
-            let state = state_dir(place);
+        if self.is_built_inside_target() {
+            let state = state_dir(target_dir);
             // A member may have appeared meanwhile. Without one, the directory has only what a first start has left.
             if data_dir::has_member(&state) {
                 let names = vec![MEMBER.to_owned()];
-                return Err(Error::NotEmpty { directory: place.clone(), names });
+                return Err(Error::NotEmpty { directory: target_dir.clone(), names });
             }
-            data_dir::make_private(&snap_dir(place))?;
+            data_dir::create_private_dir(&snap_dir(target_dir))?;
             data_dir::remove(&state)?;
-            rename(&self.lock.state_dir(), &state)?;
-            sync(&snap_dir(place))?;
-            etcd_paths::fill(place)?;
-            return Ok(log_move::unpack(place, None)?);
+            rename(&self.locked_build_dir.state_dir(), &state)?;
+            sync(&snap_dir(target_dir))?;
+            etcd_paths::block_etcd_and_link_db(target_dir)?;
+            return Ok(log_move::move_out_of_state_dir(target_dir, None)?);
         }
-        etcd_paths::fill(&self.building)?;
-        log_move::unpack(&self.building, None)?;
-        rename(&self.building, place)?;
-        Ok(sync(parent(place))?)
+        etcd_paths::block_etcd_and_link_db(&self.build_dir)?;
+        log_move::move_out_of_state_dir(&self.build_dir, None)?;
+        rename(&self.build_dir, target_dir)?;
+        Ok(sync(parent(target_dir))?)
     }
 }
 
 impl Drop for NewMember {
     /// Removes the temporary directory in which the data directory is built. After `finish`, it has no files left.
     fn drop(&mut self) {
-        fs::remove_dir_all(&self.building).ok();
+        fs::remove_dir_all(&self.build_dir).ok();
     }
 }
 
@@ -268,10 +281,11 @@ async fn write_log(
     hard_state: &HardState,
     entries: &[Entry],
 ) -> Result<(), String> {
-    let text = |error: &dyn std::error::Error| error.to_string();
-    let disk = PlainDisk::open(directory).map_err(|error| text(&error))?;
-    let salt = random::unpredictable().map_err(|error| text(&error))?;
+    let error_text = |error: &dyn std::error::Error| error.to_string();
+    let disk = PlainDisk::open(directory).map_err(|error| error_text(&error))?;
+    let salt = random::unpredictable().map_err(|error| error_text(&error))?;
     let options = urd_wal::LogOptions { segment_bytes: limits::SEGMENT_BYTES, salt };
+    // A head has an entry's term, kind and context. The log stores the entry's data after it.
     let heads: Vec<Vec<u8>> = entries.iter().map(entry::encode_head).collect();
     let payloads: Vec<_> =
         entries.iter().zip(&heads).map(|(it, head)| [&head[..], &it.data]).collect();

@@ -35,28 +35,30 @@ pub struct OpenedData {
 }
 
 impl OpenedData {
-    /// Opens checkpoint and log. `alone` is `Some` with `--force-new-cluster`: this member, which becomes the cluster's only one.
+    /// Opens checkpoint and log, and replays the log. `forced_member` is `Some` with `--force-new-cluster`: this member, which
+    /// becomes the cluster's only one.
     pub async fn open(
         config: &Config,
         options: &raft::DriverOptions,
         claim: &IdentityClaim,
         archive: Option<ArchiveQueue>,
-        alone: Option<Member>,
+        forced_member: Option<Member>,
         cpus: &[usize],
     ) -> Result<Self, RunError> {
-        let tree_dir = &config.engine_dir();
-        let directory = || tree_dir.display().to_string();
-        let disk = runtime::open_disk(tree_dir, cpus)
+        let engine_dir = &config.engine_dir();
+        let directory = || engine_dir.display().to_string();
+        let disk = runtime::open_disk(engine_dir, cpus)
             .await
             .map_err(|source| RunError::EngineDir { directory: directory(), source })?;
-        let engine = storage::open(&disk, free_bytes(tree_dir))
+        let engine = storage::open(&disk, free_bytes(engine_dir))
             .await
             .map_err(|source| RunError::OpenCheckpoint { directory: directory(), source })?;
         let has_checkpoint = engine.statistics().checkpoint > 0;
         let mut store = Store::open(engine)?;
         let (log, recovered) = open_log(&config.log_dir(), &config.state_dir(), cpus).await?;
-        // The former token stays valid after an error, so a full disk does not prevent the start.
-        log_owner::renew(&config.state_dir(), &config.log_dir(), &config.data_dir)
+        // Pair the log with the other files by a new random token, so that a later start detects a mix with an older copy. The
+        // former token stays valid after an error, so a full disk does not prevent the start.
+        log_owner::renew_token(&config.state_dir(), &config.log_dir(), &config.data_dir)
             .unwrap_or_else(|error| tracing::warn!("{error}"));
         for warning in &recovered.warnings {
             tracing::warn!("{warning}");
@@ -68,25 +70,28 @@ impl OpenedData {
             last = log.last_index(),
             "opened checkpoint and log"
         );
+        // A store without members gets the initial ones.
         bootstrap::begin(&mut store, &claim.identity, &log.entries())?;
         // The first state of a new cluster gets the id of the log on which its initial members have agreed.
-        if let Some(record) = &claim.record {
+        if let Some(record) = &claim.disk_record {
             record.found(&mut store)?;
         }
         let observer = archive.map(|queue| Box::new(ArchiveFeed(queue)) as Box<dyn ApplyObserver>);
-        let open = || Driver::open_with_observer(options, log, &recovered, store, observer);
-        let driver = runtime::unpinned(cpus, open).map_err(RunError::Replay)?;
+        let replay_log = || Driver::open_with_observer(options, log, &recovered, store, observer);
+        // Threads that the replay starts must not inherit this thread's single CPU.
+        let driver = runtime::unpinned(cpus, replay_log).map_err(RunError::Replay)?;
         let mut data = Self { driver, disk };
-        if let Some(own) = alone {
-            data.force_new_cluster(&own).await?;
+        if let Some(own_member) = forced_member {
+            data.force_new_cluster(&own_member).await?;
         }
         Ok(data)
     }
 
-    async fn force_new_cluster(&mut self, own: &Member) -> Result<(), RunError> {
+    /// Carries out `--force-new-cluster`: removes all members except `own_member`, and gives the raft log a new random id.
+    async fn force_new_cluster(&mut self, own_member: &Member) -> Result<(), RunError> {
         tracing::warn!("forcing a new cluster, with this member alone and all of its data");
         let random = random::unpredictable().map_err(RunError::Random)?;
-        self.driver.force_new_cluster(own, random).map_err(RunError::Replay)?;
+        self.driver.force_new_cluster(own_member, random).map_err(RunError::Replay)?;
         // `--force-new-cluster` changes the members without a log entry, so persist that in a checkpoint before the next entry.
         Ok(self.driver.write_checkpoint(&self.disk).await.map_err(MemberFailure::from)?)
     }

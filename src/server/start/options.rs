@@ -28,13 +28,13 @@ use crate::tasks::console::ConsoleData;
 use crate::tasks::observers::CallMonitors;
 
 /// Builds the state that all shards of the member share, and starts the threads of the audit log and the tracer. `cpus` has one
-/// CPU for each shard that serves clients. `etcd` is the client of the cluster that `--migrate-from` copies. `restarter` restarts
-/// the process for a repair when a shard meets damaged files.
-pub fn shared(
+/// CPU for each shard that serves clients. `migration_client` is the client of the cluster that `--migrate-from` copies.
+/// `restarter` restarts the process for a repair when a shard meets damaged files.
+pub fn member_shared(
     config: &Config,
     identity: MemberIdentity,
     cpus: &[usize],
-    etcd: Option<Client>,
+    migration_client: Option<Client>,
     restarter: &Arc<Restarter>,
 ) -> Result<MemberShared, RunError> {
     // An extra shard serves only metrics and health probes, so that they are answered while the others wait for the disk.
@@ -55,13 +55,14 @@ pub fn shared(
         metrics,
         monitors,
         console,
-        migration: Arc::new(Migration::new(etcd)),
+        migration: Arc::new(Migration::new(migration_client)),
         defragmentations: Arc::default(),
         compaction_hashes: CompactionHashes::default(),
         restarter: Arc::clone(restarter),
     })
 }
 
+/// The flags that the API's services on each shard need: limits of requests, and which services are enabled.
 fn api_limits(config: &Config) -> ServiceLimits {
     ServiceLimits {
         request_bytes: config.max_request_bytes,
@@ -87,7 +88,7 @@ fn api_limits(config: &Config) -> ServiceLimits {
 }
 
 /// The settings of raft for this start, with timeouts in ticks of the heartbeat interval.
-pub fn raft(config: &Config, member: MemberId) -> Result<raft::DriverOptions, RunError> {
+pub fn raft_options(config: &Config, member: MemberId) -> Result<raft::DriverOptions, RunError> {
     Ok(raft::DriverOptions {
         member,
         // raft-rs needs an election timeout above the heartbeat's one tick.
@@ -108,13 +109,13 @@ pub fn raft(config: &Config, member: MemberId) -> Result<raft::DriverOptions, Ru
 }
 
 /// The settings of the connections with other members. `seed` is for the jitter of the pauses between attempts to connect.
-pub fn peer(
+pub fn transport_options(
     config: &Config,
     identity: MemberIdentity,
     seed: u64,
     certificate: &Arc<tls::TlsIdentity>,
 ) -> peer::TransportOptions {
-    let usual = peer::TransportOptions::new(
+    let defaults = peer::TransportOptions::new(
         identity.cluster,
         identity.member,
         seed,
@@ -122,17 +123,18 @@ pub fn peer(
     );
     let PeerTimeouts { read, write } = config.network.peers;
     // Peer read and write timeouts must span at least two ping intervals, since an idle connection carries only pings.
-    let bounded = |timeout: Duration| timeout.max(2 * usual.ping_interval);
+    let at_least_two_pings = |timeout: Duration| timeout.max(2 * defaults.ping_interval);
     peer::TransportOptions {
         identity: Some(Arc::clone(certificate)),
         priority: config.leader_priority,
-        silence_max: read.map_or(usual.silence_max, bounded),
-        stall_max: write.map_or(usual.stall_max, bounded),
-        ..usual
+        silence_max: read.map_or(defaults.silence_max, at_least_two_pings),
+        stall_max: write.map_or(defaults.stall_max, at_least_two_pings),
+        ..defaults
     }
 }
 
-pub fn net(config: &Config, memory: &Arc<MemoryBudget>) -> net::Options {
+/// The settings of clients' connections. `memory` is the budget for requests and responses that all shards share.
+pub fn connection_options(config: &Config, memory: &Arc<MemoryBudget>) -> net::Options {
     net::Options {
         memory: Arc::clone(memory),
         message_bytes_max: config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES,

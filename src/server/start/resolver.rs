@@ -2,7 +2,7 @@
 //! its IP address or another name.
 //!
 //! Names are resolved only if the URLs differ as text. The DNS records of a new member may come late, so lookups are repeated,
-//! for [`PATIENCE`] in all, as in etcd.
+//! for [`LOOKUPS_TIMEOUT`] in all, as in etcd.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
@@ -12,20 +12,24 @@ use std::time::{Duration, Instant};
 use urd_base::url::{self, Scheme, Url};
 use urd_system::stop::Stop;
 
-const PATIENCE: Duration = Duration::from_secs(30);
-const RETRY: Duration = Duration::from_secs(1);
+const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Resolves host names, and remembers their addresses.
 pub struct Resolver {
     stop: Stop,
-    give_up: Instant,
-    known: RefCell<HashMap<String, Vec<IpAddr>>>,
+    deadline: Instant,
+    cached_addresses: RefCell<HashMap<String, Vec<IpAddr>>>,
 }
 
 impl Resolver {
-    /// A resolver whose lookups give up after [`PATIENCE`] from now, or after a signal.
+    /// A resolver whose lookups give up after [`LOOKUPS_TIMEOUT`] from now, or after a signal.
     pub fn new(stop: &Stop) -> Self {
-        Self { stop: stop.clone(), give_up: Instant::now() + PATIENCE, known: RefCell::default() }
+        Self {
+            stop: stop.clone(),
+            deadline: Instant::now() + LOOKUPS_TIMEOUT,
+            cached_addresses: RefCell::default(),
+        }
     }
 
     /// Whether two lists of peer URLs name the same addresses, once their host names are resolved.
@@ -36,15 +40,17 @@ impl Resolver {
         if url::are_equivalent(urls, others) {
             return Ok(true);
         }
-        let ports = |urls: &[Url]| urls.iter().map(scheme_and_port).collect::<BTreeSet<_>>();
-        if ports(urls) != ports(others) {
+        // Avoid DNS lookups that cannot change the result.
+        let schemes_and_ports =
+            |urls: &[Url]| urls.iter().map(scheme_and_port).collect::<BTreeSet<_>>();
+        if schemes_and_ports(urls) != schemes_and_ports(others) {
             return Ok(false);
         }
-        Ok(self.includes(others, urls)? && self.includes(urls, others)?)
+        Ok(self.has_address_for_each(others, urls)? && self.has_address_for_each(urls, others)?)
     }
 
     /// Whether `others` has a URL with the same address for each of `urls`.
-    fn includes(&self, others: &[Url], urls: &[Url]) -> Result<bool, String> {
+    fn has_address_for_each(&self, others: &[Url], urls: &[Url]) -> Result<bool, String> {
         for url in urls {
             let mut found = false;
             for other in others {
@@ -60,25 +66,25 @@ impl Resolver {
     /// Whether two URLs have the same address. A failed lookup is retried until the resolver gives up.
     fn is_same(&self, url: &Url, other: &Url) -> Result<bool, String> {
         loop {
-            match self.is_same_now(url, other) {
+            match self.is_same_without_retry(url, other) {
                 Ok(is_same) => return Ok(is_same),
-                Err(reason) => self.pause(&reason)?,
+                Err(reason) => self.pause_before_retry(&reason)?,
             }
         }
     }
 
     /// Whether two URLs have the same address. A failed lookup is not retried.
-    fn is_same_now(&self, url: &Url, other: &Url) -> Result<bool, String> {
+    fn is_same_without_retry(&self, url: &Url, other: &Url) -> Result<bool, String> {
         if url.normalized() == other.normalized() {
             return Ok(true);
         }
-        let is_socket = matches!(url.scheme(), Scheme::Unix | Scheme::Unixs);
-        if is_socket || scheme_and_port(url) != scheme_and_port(other) {
+        let is_unix_socket = matches!(url.scheme(), Scheme::Unix | Scheme::Unixs);
+        if is_unix_socket || scheme_and_port(url) != scheme_and_port(other) {
             return Ok(false);
         }
         let addresses = self.addresses(url)?;
-        let others = self.addresses(other)?;
-        Ok(addresses.iter().any(|address| others.contains(address)))
+        let other_addresses = self.addresses(other)?;
+        Ok(addresses.iter().any(|address| other_addresses.contains(address)))
     }
 
     /// The IP addresses of the URL's host. A failed lookup is not retried.
@@ -87,19 +93,20 @@ impl Resolver {
         if let Ok(address) = host.parse() {
             return Ok(vec![address]);
         }
-        if let Some(known) = self.known.borrow().get(&host) {
-            return Ok(known.clone());
+        if let Some(cached) = self.cached_addresses.borrow().get(&host) {
+            return Ok(cached.clone());
         }
         let addresses = self.look_up(&host)?;
-        self.known.borrow_mut().insert(host, addresses.clone());
+        self.cached_addresses.borrow_mut().insert(host, addresses.clone());
         Ok(addresses)
     }
 
     /// Asks the system's resolver once for the addresses of `host`.
     fn look_up(&self, host: &str) -> Result<Vec<IpAddr>, String> {
-        let left = self.give_up.saturating_duration_since(Instant::now());
+        let time_left = self.deadline.saturating_duration_since(Instant::now());
         let name = host.to_owned();
-        let found = self.stop.run_until_stopped(left, move || {
+        // The lookup cannot be interrupted, so it runs on a thread that is abandoned at the deadline or after a signal.
+        let found = self.stop.run_until_stopped(time_left, move || {
             let addresses = (name.as_str(), 0).to_socket_addrs()?;
             std::io::Result::Ok(addresses.map(|address| address.ip().to_canonical()).collect())
         });
@@ -113,45 +120,46 @@ impl Resolver {
     }
 
     /// Sleeps before a failed DNS lookup is retried. Fails with `reason` after the resolver's deadline, or after a signal.
-    fn pause(&self, reason: &str) -> Result<(), String> {
-        let left = self.give_up.saturating_duration_since(Instant::now());
-        if left.is_zero() || self.stop.is_set() {
+    fn pause_before_retry(&self, reason: &str) -> Result<(), String> {
+        let time_left = self.deadline.saturating_duration_since(Instant::now());
+        if time_left.is_zero() || self.stop.is_set() {
             return Err(reason.to_owned());
         }
         tracing::warn!(reason, "a peer URL does not resolve yet, trying again");
         // Ignore the error of a shutdown signal: the next DNS lookup sees the signal too, and fails.
-        self.stop.sleep(RETRY.min(left)).ok();
+        self.stop.sleep(RETRY_PAUSE.min(time_left)).ok();
         Ok(())
     }
 
-    /// The elements of `urls` that have the same address as one of `others`.
+    /// The elements of `urls` that have the same address as one of `others`. If some are equal as text, returns only those,
+    /// without DNS. Failed lookups are retried while no URL matches.
     ///
     /// # Errors
     /// No URL matches, and a name cannot be resolved.
-    pub fn find(&self, urls: &[Url], others: &[Url]) -> Result<Vec<Url>, String> {
-        let equal =
+    pub fn find_matching(&self, urls: &[Url], others: &[Url]) -> Result<Vec<Url>, String> {
+        let same_text =
             urls.iter().filter(|url| others.iter().any(|it| it.normalized() == url.normalized()));
-        let equal: Vec<Url> = equal.cloned().collect();
-        if !equal.is_empty() {
-            return Ok(equal);
+        let same_text: Vec<Url> = same_text.cloned().collect();
+        if !same_text.is_empty() {
+            return Ok(same_text);
         }
         loop {
-            let mut unresolved = None;
+            let mut lookup_error = None;
             let mut found = Vec::new();
             for url in urls {
                 for other in others {
-                    match self.is_same_now(url, other) {
+                    match self.is_same_without_retry(url, other) {
                         Ok(true) => {
                             found.push(url.clone());
                             break;
                         }
                         Ok(false) => {}
-                        Err(reason) => unresolved = Some(reason),
+                        Err(reason) => lookup_error = Some(reason),
                     }
                 }
             }
-            match unresolved {
-                Some(reason) if found.is_empty() => self.pause(&reason)?,
+            match lookup_error {
+                Some(reason) if found.is_empty() => self.pause_before_retry(&reason)?,
                 _ => return Ok(found),
             }
         }
@@ -174,7 +182,10 @@ mod tests {
     #[test]
     fn names_are_resolved_if_texts_differ() {
         let resolver = Resolver::new(&Stop::default());
-        resolver.known.borrow_mut().insert("infra1".into(), vec!["10.0.0.1".parse().unwrap()]);
+        resolver
+            .cached_addresses
+            .borrow_mut()
+            .insert("infra1".into(), vec!["10.0.0.1".parse().unwrap()]);
         let same =
             |one: &[&str], other: &[&str]| resolver.are_same(&urls(one), &urls(other)).unwrap();
         assert!(same(&["http://infra1:2380"], &["http://10.0.0.1:2380"]));
@@ -188,10 +199,13 @@ mod tests {
 
     #[test]
     fn urls_are_found_among_some_that_do_not_resolve() {
-        let resolver = Resolver { give_up: Instant::now(), ..Resolver::new(&Stop::default()) };
-        resolver.known.borrow_mut().insert("infra1".into(), vec!["10.0.0.1".parse().unwrap()]);
+        let resolver = Resolver { deadline: Instant::now(), ..Resolver::new(&Stop::default()) };
+        resolver
+            .cached_addresses
+            .borrow_mut()
+            .insert("infra1".into(), vec!["10.0.0.1".parse().unwrap()]);
         let listed = urls(&["http://gone.invalid:1", "http://infra1:1", "http://infra1:2"]);
-        let find = |own: &str| resolver.find(&listed, &urls(&[own]));
+        let find = |own: &str| resolver.find_matching(&listed, &urls(&[own]));
         assert_eq!(find("http://10.0.0.1:1"), Ok(urls(&["http://infra1:1"])));
         assert_eq!(find("http://10.0.0.1:3"), Ok(Vec::new()));
         assert!(find("http://10.0.0.2:1").unwrap_err().starts_with("cannot resolve gone.invalid"));
@@ -199,7 +213,7 @@ mod tests {
 
     #[test]
     fn the_error_has_the_name_that_cannot_be_resolved() {
-        let resolver = Resolver { give_up: Instant::now(), ..Resolver::new(&Stop::default()) };
+        let resolver = Resolver { deadline: Instant::now(), ..Resolver::new(&Stop::default()) };
         let one = urls(&["http://unknown.invalid:1"]);
         let other = urls(&["http://10.0.0.1:1"]);
         let reason = resolver.are_same(&one, &other).unwrap_err();

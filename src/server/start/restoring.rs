@@ -40,13 +40,15 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     let Some(restore) = config.restore.clone() else { return Ok(()) };
     // List the archive first, and then ask the peers whether the cluster already runs. If it does not, the listing cannot contain
     // files that the restored cluster has uploaded.
-    let wanted = restore.clone();
-    let backup =
-        stop.run_until_stopped(NO_TIMEOUT, move || open(&wanted))?.ok_or(RunError::Stopped)?;
+    let thread_restore = restore.clone();
+    let backup = stop
+        .run_until_stopped(NO_TIMEOUT, move || open_backup(&thread_restore))?
+        .ok_or(RunError::Stopped)?;
     if joins_running_cluster(config, start)? {
         tracing::info!("ignoring --restore-from: the cluster runs, and this member gets its data");
         return Ok(());
     }
+    // A backup that cannot be opened is an error only now: a member that joins does not need it.
     let backup = backup?;
     let resolver = Resolver::new(stop);
     config.validate_first_start(|urls, others| resolver.are_same(urls, others))?;
@@ -70,9 +72,9 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     stop.run_until_stopped(NO_TIMEOUT, work)?.unwrap_or(Err(RunError::Stopped))
 }
 
-/// With `--require-empty-archive`, refuses to begin an empty cluster unless the archive is known to have no backup.
-/// The caller has found the data directory empty. That is also so for a member that restarts itself to replace damaged files
-/// (`had_opened_data`), which begins no cluster.
+/// With `--require-empty-archive`, refuses to begin an empty cluster unless the archive is known to have no backup. Call it if
+/// the data directory is empty. A member that has restarted itself for a repair (`had_opened_data`), or that joins a running
+/// cluster, begins no cluster and passes.
 pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     let Some(archive) = &config.archive else { return Ok(()) };
     if !config.unattended.requires_empty_archive || start.restarter.had_opened_data() {
@@ -82,8 +84,7 @@ pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result
         return Ok(());
     }
     let place = archive.place.to_string();
-    // It returns the reason to refuse, if there is one.
-    let list = move || match ArchiveSource::open(Path::new(&place), None) {
+    let find_refusal = move || match ArchiveSource::open(Path::new(&place), None) {
         Ok(source) if source.catalogue().series().is_empty() => None,
         Ok(_) => Some(format!(
             "{place} has a backup, and no member has data. Restore it with --restore-from (the chart's value `restore`), or \
@@ -92,8 +93,8 @@ pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result
         Err(error) => Some(format!("cannot tell whether there is a backup: {error}")),
     };
     // Another thread lists the archive, so that a signal can end the start meanwhile.
-    let listed = start.stop.run_until_stopped(NO_TIMEOUT, list)?;
-    match listed.ok_or(RunError::Stopped)? {
+    let refusal = start.stop.run_until_stopped(NO_TIMEOUT, find_refusal)?;
+    match refusal.ok_or(RunError::Stopped)? {
         Some(reason) if !joins_running_cluster(config, start)? => {
             Err(RunError::ArchiveNotEmpty(reason))
         }
@@ -104,27 +105,31 @@ pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result
 /// Whether this member gets its data from a running cluster.
 fn joins_running_cluster(config: &Config, start: StartContext<'_>) -> Result<bool, RunError> {
     Ok(config.initial_cluster_state == ClusterState::Existing
-        || session::cluster_runs(config, start)?)
+        || session::is_cluster_running(config, start)?)
 }
 
-fn failed(error: impl Error) -> RunError {
+fn restore_error(error: impl Error) -> RunError {
     RunError::Restore(error.to_string())
 }
 
 impl From<new_member::Error> for RunError {
     fn from(error: new_member::Error) -> Self {
-        failed(error)
+        restore_error(error)
     }
 }
 
 /// Opens the backup of `--restore-from`: a file is a snapshot, and any other place an archive.
-fn open(restore: &Restore) -> Result<Backup, RunError> {
-    let Restore { place, identity, timeline, target } = restore;
+fn open_backup(restore: &Restore) -> Result<Backup, RunError> {
+    let Restore { place, identity: decryption_identity, timeline, target } = restore;
     if !Path::new(place).is_file() {
-        let source = ArchiveSource::open(Path::new(place), identity.as_deref()).map_err(failed)?;
+        let source = ArchiveSource::open(Path::new(place), decryption_identity.as_deref())
+            .map_err(restore_error)?;
         return Ok(Backup::Archive(Box::new(source.with_timeline(timeline.clone()))));
     }
-    if identity.is_some() || timeline.is_some() || *target != catalogue::RestoreTarget::Newest {
+    if decryption_identity.is_some()
+        || timeline.is_some()
+        || *target != catalogue::RestoreTarget::Newest
+    {
         return Err(RunError::Restore(format!(
             "{place} is a snapshot: --restore-identity, --restore-timeline and --restore-to need an archive"
         )));
@@ -168,7 +173,7 @@ fn from_archive(
             format!("{place}: {error}. A cluster that begins empty must start without this flag"),
         ),
         restore::RestoreError::NotArchived(error) => RunError::Restore(format!("{place}: {error}")),
-        error => failed(error),
+        error => restore_error(error),
     })?;
     tracing::info!(time = %restored.moment.time, "read the archive");
     Ok(restored.store)
@@ -176,14 +181,16 @@ fn from_archive(
 
 /// Builds the store of the new `member` from a snapshot in etcd's format, after verifying its hash. `file` is only for errors.
 fn from_snapshot(member: &NewMember, database: &Database, file: &str) -> Result<Store, RunError> {
-    let failed = |error: etcd::Error| RunError::Restore(format!("{file}: {error}"));
+    let file_error = |error: etcd::Error| RunError::Restore(format!("{file}: {error}"));
     if !snapshot::has_hash(database) {
-        return Err(failed(etcd::Error::NoHash));
+        return Err(file_error(etcd::Error::NoHash));
     }
-    snapshot::verify(database).map_err(failed)?;
-    let mut store =
-        member.build(|write| etcd::restore::build(database, 0, write).map_err(failed))?;
+    snapshot::verify(database).map_err(file_error)?;
+    // The 0 leaves the snapshot's revision as it is.
+    let mut store = member.build(|checkpoint_if_full| {
+        etcd::restore::build(database, 0, checkpoint_if_full).map_err(file_error)
+    })?;
     // If Urd took the snapshot, record where the restored data branch off from their cluster's history.
-    history::restore(database, &mut store).map_err(failed)?;
+    history::restore(database, &mut store).map_err(file_error)?;
     Ok(store)
 }

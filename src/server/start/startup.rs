@@ -16,9 +16,9 @@ pub struct Startup {
     /// The id, the name and the client URLs of this member, which it publishes in the table of members.
     pub advertised: Member,
     /// A random number, from which the shards derive the ids of new leases.
-    pub seed: u64,
+    pub lease_id_seed: u64,
     /// When this member started, in nanoseconds of Unix time.
-    pub time: i64,
+    pub started_unix_nanoseconds: i64,
     is_complete: AtomicBool,
 }
 
@@ -27,19 +27,24 @@ impl Startup {
     ///
     /// # Errors
     /// The kernel gives no random number.
-    pub fn begin(config: &Config, own: MemberId) -> io::Result<Self> {
+    pub fn begin(config: &Config, own_id: MemberId) -> io::Result<Self> {
         let advertised = Member {
-            id: own.0,
+            id: own_id.0,
             name: config.name.clone(),
             client_ur_ls: url::texts(&config.advertise_client_urls),
             ..Member::default()
         };
-        let seed = random::unpredictable()?;
-        Ok(Self { advertised, seed, time: unix_nanoseconds(), is_complete: AtomicBool::new(false) })
+        let lease_id_seed = random::unpredictable()?;
+        Ok(Self {
+            advertised,
+            lease_id_seed,
+            started_unix_nanoseconds: unix_nanoseconds(),
+            is_complete: AtomicBool::new(false),
+        })
     }
 
     /// Records that the member accepts clients.
-    pub fn complete(&self) {
+    pub fn set_complete(&self) {
         self.is_complete.store(true, Relaxed);
     }
 

@@ -17,7 +17,7 @@ use crate::error::RunError;
 use crate::repair::restart::Restarter;
 
 /// How long the main thread waits at a time for a report of the log shard, once the member is ready and has no watchdog to ping.
-const REST: Duration = Duration::from_secs(3600);
+const IDLE_WAIT: Duration = Duration::from_secs(3600);
 
 /// A change of the log shard's state, reported to the main thread. Reports arrive in the order of the variants.
 pub enum LogShardReport {
@@ -29,7 +29,8 @@ pub enum LogShardReport {
     Ended(Result<MemberEnd, RunError>),
 }
 
-/// Handles the log shard's reports until it ends.
+/// Runs on the main thread until the log shard ends: passes its reports on to the service manager (systemd), and pings that
+/// manager's watchdog while all shards and the disk make progress.
 ///
 /// # Errors
 /// The log shard's error, or [`RunError::Stopped`] if a signal came before the log was open. In that case the log
@@ -46,13 +47,13 @@ pub fn run(
     let is_open = || restarter.stage() >= StartStage::Opened;
     let is_ready = || restarter.stage() == StartStage::Serving;
     loop {
-        let watchdog = if is_ready() { manager.watchdog() } else { None };
-        let pause = match watchdog {
+        let watchdog_period = if is_ready() { manager.watchdog() } else { None };
+        let report_timeout = match watchdog_period {
             Some(period) => period / 4,
-            None if is_ready() => REST,
+            None if is_ready() => IDLE_WAIT,
             None => POLL_INTERVAL,
         };
-        match reports.recv_timeout(pause) {
+        match reports.recv_timeout(report_timeout) {
             Ok(LogShardReport::Opened) => restarter.set_stage(StartStage::Opened),
             Ok(LogShardReport::Ready) => {
                 assert!(is_open(), "invariant: the data are open before the member is ready");
@@ -78,16 +79,18 @@ pub fn run(
                 return Err(SystemError::Executor { what }.into());
             }
         }
+        // The watchdog keeps running while a member restarts itself for a repair.
         if !is_ready() && restarter.had_opened_data() {
             manager.ping_watchdog();
         }
+        // The manager shows these texts only during a slow start. Once the data are open, the log shard handles signals.
         if is_open() {
             manager.starting("waiting for a leader: most members have to run");
         } else {
             stop.check()?;
             manager.starting("reading the checkpoint and the log");
         }
-        if let Some(period) = watchdog
+        if let Some(period) = watchdog_period
             && progress.is_steady(Instant::now(), period / 2)
         {
             manager.ping_watchdog();

@@ -18,25 +18,26 @@ use urd_system::stop::Stop;
 use crate::data_dir;
 
 /// The file in the state directory that records that the name is spent.
-const SPENT: &str = "survived";
-const INTERVAL: Duration = Duration::from_secs(1);
-/// A named member ends after so many looks in a row without a leader. An election takes less.
-const LOOKS_WITHOUT_LEADER: u32 = 5;
+const NAME_USED_FILE: &str = "survived";
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A named member ends after so many checks in a row without a leader. An election takes less.
+const CHECKS_WITHOUT_LEADER_MAX: u32 = 5;
 
 /// Whether the file names this member. `None` if it cannot be read.
-fn is_named(config: &Config) -> Option<bool> {
+fn file_names_this_member(config: &Config) -> Option<bool> {
     let text = if_present(fs::read_to_string(config.unattended.survivor_file.as_ref()?)).ok()?;
     Some(text.is_some_and(|text| text.trim() == config.name))
 }
 
 /// Whether a start must force a new cluster.
-pub(super) fn is_due(config: &Config) -> bool {
-    is_named(config) == Some(true) && !config.state_dir().join(SPENT).exists()
+pub(super) fn must_force_new_cluster(config: &Config) -> bool {
+    file_names_this_member(config) == Some(true)
+        && !config.state_dir().join(NAME_USED_FILE).exists()
 }
 
 /// Records that `--survivor-file` has had its one effect, so that a name which stays in it cannot split the cluster later.
-pub(super) fn spend(config: &Config) {
-    match data_dir::replace(&config.state_dir(), SPENT, b"") {
+pub(super) fn mark_name_used(config: &Config) {
+    match data_dir::replace(&config.state_dir(), NAME_USED_FILE, b"") {
         Ok(()) => tracing::warn!(
             "--survivor-file names this member, and the cluster has a leader: the name has no further effect"
         ),
@@ -54,28 +55,28 @@ pub(super) fn watch(
     stop: &Stop,
 ) -> io::Result<()> {
     let Some(file) = &config.unattended.survivor_file else { return Ok(()) };
-    if is_named(config).is_none() {
+    if file_names_this_member(config).is_none() {
         tracing::warn!(?file, "cannot read --survivor-file");
     }
     let config = config.clone();
     let publication = Arc::clone(publication);
     let stop = stop.clone();
     let watch = move || {
-        let mut looks = 0;
+        let mut named_checks = 0;
         // A start that forces a new cluster may take long to open its data.
         let mut is_forcing = config.force_new_cluster;
         while !stop.is_set() {
-            thread::sleep(INTERVAL);
-            if is_named(&config) == Some(false) {
-                // The file is usually missing.
-                fs::remove_file(config.state_dir().join(SPENT)).ok();
+            thread::sleep(CHECK_INTERVAL);
+            if file_names_this_member(&config) == Some(false) {
+                // The name is gone from `--survivor-file`, so it may count again later. Usually there is no marker to remove.
+                fs::remove_file(config.state_dir().join(NAME_USED_FILE)).ok();
             }
-            looks = if is_due(&config) { looks + 1 } else { 0 };
-            if looks > 0 && publication.load().leader.is_some() {
-                spend(&config);
-                looks = 0;
+            named_checks = if must_force_new_cluster(&config) { named_checks + 1 } else { 0 };
+            if named_checks > 0 && publication.load().leader.is_some() {
+                mark_name_used(&config);
+                named_checks = 0;
                 is_forcing = false;
-            } else if looks >= LOOKS_WITHOUT_LEADER && !is_forcing {
+            } else if named_checks >= CHECKS_WITHOUT_LEADER_MAX && !is_forcing {
                 stop.request();
             }
         }

@@ -31,22 +31,22 @@ const LEASE_CHECKS_MAX: u32 = 100;
 /// Changes in memory at which a checkpoint begins, until the conversion has caught up.
 const UNWRITTEN_BYTES_MAX: u64 = 48 << 20;
 /// Changes in memory at which a checkpoint begins afterwards. The take-over writes this much while no member serves.
-const UNWRITTEN_BYTES_LATER_MAX: u64 = 8 << 20;
+const UNWRITTEN_BYTES_CAUGHT_UP_MAX: u64 = 8 << 20;
 /// Free space that the conversion leaves for etcd's log, and later for Urd's. A tenth of the database's size is added.
-const SPARE_BYTES: u64 = 256 << 20;
+const RESERVED_BYTES: u64 = 256 << 20;
 
 /// The converted keys of an etcd that runs.
-pub struct Ahead {
-    files: TakeOverPaths,
+pub struct LiveConversion {
+    paths: TakeOverPaths,
     owner: Owner,
-    member: NewMember,
+    new_member: NewMember,
     disk: PlainDisk,
     conversion: Conversion,
     piece_bytes: usize,
     /// Whether all keys have been added. Then only new changes are left.
     has_caught_up: bool,
     /// The number of reads that have included the leases.
-    lease_checks: u32,
+    lease_check_attempts: u32,
     /// The size of etcd's database at the last read.
     database_bytes: u64,
 }
@@ -60,24 +60,24 @@ pub enum ConversionProgress {
     Idle,
 }
 
-impl Ahead {
+impl LiveConversion {
     pub fn begin(config: &Config, owner: Owner) -> Result<Self, Error> {
         Self::begin_with(TakeOverPaths::of(config), owner, Orphans::default())
     }
 
     /// Begins to convert a running etcd's database into a new member with the ids of `owner`. `orphans` are the keys that an
     /// earlier attempt has found to name a missing lease; they are kept without one.
-    fn begin_with(files: TakeOverPaths, owner: Owner, orphans: Orphans) -> Result<Self, Error> {
-        let member = files.begin_building(owner)?;
+    fn begin_with(paths: TakeOverPaths, owner: Owner, orphans: Orphans) -> Result<Self, Error> {
+        let new_member = paths.begin_building(owner)?;
         Ok(Self {
-            disk: member.disk()?,
-            files,
+            disk: new_member.disk()?,
+            paths,
             owner,
-            member,
+            new_member,
             conversion: Conversion::new(orphans),
             piece_bytes: PIECE_BYTES_MIN,
             has_caught_up: false,
-            lease_checks: 0,
+            lease_check_attempts: 0,
             database_bytes: 0,
         })
     }
@@ -91,16 +91,17 @@ impl Ahead {
         self.conversion.complete()
     }
 
-    /// Adds the next changes of etcd's database. The conversion begins again if a compaction has outdated it.
+    /// Converts the next changes of the running etcd's database. The conversion begins again if a compaction has outdated it.
     pub fn step(mut self) -> Result<(Self, ConversionProgress), Error> {
         match self.add_piece() {
             Ok(progress) => Ok((self, progress)),
-            Err(ConversionFailure::Invalid(error)) => Err(self.invalid(error)),
+            Err(ConversionFailure::Invalid(error)) => Err(self.invalid_database_error(error)),
             Err(ConversionFailure::Outdated(orphans)) => {
                 tracing::debug!("beginning the conversion of etcd's data again");
-                let Self { files, owner, member, .. } = self;
-                drop(member);
-                Ok((Self::begin_with(files, owner, orphans)?, ConversionProgress::Idle))
+                let Self { paths, owner, new_member, .. } = self;
+                // This removes the outdated files, and releases the lock of the directory that the new attempt needs.
+                drop(new_member);
+                Ok((Self::begin_with(paths, owner, orphans)?, ConversionProgress::Idle))
             }
         }
     }
@@ -108,16 +109,18 @@ impl Ahead {
     /// Converts the next piece of the running etcd's database. A read is void if etcd commits meanwhile, so the size of the
     /// pieces halves after such a read, and doubles after a good one.
     fn add_piece(&mut self) -> Result<ConversionProgress, ConversionFailure> {
-        let read = live::read(&self.database(), |database| {
+        let read = live::read(&self.database_path(), |database| {
             let piece = self.conversion.read(database, self.piece_bytes)?;
             // Reading all leases may always take longer than etcd's commits. After some attempts, only the take-over checks them.
-            let checks_leases =
-                piece.is_last && !self.has_caught_up && self.lease_checks < LEASE_CHECKS_MAX;
-            self.lease_checks += u32::from(checks_leases);
-            let contents = if checks_leases { Some(restore::contents(database)?) } else { None };
-            Ok((piece, contents, database.database_bytes()))
+            let checks_leases = piece.is_last
+                && !self.has_caught_up
+                && self.lease_check_attempts < LEASE_CHECKS_MAX;
+            self.lease_check_attempts += u32::from(checks_leases);
+            let imported_tables =
+                if checks_leases { Some(restore::contents(database)?) } else { None };
+            Ok((piece, imported_tables, database.database_bytes()))
         })?;
-        let Some((piece, contents, database_bytes)) = read else {
+        let Some((piece, imported_tables, database_bytes)) = read else {
             if self.piece_bytes == PIECE_BYTES_MIN {
                 return Ok(ConversionProgress::Idle);
             }
@@ -127,34 +130,38 @@ impl Ahead {
         self.piece_bytes = (2 * self.piece_bytes).min(PIECE_BYTES_MAX);
         self.database_bytes = database_bytes;
         self.conversion.add(&piece)?;
-        if let Some(contents) = contents {
-            self.conversion.check_leases(&contents)?;
+        if let Some(imported_tables) = imported_tables {
+            self.conversion.check_leases(&imported_tables)?;
         }
         self.has_caught_up |= piece.is_last;
         Ok(if piece.is_last { ConversionProgress::Idle } else { ConversionProgress::Busy })
     }
 
-    /// Runs the engine's next checkpoint, merge or compaction, if one is due. Only checkpoints run unless `has_time`.
-    pub fn run_job(&mut self, has_time: bool) -> Result<ConversionProgress, Error> {
-        let path = self.files.member.clone();
+    /// Runs the storage engine's next checkpoint, merge or compaction, if one is due. Only checkpoints run unless `may_merge`.
+    pub fn run_job(&mut self, may_merge: bool) -> Result<ConversionProgress, Error> {
+        let path = self.paths.member_dir.clone();
         // The running etcd shares the disk, so the conversion fails before it takes the space that etcd needs.
-        let spare = SPARE_BYTES + self.database_bytes / 10;
+        let reserved_bytes = RESERVED_BYTES + self.database_bytes / 10;
         let free = free_bytes(&path);
-        if free < spare {
+        if free < reserved_bytes {
+            // The files of the failed conversion are removed, so their space counts as free in the error.
             let free = free + self.conversion.engine().statistics().bytes;
             return Err(Error::NoSpace {
                 path,
                 free,
-                needed: self.database_bytes.max(free) + spare,
+                needed: self.database_bytes.max(free) + reserved_bytes,
             });
         }
-        let limit =
-            if self.has_caught_up { UNWRITTEN_BYTES_LATER_MAX } else { UNWRITTEN_BYTES_MAX };
-        let compacted = if has_time { self.conversion.compactable() } else { None };
+        let unwritten_bytes_max =
+            if self.has_caught_up { UNWRITTEN_BYTES_CAUGHT_UP_MAX } else { UNWRITTEN_BYTES_MAX };
+        let compactable_revision = if may_merge { self.conversion.compactable() } else { None };
         let engine = self.conversion.engine();
-        let checkpoint = engine.statistics().unwritten_bytes >= limit;
-        let Some(job) = engine.next_job(AllowedJobs { checkpoint, compacted, merges: has_time })
-        else {
+        let is_checkpoint_due = engine.statistics().unwritten_bytes >= unwritten_bytes_max;
+        let Some(job) = engine.next_job(AllowedJobs {
+            checkpoint: is_checkpoint_due,
+            compacted: compactable_revision,
+            merges: may_merge,
+        }) else {
             return Ok(ConversionProgress::Idle);
         };
         engine.finish(block_on(job.run(&self.disk))).map_err(new_member::Error::from)?;
@@ -162,19 +169,19 @@ impl Ahead {
     }
 
     /// Removes the large files of earlier take-overs and reverts now, while etcd still serves.
-    pub fn make_space(&self) -> Result<(), Error> {
-        Ok(self.files.remove_earlier_data()?)
+    pub fn remove_earlier_data(&self) -> Result<(), Error> {
+        Ok(self.paths.remove_earlier_data()?)
     }
 
     /// Completes the store from the database of the stopped etcd. `None` if the conversion has to begin again.
     pub(super) fn finish(self, source: &import::EtcdFiles) -> Option<(NewMember, Store)> {
-        // The lock does not keep an operator from replacing etcd's files.
+        // `owner` has the ids of the member and its cluster. An operator may have replaced etcd's files despite the lock.
         if self.owner != source.log.owner {
             tracing::warn!("etcd's log is now another member's: converting all of its data again");
             return None;
         }
         match self.conversion.finish(&source.database) {
-            Ok(store) => Some((self.member, store)),
+            Ok(store) => Some((self.new_member, store)),
             Err(failure) => {
                 let is_outdated = matches!(failure, ConversionFailure::Outdated(_));
                 tracing::warn!(is_outdated, "converting all of etcd's data again");
@@ -183,19 +190,19 @@ impl Ahead {
         }
     }
 
-    /// Reads from the database of the running etcd. `None` if that has to be repeated.
-    pub fn look<T>(
+    /// Calls `read` with the database of the running etcd. `None` if that fails, or if etcd has committed meanwhile.
+    pub fn read_live_database<T>(
         config: &Config,
         read: impl FnOnce(&Database) -> Result<T, etcd::Error>,
     ) -> Option<T> {
         live::read(&etcd_paths::database(&config.data_dir), read).ok().flatten()
     }
 
-    fn database(&self) -> PathBuf {
-        etcd_paths::database(&self.files.data_dir)
+    fn database_path(&self) -> PathBuf {
+        etcd_paths::database(&self.paths.data_dir)
     }
 
-    fn invalid(&self, error: etcd::Error) -> Error {
-        import::Error::database(&self.database(), error).into()
+    fn invalid_database_error(&self, error: etcd::Error) -> Error {
+        import::Error::database(&self.database_path(), error).into()
     }
 }

@@ -31,7 +31,7 @@ use crate::data_dir::{DataDir, DataDirError, StoredIdentity, etcd_paths, has_mem
 use crate::start::bootstrap;
 
 /// The file among Urd's kept files that has the store's revision at the revert.
-const REVISION: &str = "reverted-revision";
+const REVERTED_REVISION_FILE: &str = "reverted-revision";
 
 /// Why a member's data were not converted back to etcd's files.
 #[derive(Debug, Error)]
@@ -81,6 +81,7 @@ impl RevertedMember {
         let entries = log.entries();
         let hard_state = replay::hard_state(&entries, log.hard_state(), &store)?;
         let mut tail = Vec::new();
+        // Just after a snapshot was installed, the log may not continue the store. Its entries are then outdated.
         if replay::follows(&entries, &store)? {
             replay::for_each_entry(&entries, store.applied().0 + 1, entries.last(), |entry| {
                 tail.push(entry);
@@ -90,7 +91,8 @@ impl RevertedMember {
         Ok(Self { identity, hard_state, store, tail })
     }
 
-    /// Locks and reads the files of a member that this process has just run.
+    /// Locks and reads the files of a member that this process has just run. Applies the committed entries of its log to the
+    /// store, in memory.
     pub(crate) fn read(config: &Config) -> Result<(DataDir, Self), Error> {
         let unreadable = |error: &dyn std::error::Error| Error::Unreadable(error.to_string());
         let data_dir = DataDir::open_existing(&config.data_dir)?;
@@ -101,6 +103,7 @@ impl RevertedMember {
         let log = block_on(Offline::open(ReadOnlyDisk::new(config.log_dir())));
         let log = log.map_err(|it| unreadable(&it))?;
         let entries = log.entries();
+        // A store without members gets the initial ones.
         bootstrap::begin(&mut store, &identity, &entries)?;
         let commit = replay::hard_state(&entries, log.hard_state(), &store)?.commit;
         replay::replay_all(&entries, Index(commit), MemberId(identity.member_id), &mut store)?;
@@ -115,7 +118,9 @@ impl RevertedMember {
 
 /// The store's revision at the last revert of the member in `data_dir`, or 0. An order from before it must not undo that revert.
 pub(crate) fn reverted_revision(data_dir: &Path) -> Revision {
-    let text = fs::read_to_string(TakeOverPaths::new(data_dir, None).reverted().join(REVISION));
+    let text = fs::read_to_string(
+        TakeOverPaths::new(data_dir, None).reverted_urd_dir().join(REVERTED_REVISION_FILE),
+    );
     Revision(text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0))
 }
 
@@ -129,13 +134,13 @@ pub struct RevertOptions {
 
 /// A data directory whose member goes back from Urd to etcd. The caller has locked it.
 pub struct Revert {
-    files: TakeOverPaths,
+    paths: TakeOverPaths,
 }
 
 impl Revert {
     #[must_use]
     pub fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Self {
-        Self { files: TakeOverPaths::new(data_dir, wal_dir) }
+        Self { paths: TakeOverPaths::new(data_dir, wal_dir) }
     }
 
     /// Completes an interrupted conversion between etcd's and Urd's files. Returns whether the data directory is etcd's now.
@@ -143,9 +148,9 @@ impl Revert {
     /// # Errors
     /// A file cannot be moved.
     pub fn is_done(&self) -> Result<bool, Error> {
-        self.files.finish_interrupted()?;
-        let has_member = has_member(&urd_config::state_dir(&self.files.data_dir));
-        Ok(!has_member && etcd_paths::data(&self.files.data_dir).is_some())
+        self.paths.finish_interrupted()?;
+        let has_member = has_member(&urd_config::state_dir(&self.paths.data_dir));
+        Ok(!has_member && etcd_paths::find_data(&self.paths.data_dir).is_some())
     }
 
     /// Replaces Urd's files by a data directory for etcd. Returns the directory in which Urd's files are kept.
@@ -153,31 +158,36 @@ impl Revert {
     /// # Errors
     /// Fails with an [`enum@Error`] if the member's files cannot be replaced.
     pub fn run(&self, member: RevertedMember, options: RevertOptions) -> Result<PathBuf, Error> {
-        if let Some(other) = etcd_paths::data(&self.files.data_dir) {
-            let state = urd_config::state_dir(&self.files.data_dir);
-            return Err(DataDirError::BesideMember { state, other }.into());
+        if let Some(etcd_data) = etcd_paths::find_data(&self.paths.data_dir) {
+            let state = urd_config::state_dir(&self.paths.data_dir);
+            return Err(DataDirError::BesideMember { state, other: etcd_data }.into());
         }
-        self.files.remove_exported()?;
+        // An interrupted attempt may have left an incomplete export.
+        self.paths.remove_exported()?;
         let drops_v2 = !options.has_v2 && member.store.view().v2_has_nodes()?;
-        let end = raft_end(&member);
+        let raft_state = raft_end(&member);
         let revision = member.store.revision();
-        if drops_v2 || !self.is_unchanged(&end) {
+        // Without an export, etcd gets its original files back, which the take-over has kept.
+        if drops_v2 || !self.matches_kept_etcd_files(&raft_state) {
             self.export(member, options)?;
         }
-        let state = urd_config::state_dir(&self.files.data_dir);
-        end.write(&state)?;
-        replace(&state, REVISION, format!("{revision}\n").as_bytes())?;
-        self.files.switch_to_etcd()?;
-        Ok(self.files.reverted())
+        let state = urd_config::state_dir(&self.paths.data_dir);
+        // A later take-over reads both files: to see whether etcd has run since, and to ignore older orders to switch to Urd.
+        raft_state.write(&state)?;
+        replace(&state, REVERTED_REVISION_FILE, format!("{revision}\n").as_bytes())?;
+        self.paths.switch_to_etcd()?;
+        Ok(self.paths.reverted_urd_dir())
     }
 
     /// Whether the member's term, vote and last entry still match etcd's original files, which can then be restored as they are.
-    fn is_unchanged(&self, end: &RaftEnd) -> bool {
-        let Some(log) = self.files.kept_log() else { return false };
-        let Ok(kept) = EtcdFiles::open_lazily(&self.files.kept(), Some(&log)) else { return false };
-        kept.log.owner == end.owner
-            && kept.end().is_ok_and(|(state, last)| {
-                (state.term, state.vote, last) == (end.term, end.vote, end.last)
+    fn matches_kept_etcd_files(&self, end: &RaftEnd) -> bool {
+        let Some(log) = self.paths.kept_etcd_log() else { return false };
+        let Ok(etcd_files) = EtcdFiles::open_lazily(&self.paths.kept_etcd_dir(), Some(&log)) else {
+            return false;
+        };
+        etcd_files.log.owner == end.owner
+            && etcd_files.end().is_ok_and(|(hard_state, last)| {
+                (hard_state.term, hard_state.vote, last) == (end.term, end.vote, end.last)
             })
     }
 
@@ -185,25 +195,33 @@ impl Revert {
     /// its log. An entry that etcd's log has no form for is an error, unless `options` allow cutting the log there.
     fn export(&self, member: RevertedMember, options: RevertOptions) -> Result<(), Error> {
         let RevertedMember { identity, hard_state, mut store, tail } = member;
+        // Take the view first: translating the uncommitted entries applies them to the store.
         let view = store.view();
         if view.members().is_empty() || view.mirror().is_some() {
             return Err(Error::NoData);
         }
         let HardState { term, vote, .. } = hard_state;
-        let mut raft = RaftState { owner: owner(&identity), term, vote, tail: Vec::new() };
+        let mut etcd_raft_state =
+            RaftState { owner: owner(&identity), term, vote, tail: Vec::new() };
         for entry in tail {
             let position = Position { index: entry.index, term: entry.term };
             let batch = replay::decode_next(&store, entry)?;
             match tail::translate(&mut store, position, &batch)? {
-                Some(entry) => raft.tail.push(entry),
+                Some(entry) => etcd_raft_state.tail.push(entry),
                 None if options.drops_uncommitted => break,
                 None => return Err(Error::Uncommitted(position.index)),
             }
         }
-        Ok(new_member::write_with(&view, &raft, options.has_v2, &self.files.exported())?)
+        Ok(new_member::write_with(
+            &view,
+            &etcd_raft_state,
+            options.has_v2,
+            &self.paths.exported_etcd_dir(),
+        )?)
     }
 }
 
+/// The member's ids, term and vote, and the position of its last entry, applied or not.
 fn raft_end(member: &RevertedMember) -> RaftEnd {
     let RevertedMember { identity, hard_state, store, tail } = member;
     let applied = Position { index: store.applied().0, term: store.term().0 };

@@ -63,7 +63,7 @@ use urd_member::raft::entry;
 use urd_store::Store;
 use urd_system::stop::Stop;
 
-use self::ahead::Ahead;
+use self::ahead::LiveConversion;
 pub use self::error::Error;
 use self::files::TakeOverPaths;
 use self::unused::RaftEnd;
@@ -77,7 +77,7 @@ use super::start::new_member::NewMember;
 pub(super) const STATUS: &str = "taking over the data of etcd";
 
 /// Disk space that the conversion of etcd's data leaves free for Urd's first two small log segments and its first checkpoints.
-const SPARE_BYTES: u64 = 16 << 20;
+const RESERVED_BYTES: u64 = 16 << 20;
 
 /// Finishes moving files if a process was killed while it swapped etcd's for Urd's, or swapped them back (`urdutl revert`).
 pub(super) fn finish_interrupted(config: &Config) -> Result<(), DataDirError> {
@@ -85,15 +85,15 @@ pub(super) fn finish_interrupted(config: &Config) -> Result<(), DataDirError> {
 }
 
 /// Replays the log of a stopped etcd on an empty store, to find anything that a take-over would refuse. Changes no file.
-pub(super) fn try_log(config: &Config, stop: &Stop) -> Result<(), RunError> {
-    let files = TakeOverPaths::of(config);
-    if !etcd_paths::database(&config.data_dir).exists() || !etcd_paths::has_log(&files.etcd_log()) {
+pub(super) fn check_log_replay(config: &Config, stop: &Stop) -> Result<(), RunError> {
+    let paths = TakeOverPaths::of(config);
+    if !etcd_paths::database(&config.data_dir).exists() || !etcd_paths::has_log(&paths.etcd_log()) {
         return Ok(());
     }
     // This waits for an etcd that is still ending.
     let _locked = TakeOver::open(config, stop)?;
     let source =
-        EtcdFiles::open_lazily(&config.data_dir, Some(&files.etcd_log())).map_err(Error::from)?;
+        EtcdFiles::open_lazily(&config.data_dir, Some(&paths.etcd_log())).map_err(Error::from)?;
     source
         .resume(&mut Store::new(), unix_nanoseconds(), config.max_learners)
         .map_err(Error::from)?;
@@ -101,15 +101,15 @@ pub(super) fn try_log(config: &Config, stop: &Stop) -> Result<(), RunError> {
 }
 
 /// The ids in the log of an etcd that may run. `None` if it has not written them yet.
-pub(super) fn owner(config: &Config) -> Option<Owner> {
-    let files = TakeOverPaths::of(config);
-    EtcdLog::owner(&files.etcd_log()).filter(|owner| owner.member != 0)
+pub(super) fn etcd_ids(config: &Config) -> Option<Owner> {
+    let paths = TakeOverPaths::of(config);
+    EtcdLog::owner(&paths.etcd_log()).filter(|owner| owner.member != 0)
 }
 
 /// The data of a stopped etcd, locked so that no etcd can start on them during their conversion.
 pub(super) struct TakeOver<'a> {
     config: &'a Config,
-    files: TakeOverPaths,
+    paths: TakeOverPaths,
     /// etcd's open database. Its file lock keeps etcd from starting.
     database: Database,
 }
@@ -117,105 +117,126 @@ pub(super) struct TakeOver<'a> {
 impl<'a> TakeOver<'a> {
     /// Locks etcd's database. If an etcd still holds the lock, waits for a while, since that etcd may be shutting down.
     pub(super) fn open(config: &'a Config, stop: &Stop) -> Result<Self, RunError> {
-        let files = TakeOverPaths::of(config);
+        let paths = TakeOverPaths::of(config);
         let path = etcd_paths::database(&config.data_dir);
         if !path.exists() {
-            return Err(Error::NoDatabase { path, log: files.etcd_log() }.into());
+            return Err(Error::NoDatabase { path, log: paths.etcd_log() }.into());
         }
-        let default = urd_config::log_dir(&config.data_dir, None);
-        if has_log(&default) {
-            return Err(DataDirError::BesideMember { state: default, other: files.snap() }.into());
+        // Refuse a log of Urd beside etcd's data, and one of another data directory in `--wal-dir`.
+        let default_log = urd_config::log_dir(&config.data_dir, None);
+        if has_log(&default_log) {
+            return Err(
+                DataDirError::BesideMember { state: default_log, other: paths.snap_dir() }.into()
+            );
         }
         if let Some(log) = &config.wal_dir {
             log_owner::check_free(log, &config.data_dir)?;
         }
-        let waiting = Once::new();
-        let waits_for = |error: &etcd::Error| {
+        let log_once = Once::new();
+        let should_retry = |error: &etcd::Error| {
             let etcd::Error::InUse = error else { return false };
-            waiting.call_once(|| tracing::info!(?path, "waiting for etcd to stop"));
+            log_once.call_once(|| tracing::info!(?path, "waiting for etcd to stop"));
             true
         };
-        match stop.retry(limits::LOCK_TIMEOUT, || Database::open_lazily(&path), waits_for)? {
-            Ok(database) => Ok(Self { config, files, database }),
+        match stop.retry(limits::LOCK_TIMEOUT, || Database::open_lazily(&path), should_retry)? {
+            Ok(database) => Ok(Self { config, paths, database }),
             Err(etcd::Error::InUse) => Err(Error::EtcdRuns(config.data_dir.clone()).into()),
             Err(source) => Err(Error::from(import::Error::database(&path, source)).into()),
         }
     }
 
     /// Converts etcd's data to Urd's files, and moves etcd's files aside. An error before the moves changes nothing.
-    pub(super) fn run(self, ahead: Option<Ahead>, stop: &Stop) -> Result<(), RunError> {
-        let begun = Instant::now();
-        let files = &self.files;
+    /// `converted_data` has the keys that were converted while etcd still ran.
+    pub(super) fn run(
+        self,
+        converted_data: Option<LiveConversion>,
+        stop: &Stop,
+    ) -> Result<(), RunError> {
+        let started_at = Instant::now();
+        let paths = &self.paths;
         tracing::info!(path = ?self.config.data_dir, "{STATUS}");
-        if let Err(error) = self.build(ahead, stop) {
-            files.remove_building().ok();
+        if let Err(error) = self.build(converted_data, stop) {
+            paths.remove_partial_conversion().ok();
+            // A signal makes the conversion fail, so report the signal first.
             stop.check()?;
             return Err(error.into());
         }
-        files.switch_to_urd()?;
+        paths.switch_to_urd()?;
         tracing::info!(
-            took = ?begun.elapsed(),
-            kept = ?files.kept(),
+            took = ?started_at.elapsed(),
+            kept = ?paths.kept_etcd_dir(),
             "took over the data of etcd: the cluster serves once most members run Urd, and `urdutl revert` goes back"
         );
         Ok(())
     }
 
     /// Builds Urd's files beside etcd's, with the same ids, term and vote. Committed entries go into the checkpoint, and later
-    /// ones into the log. `ahead` has the keys that were converted while etcd still ran; without it, all are converted now.
-    fn build(&self, ahead: Option<Ahead>, stop: &Stop) -> Result<(), Error> {
-        let open = if ahead.is_some() { EtcdFiles::open_lazily } else { EtcdFiles::open };
-        let source = open(&self.config.data_dir, Some(&self.files.etcd_log()))?;
+    /// ones into the log. `converted_data` has the keys that were converted while etcd still ran; without it, all are converted
+    /// now.
+    fn build(&self, converted_data: Option<LiveConversion>, stop: &Stop) -> Result<(), Error> {
+        // `open` reads the whole database, which is needless if most of it is converted already.
+        let open = if converted_data.is_some() { EtcdFiles::open_lazily } else { EtcdFiles::open };
+        let source = open(&self.config.data_dir, Some(&self.paths.etcd_log()))?;
         if let Some(torn) = &source.log.torn {
             let file = &torn.file;
             let offset = torn.offset;
             tracing::warn!(file, offset, "skipping an incomplete record at the end of etcd's log");
         }
-        let (_, last) = source.end()?;
-        let own = MemberId(source.log.owner.member);
-        if own == MemberId(0) {
-            return Err(Error::NoOwner(self.files.etcd_log()));
+        let (_, last_entry) = source.end()?;
+        let own_id = MemberId(source.log.owner.member);
+        if own_id == MemberId(0) {
+            return Err(Error::NoOwner(self.paths.etcd_log()));
         }
-        let (member, mut store) = match ahead.and_then(|ahead| ahead.finish(&source)) {
+        let (new_member, mut store) = match converted_data.and_then(|it| it.finish(&source)) {
             Some(converted) => converted,
             None => self.convert(&source, stop)?,
         };
-        let Continuation { state, tail } =
+        // This applies the committed entries to `store`, and returns the later ones as `tail`.
+        let Continuation { state: etcd_hard_state, tail } =
             source.resume(&mut store, unix_nanoseconds(), self.config.max_learners)?;
-        let hard_state = HardState { term: state.term, vote: state.vote, ..HardState::default() };
+        let hard_state = HardState {
+            term: etcd_hard_state.term,
+            vote: etcd_hard_state.vote,
+            ..HardState::default()
+        };
 
-        let end = RaftEnd { owner: source.log.owner, term: state.term, vote: state.vote, last };
-        self.keep_disk(&end, &member, &mut store)?;
-        if store.members().get(own).is_none() && !store.is_removed(own) {
+        let end = RaftEnd {
+            owner: source.log.owner,
+            term: etcd_hard_state.term,
+            vote: etcd_hard_state.vote,
+            last: last_entry,
+        };
+        self.restore_disk_ids(&end, &new_member, &mut store)?;
+        if store.members().get(own_id).is_none() && !store.is_removed(own_id) {
             tracing::warn!("etcd had not joined its cluster yet: this member begins without data");
-            return Ok(member.finish_with(None, &hard_state, &[])?);
+            return Ok(new_member.finish_with(None, &hard_state, &[])?);
         }
         tracing::info!(
-            member = %own,
+            member = %own_id,
             revision = store.revision().0,
-            committed = state.commit,
-            last_index = last.index,
-            last_term = last.term,
+            committed = etcd_hard_state.commit,
+            last_index = last_entry.index,
+            last_term = last_entry.term,
             "converted etcd's database and log"
         );
-        let entries = tail.into_iter().map(|(at, batch)| {
-            entry::of_batch(at.index, at.term, batch).map_err(|error| import::Error::Entry {
-                index: at.index,
-                reason: error.to_string(),
+        let entries = tail.into_iter().map(|(position, batch)| {
+            entry::of_batch(position.index, position.term, batch).map_err(|error| {
+                import::Error::Entry { index: position.index, reason: error.to_string() }
             })
         });
         let entries = entries.collect::<Result<Vec<_>, _>>()?;
-        let hard_state = HardState { commit: state.commit, ..hard_state };
-        Ok(member.finish_with(Some(store), &hard_state, &entries)?)
+        let hard_state = HardState { commit: etcd_hard_state.commit, ..hard_state };
+        Ok(new_member.finish_with(Some(store), &hard_state, &entries)?)
     }
 
-    /// Builds a store from the whole database.
+    /// Builds a store from the whole database of etcd. Fails before it fills the disk, and after a signal.
     fn convert(&self, source: &EtcdFiles, stop: &Stop) -> Result<(NewMember, Store), Error> {
-        let member = self.files.begin_building(source.log.owner)?;
-        let usable = self.usable_bytes()?;
+        let member = self.paths.begin_building(source.log.owner)?;
+        let usable_bytes = self.usable_bytes()?;
         let store = member.build(|checkpoint_if_full| {
+            // The 0 leaves etcd's revision as it is.
             let built = restore::build(&source.database, 0, |engine| {
-                if engine.statistics().bytes > usable {
+                if engine.statistics().bytes > usable_bytes {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
                 if stop.is_set() {
@@ -226,7 +247,7 @@ impl<'a> TakeOver<'a> {
             });
             built.map_err(|error| match error {
                 etcd::Error::Write(cause) if cause.kind() == io::ErrorKind::StorageFull => {
-                    self.no_space()
+                    self.no_space_error()
                 }
                 error => import::Error::database(&source.path, error).into(),
             })
@@ -236,10 +257,18 @@ impl<'a> TakeOver<'a> {
 
     /// Gives the member its former ids of disk and log, if it was reverted to etcd and raft's state `end` has not changed since.
     /// The other members may still run Urd, and know it by these ids.
-    fn keep_disk(&self, end: &RaftEnd, member: &NewMember, store: &mut Store) -> Result<(), Error> {
-        let Some(record) = end.record(&self.files.reverted())? else { return Ok(()) };
-        if let Some(log) = record.log {
-            store.found(log)?;
+    fn restore_disk_ids(
+        &self,
+        end: &RaftEnd,
+        member: &NewMember,
+        store: &mut Store,
+    ) -> Result<(), Error> {
+        let Some(record) = end.former_disk_record(&self.paths.reverted_urd_dir())? else {
+            return Ok(());
+        };
+        if let Some(log_id) = record.log {
+            // This records the id of the raft log in the store.
+            store.found(log_id)?;
         }
         Ok(disk_file::write(&member.state_dir(), &record)?)
     }
@@ -248,33 +277,36 @@ impl<'a> TakeOver<'a> {
     /// etcd's database file may consist mostly of free pages.
     fn usable_bytes(&self) -> Result<u64, Error> {
         let log = self.config.log_dir();
-        let needed = u64::from(limits::SEGMENT_BYTES) + SPARE_BYTES;
-        if self.is_log_apart() && free_bytes(&log) < needed {
-            return Err(Error::NoSpace { free: free_bytes(&log), path: log, needed });
+        let log_bytes = u64::from(limits::SEGMENT_BYTES) + RESERVED_BYTES;
+        if self.is_log_on_other_device() && free_bytes(&log) < log_bytes {
+            return Err(Error::NoSpace { free: free_bytes(&log), path: log, needed: log_bytes });
         }
-        free_bytes(&self.files.member).checked_sub(self.reserve()).ok_or_else(|| self.no_space())
+        free_bytes(&self.paths.member_dir)
+            .checked_sub(self.reserved_bytes())
+            .ok_or_else(|| self.no_space_error())
     }
 
     /// Bytes that the conversion of etcd's data must leave free on the data directory's disk, for Urd's log and checkpoints.
-    fn reserve(&self) -> u64 {
-        SPARE_BYTES + if self.is_log_apart() { 0 } else { limits::SEGMENT_BYTES.into() }
+    fn reserved_bytes(&self) -> u64 {
+        RESERVED_BYTES
+            + if self.is_log_on_other_device() { 0 } else { limits::SEGMENT_BYTES.into() }
     }
 
     /// Whether the log is on another file system than the store.
-    fn is_log_apart(&self) -> bool {
+    fn is_log_on_other_device(&self) -> bool {
         let log = device(&self.config.log_dir());
-        log.is_some() && log != device(&self.files.member)
+        log.is_some() && log != device(&self.paths.member_dir)
     }
 
     /// The error for a conversion that has run out of disk space, with an estimate of the space that it needs.
-    fn no_space(&self) -> Error {
+    fn no_space_error(&self) -> Error {
         // Remove the incomplete store first, so that its space counts as free.
-        self.files.remove_building().ok();
-        let path = self.files.member.clone();
+        self.paths.remove_partial_conversion().ok();
+        let path = self.paths.member_dir.clone();
         let free = free_bytes(&path);
-        let needed = self.database.database_bytes() + self.reserve();
+        let needed = self.database.database_bytes() + self.reserved_bytes();
         // With many small keys, Urd's files are larger than etcd's database. Never report a `needed` that would fit in `free`.
-        Error::NoSpace { path, free, needed: needed.max(free + self.reserve()) }
+        Error::NoSpace { path, free, needed: needed.max(free + self.reserved_bytes()) }
     }
 }
 

@@ -12,7 +12,7 @@ use urd_member::admission::DiskRecord;
 use crate::admission::disk_file;
 use crate::data_dir::{DataDirError, replace};
 
-const FILE: &str = "reverted-at";
+const REVERTED_AT_FILE: &str = "reverted-at";
 
 /// The parts of a member's raft state that change when it takes part in a cluster.
 pub(super) struct RaftEnd {
@@ -25,7 +25,7 @@ pub(super) struct RaftEnd {
 impl RaftEnd {
     /// The ids, term, vote and last entry as a line of text. A take-over compares it with the line that the last revert has
     /// saved.
-    fn text(&self) -> String {
+    fn to_line(&self) -> String {
         let Self { owner, term, vote, last } = self;
         format!(
             "{:x} {:x} {term} {vote:x} {} {}\n",
@@ -35,13 +35,18 @@ impl RaftEnd {
 
     /// Records this end in the state directory of a member that is being reverted.
     pub(super) fn write(&self, state: &Path) -> Result<(), DataDirError> {
-        replace(state, FILE, self.text().as_bytes())
+        replace(state, REVERTED_AT_FILE, self.to_line().as_bytes())
     }
 
     /// The ids of the disk and the log that the member had before its revert to etcd, from Urd's files in `reverted`. `None`
     /// unless raft's state is still the one of that revert.
-    pub(super) fn record(&self, reverted: &Path) -> Result<Option<DiskRecord>, DataDirError> {
-        if !fs::read_to_string(reverted.join(FILE)).is_ok_and(|found| found == self.text()) {
+    pub(super) fn former_disk_record(
+        &self,
+        reverted: &Path,
+    ) -> Result<Option<DiskRecord>, DataDirError> {
+        if !fs::read_to_string(reverted.join(REVERTED_AT_FILE))
+            .is_ok_and(|found| found == self.to_line())
+        {
             return Ok(None);
         }
         disk_file::read(reverted)

@@ -23,7 +23,7 @@ use crate::error::RunError;
 use crate::shard::MemberShared;
 
 /// The file that records up to which entry this member's log is in the archive.
-const UPLOADED: &str = "uploaded";
+const UPLOADED_FILE: &str = "uploaded";
 
 /// Starts the archiver, and returns it with its queue of applied entries. `None` if no archive is configured.
 ///
@@ -38,7 +38,7 @@ pub fn start(
     let Archive { place, interval, retention } = archive;
     tracing::info!(%place, "archiving for point-in-time restores");
     let cpus = shared.shards.cpus.clone();
-    let begin = move || {
+    let lower_thread_priority = move || {
         if let Err(error) = runtime::make_background(&cpus) {
             tracing::info!(%error, "the archive is written at the shards' own priority");
         }
@@ -57,10 +57,12 @@ pub fn start(
         }
     };
     let election_timeout = config.election_timeout;
-    let progress = config.state_dir().join(UPLOADED);
-    let options = ArchiveOptions { owner, interval, retention, election_timeout, progress };
+    let progress_file = config.state_dir().join(UPLOADED_FILE);
+    let options =
+        ArchiveOptions { owner, interval, retention, election_timeout, progress: progress_file };
     let publication = Arc::clone(&shared.publication);
-    let started = Archiver::start(destination, options, status, begin, move || {
+    // The closure gives the archiver's thread the newest view of the store, and this member's role.
+    let started = Archiver::start(destination, options, status, lower_thread_priority, move || {
         let published = publication.load();
         // The role is unsettled until this member knows a leader, and has applied an entry of its term.
         let role = match published.leader {
@@ -95,6 +97,8 @@ fn open(
 pub struct ArchiveFeed(pub ArchiveQueue);
 
 impl ApplyObserver for ArchiveFeed {
+    /// Queues an applied raft entry for the archiver's thread. `revision` is the store's after it, if known. `proposal` is the
+    /// encoded id of its proposal, or empty.
     fn applied(
         &mut self,
         index: Index,

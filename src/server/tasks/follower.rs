@@ -34,20 +34,21 @@ struct Proposal {
 }
 
 /// Gives the thread that copies from etcd access to this member: its store, its metrics, and proposals.
-struct Link {
+struct MemberAccess {
     shared: Arc<MemberShared>,
     proposals: mpsc::UnboundedSender<Proposal>,
 }
 
-impl MigratingMember for Link {
+impl MigratingMember for MemberAccess {
     fn view(&self) -> View {
         self.shared.publication.load().view.clone()
     }
 
     fn report_damage(&self, damage: &urd_store::Damage) {
-        self.shared.restarter.read_failed(damage);
+        self.shared.restarter.restart_after_failed_read(damage);
     }
 
+    /// Whether this member is the leader, and has applied an entry of its term, and so all entries of earlier leaders.
     fn leads(&self) -> bool {
         let published = self.shared.publication.load();
         published.leader == Some(self.shared.identity.member)
@@ -92,17 +93,17 @@ impl MigratingMember for Link {
 }
 
 /// Starts the thread that copies from etcd, and proposes the copied changes to raft until the member stops. Snapshots downloaded
-/// from etcd are stored in `directory`.
-pub async fn run(shard: Rc<Shard>, client: Client, directory: PathBuf) {
-    let (proposals, mut arrived) = mpsc::unbounded_channel();
-    let link = Link { shared: Arc::clone(&shard.host().shared), proposals };
+/// from etcd are stored in `snapshot_dir`.
+pub async fn run(shard: Rc<Shard>, client: Client, snapshot_dir: PathBuf) {
+    let (proposals, mut proposal_receiver) = mpsc::unbounded_channel();
+    let member_access = MemberAccess { shared: Arc::clone(&shard.host().shared), proposals };
     let cpus = shard.host().shared.shards.cpus.clone();
     let thread = urd_base::thread::spawn("urd-follow", move || {
         // Ignore a failure to set the CPU affinity: the thread then shares the CPU of the executor that started it.
         urd_runtime::set_affinity(&cpus).ok();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         match runtime {
-            Ok(runtime) => runtime.block_on(follow::run(link, client, directory)),
+            Ok(runtime) => runtime.block_on(follow::run(member_access, client, snapshot_dir)),
             Err(error) => tracing::error!(%error, "cannot follow etcd: start a runtime"),
         }
     });
@@ -113,7 +114,10 @@ pub async fn run(shard: Rc<Shard>, client: Client, directory: PathBuf) {
     // Propose until the member stops. Queued changes are dropped at the stop: the next leader reads them from etcd again.
     loop {
         let stopped = after(stopping.as_mut(), None);
-        let Some(Proposal { message, outcome }) = or(arrived.recv(), stopped).await else { return };
+        let Some(Proposal { message, outcome }) = or(proposal_receiver.recv(), stopped).await
+        else {
+            return;
+        };
         let reply = callback(|response| {
             // The outcome is dropped if the thread that copies from etcd no longer waits for it.
             outcome.send(response.map(drop).map_err(|status| status.message.into_owned())).ok();

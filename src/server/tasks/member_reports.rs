@@ -25,6 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn run(shared: Arc<MemberShared>, transport: Rc<Transport>) {
     loop {
         runtime::tick(INTERVAL).await;
+        // The console sets this flag each time that it reads the reports.
         if shared.console.member_reports.is_wanted.swap(false, Relaxed) {
             refresh(&shared, &transport).await;
         }
@@ -33,12 +34,12 @@ pub async fn run(shared: Arc<MemberShared>, transport: Rc<Transport>) {
 
 /// Requests the status reports of all members, and caches them for the web console.
 pub async fn refresh(shared: &MemberShared, transport: &Transport) -> Arc<Vec<Reported>> {
-    let own = Reported { member: shared.identity.member, report: Ok(own(shared)) };
+    let own_entry = Reported { member: shared.identity.member, report: Ok(own_report(shared)) };
     let published = shared.publication.load_full();
     let members = published.view.members().iter().map(|member| MemberId(member.id));
     let others = members.filter(|member| *member != shared.identity.member);
     let ask = async |member| Reported { member, report: request(transport, member).await };
-    let mut reports = vec![own];
+    let mut reports = vec![own_entry];
     reports.extend(join_all(others.map(ask)).await);
     let reports = Arc::new(reports);
     shared.console.member_reports.known.store(Arc::clone(&reports));
@@ -54,7 +55,7 @@ pub async fn request(transport: &Transport, member: MemberId) -> Result<MemberRe
 }
 
 /// This member's status report: its raft position, sizes, counters and health.
-pub fn own(shared: &MemberShared) -> MemberReport {
+pub fn own_report(shared: &MemberShared) -> MemberReport {
     let published = shared.publication.load();
     MemberReport {
         committed: published.committed.0,
@@ -68,16 +69,16 @@ pub fn own(shared: &MemberShared) -> MemberReport {
         calls: shared.metrics.calls_started(),
         requests_applied: shared.metrics.server.requests_applied.load(Relaxed),
         time: unix_nanoseconds(),
-        started: shared.startup.time,
+        started: shared.startup.started_unix_nanoseconds,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         is_disk_full: published.is_disk_full,
         damage: shared.metrics.scrubs.get().damage.unwrap_or_default(),
-        upkeep: Some(upkeep(shared)),
+        upkeep: Some(upkeep_report(shared)),
     }
 }
 
 /// The part of a status report about background work: scrubs, repairs, the archive and a migration.
-fn upkeep(shared: &MemberShared) -> UpkeepReport {
+fn upkeep_report(shared: &MemberShared) -> UpkeepReport {
     let scrubs = shared.metrics.scrubs.get();
     let archive = &shared.metrics.archive;
     UpkeepReport {

@@ -45,13 +45,14 @@ pub fn connect(config: &Config) -> Result<Option<Client>, RunError> {
 /// The data are not from a migration, or the marker file `migrated` cannot be written.
 pub fn begin(shard: &Rc<Shard>, view: &View, state_dir: &Path) -> Result<(), RunError> {
     let migration = &shard.host().shared.migration;
-    check(migration, view, state_dir)?;
-    // A hold outlasts the migration: the copied leases must not expire here while etcd may still renew them.
+    check_and_mark(migration, view, state_dir)?;
+    // The hold on etcd's leases outlasts the migration: the copied leases must not expire here while etcd may still renew them.
     if let Some(client) = migration.client()
         && (migration.is_on() || view.hold().is_some())
     {
         let following = follower::run(Rc::clone(shard), client.clone(), state_dir.to_owned());
         runtime::spawn_local(following).detach();
+        // This task undoes an abandoned switch from etcd, and keeps etcd read-only after a finished one.
         runtime::spawn_local(v3::migration::guard(Rc::clone(shard))).detach();
     }
     Ok(())
@@ -59,13 +60,14 @@ pub fn begin(shard: &Rc<Shard>, view: &View, state_dir: &Path) -> Result<(), Run
 
 /// Refuses `--migrate-from` on data that are not from a migration, and marks an empty member as the target of one. Warns if the
 /// flag is missing during a migration, or is left after it.
-fn check(migration: &Migration, view: &View, state_dir: &Path) -> Result<(), RunError> {
+fn check_and_mark(migration: &Migration, view: &View, state_dir: &Path) -> Result<(), RunError> {
     migration.update_progress(view);
-    let mark = state_dir.join(MIGRATED);
+    let marker_file = state_dir.join(MIGRATED);
     // The mirror is the store's record of a migration in progress.
     let Some(mirror) = view.mirror() else {
+        // A finished migration may still keep etcd's leases from expiring.
         if view.hold().is_some() {
-            warn_of_hold(migration, view)?;
+            warn_of_held_leases(migration, view)?;
             return Ok(());
         }
         if migration.client().is_none() {
@@ -73,12 +75,12 @@ fn check(migration: &Migration, view: &View, state_dir: &Path) -> Result<(), Run
         }
         if is_empty(view) {
             // A migration begins: create the marker file `migrated`. Without it, later starts refuse `--migrate-from`.
-            let synced = fs::File::create(&mark)
+            let synced = fs::File::create(&marker_file)
                 .and_then(|file| file.sync_all())
                 .and_then(|()| sync_path(state_dir));
-            return synced.map_err(|source| RunError::Mark { path: mark, source });
+            return synced.map_err(|source| RunError::Mark { path: marker_file, source });
         }
-        if !mark.exists() {
+        if !marker_file.exists() {
             return Err(RunError::NotEmpty { revision: view.revision() });
         }
         tracing::warn!(
@@ -103,7 +105,7 @@ fn check(migration: &Migration, view: &View, state_dir: &Path) -> Result<(), Run
 }
 
 /// Warns that a finished migration still holds etcd's leases: they do not expire here while etcd may still renew them.
-fn warn_of_hold(migration: &Migration, view: &View) -> Checked<()> {
+fn warn_of_held_leases(migration: &Migration, view: &View) -> Checked<()> {
     let leases = view.held_leases()?.len();
     if migration.client().is_some() {
         tracing::warn!(
@@ -129,7 +131,7 @@ mod tests {
     #[test]
     fn an_empty_member_without_the_flag_writes_nothing() {
         let directory = tempfile::tempdir().unwrap();
-        check(&Migration::new(None), &Store::new().view(), directory.path()).unwrap();
+        check_and_mark(&Migration::new(None), &Store::new().view(), directory.path()).unwrap();
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 }

@@ -29,7 +29,8 @@ pub struct CallMonitors {
 impl CallMonitors {
     /// Starts the threads of the audit log and the tracer on `cpus`, if they are enabled.
     pub fn start(config: &Config, metrics: &Metrics, cpus: &[usize]) -> Result<Self, RunError> {
-        let begin = || {
+        // Makes the function that each of the threads runs first.
+        let thread_setup = || {
             let cpus = cpus.to_vec();
             // Ignore a failure to lower the priority of the audit and trace threads: they then run at normal priority.
             move || drop(runtime::make_background(&cpus))
@@ -37,12 +38,12 @@ impl CallMonitors {
         let monitoring = &config.monitoring;
         let audit = monitoring.audit_log.as_ref().map(|path| {
             let status = Arc::clone(&metrics.observers.audit);
-            AuditLog::start(path, config.log.rotation.as_ref(), status, begin())
+            AuditLog::start(path, config.log.rotation.as_ref(), status, thread_setup())
         });
         let audit = audit.transpose()?;
-        let start =
-            |options| Tracer::start(options, Arc::clone(&metrics.observers.traces), begin());
-        let tracer = monitoring.traces.as_ref().map(start).transpose().map_err(|error| {
+        let start_tracer =
+            |options| Tracer::start(options, Arc::clone(&metrics.observers.traces), thread_setup());
+        let tracer = monitoring.traces.as_ref().map(start_tracer).transpose().map_err(|error| {
             SystemError::Executor { what: format!("start the export of traces: {error}") }
         })?;
         let slow = SlowLog::new(monitoring.slow_apply, monitoring.slow_request);

@@ -17,35 +17,35 @@ use urd_store::command::CommandKind;
 use crate::shard::Shard;
 
 /// Pause between attempts to publish this member's name and client URLs.
-const RETRY: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Whether the list of members has the name and the client URLs of `own`.
-pub fn is_published(published: &Published, own: &Member) -> bool {
-    published
-        .view
-        .members()
-        .get(MemberId(own.id))
-        .is_some_and(|member| member.name == own.name && member.client_ur_ls == own.client_ur_ls)
+/// Whether the list of members has the name and the client URLs of `own_member`.
+pub fn is_published(published: &Published, own_member: &Member) -> bool {
+    published.view.members().get(MemberId(own_member.id)).is_some_and(|member| {
+        member.name == own_member.name && member.client_ur_ls == own_member.client_ur_ls
+    })
 }
 
-/// While this member starts, proposes its name and client URLs (`own`) whenever its record in the member list differs. One check
-/// is not enough: entries that it applies while it catches up may set the name of an earlier start.
-pub async fn run(shard: Rc<Shard>, own: Member) {
+/// While this member starts, proposes its name and client URLs (`own_member`) whenever its record in the member list differs. One
+/// check is not enough: entries that it applies while it catches up may set the name of an earlier start.
+pub async fn run(shard: Rc<Shard>, own_member: Member) {
     while shard.is_starting() {
         let published = shard.published();
         // A joining member must wait until it is in its own list of members before it publishes its name and URLs.
-        let is_member = published.view.members().get(MemberId(own.id)).is_some();
-        if is_member && published.leader.is_some() && !is_published(&published, &own) {
-            let message = own.encode_to_vec().into();
+        let is_member = published.view.members().get(MemberId(own_member.id)).is_some();
+        if is_member && published.leader.is_some() && !is_published(&published, &own_member) {
+            let message = own_member.encode_to_vec().into();
             match response_to(|reply| shard.propose(CommandKind::MemberPublish, &message, reply))
                 .await
             {
-                Ok(_) => tracing::info!(name = own.name, clients = ?own.client_ur_ls, "published"),
+                Ok(_) => {
+                    tracing::info!(name = own_member.name, clients = ?own_member.client_ur_ls, "published")
+                }
                 Err(status) => {
                     tracing::warn!("cannot publish name and URLs yet: {}", status.message)
                 }
             }
         }
-        runtime::sleep(RETRY).await;
+        runtime::sleep(RETRY_PAUSE).await;
     }
 }

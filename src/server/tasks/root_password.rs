@@ -48,8 +48,9 @@ pub fn begin(shard: &Rc<Shard>, view: &View, config: &Config) -> Result<(), RunE
     Ok(())
 }
 
-/// Whether the member has to enable authentication. It accepts no clients before that.
-pub fn is_due(shared: &MemberShared) -> bool {
+/// Whether the member has to enable authentication for `--initial-root-password-file`. It accepts no clients before that. During
+/// a migration from etcd, the source decides about users instead.
+pub fn must_enable_auth(shared: &MemberShared) -> bool {
     shared.limits.requires_auth
         && !shared.publication.is_auth_enabled()
         && !shared.migration.is_on()
@@ -59,9 +60,9 @@ pub fn is_due(shared: &MemberShared) -> bool {
 async fn run(shard: Rc<Shard>, password: Secret<String>) {
     loop {
         // A failure does not count if another member has enabled authentication meanwhile.
-        if is_due(&shard.host().shared)
+        if must_enable_auth(&shard.host().shared)
             && !shard.is_leaderless()
-            && let Err(status) = enable(&shard, &password).await
+            && let Err(status) = enable_auth(&shard, &password).await
             && !shard.is_auth_enabled()
         {
             tracing::warn!("cannot enable authentication yet: {}", status.message);
@@ -72,24 +73,25 @@ async fn run(shard: Rc<Shard>, password: Secret<String>) {
 }
 
 /// Creates or replaces the user `root`, and enables authentication, in one raft entry.
-async fn enable(shard: &Rc<Shard>, Secret(password): &Secret<String>) -> Result<(), Status> {
+async fn enable_auth(shard: &Rc<Shard>, Secret(password): &Secret<String>) -> Result<(), Status> {
     let hashed_password = hash(shard, password.clone()).await?;
-    let mut preparations = Vec::new();
-    for request in new_root(hashed_password) {
-        preparations.push(encode(shard, &request).await?);
+    let mut root_user_messages = Vec::new();
+    for request in root_user_requests(hashed_password) {
+        root_user_messages.push(encode(shard, &request).await?);
     }
-    let enable = encode(shard, &AuthRequest::Enable(pb::AuthEnableRequest {})).await?;
-    // Nothing is awaited between these proposals, so they are in one entry. Some fail harmlessly, as if the role exists already.
-    for message in &preparations {
+    let enable_message = encode(shard, &AuthRequest::Enable(pb::AuthEnableRequest {})).await?;
+    // Nothing is awaited between these proposals, so they are in one entry. Some fail harmlessly, as when the role exists
+    // already.
+    for message in &root_user_messages {
         shard.propose(CommandKind::Auth, message, callback(drop));
     }
-    response_to(|reply| shard.propose(CommandKind::Auth, &enable, reply)).await?;
+    response_to(|reply| shard.propose(CommandKind::Auth, &enable_message, reply)).await?;
     tracing::info!("enabled authentication: root has the password of --initial-root-password-file");
     Ok(())
 }
 
 /// The requests that create or replace the user `root`, and give it the role `root`.
-fn new_root(hashed_password: String) -> [AuthRequest; 4] {
+fn root_user_requests(hashed_password: String) -> [AuthRequest; 4] {
     let root = || ROOT.to_owned();
     [
         AuthRequest::UserDelete(pb::AuthUserDeleteRequest { name: root() }),

@@ -17,25 +17,33 @@ use crate::shard::MemberShared;
 
 /// A task that samples request rates and write latencies for the web console.
 pub async fn run(shared: Arc<MemberShared>, transport: Rc<Transport>) {
-    let own = shared.identity.member;
-    let mut reports =
-        Arc::new(vec![Reported { member: own, report: Ok(member_reports::own(&shared)) }]);
-    let mut stages = shared.metrics.stage_counts();
+    let own_id = shared.identity.member;
+    let mut previous_reports = Arc::new(vec![Reported {
+        member: own_id,
+        report: Ok(member_reports::own_report(&shared)),
+    }]);
+    // The latency histograms of the stages that a write goes through.
+    let mut previous_stages = shared.metrics.stage_counts();
     loop {
         runtime::sleep(INTERVAL).await;
-        let time = unix_nanoseconds();
-        let newer_stages = shared.metrics.stage_counts();
-        let newer = member_reports::refresh(&shared, &transport).await;
-        let calls = |member| rate(member, &reports, &newer, |report| report.calls);
+        let now_nanoseconds = unix_nanoseconds();
+        let current_stages = shared.metrics.stage_counts();
+        let current_reports = member_reports::refresh(&shared, &transport).await;
+        let calls_per_second =
+            |member| rate(member, &previous_reports, &current_reports, |report| report.calls);
         shared.console.samples.push(LoadSample {
-            time: time / 1_000_000,
-            own_calls: calls(own).unwrap_or_default(),
-            calls: newer.iter().filter_map(|reported| calls(reported.member)).sum(),
-            writes: rate(own, &reports, &newer, |it| it.requests_applied).unwrap_or_default(),
-            stages: newer_stages.percentiles_since(&stages),
+            time: now_nanoseconds / 1_000_000,
+            own_calls: calls_per_second(own_id).unwrap_or_default(),
+            calls: current_reports
+                .iter()
+                .filter_map(|reported| calls_per_second(reported.member))
+                .sum(),
+            writes: rate(own_id, &previous_reports, &current_reports, |it| it.requests_applied)
+                .unwrap_or_default(),
+            stages: current_stages.percentiles_since(&previous_stages),
         });
-        reports = newer;
-        stages = newer_stages;
+        previous_reports = current_reports;
+        previous_stages = current_stages;
     }
 }
 
@@ -47,8 +55,8 @@ fn rate(
     after: &[Reported],
     counter: fn(&MemberReport) -> u64,
 ) -> Option<f32> {
-    let before = find(member, before)?;
-    let after = find(member, after)?;
+    let before = report_of(member, before)?;
+    let after = report_of(member, after)?;
     if before.started != after.started {
         return None;
     }
@@ -57,7 +65,7 @@ fn rate(
     Some(growth as f32 * 1e9 / nanoseconds as f32)
 }
 
-fn find(member: MemberId, reports: &[Reported]) -> Option<&MemberReport> {
+fn report_of(member: MemberId, reports: &[Reported]) -> Option<&MemberReport> {
     reports.iter().find(|reported| reported.member == member)?.report.as_ref().ok()
 }
 

@@ -89,7 +89,7 @@ impl Site {
             fs::File::options().append(true).create(true).open(file).unwrap();
         }
         log_end::LogEndFile::create(&config.state_dir(), urd_wal::LogPosition::default()).unwrap();
-        log_owner::renew(&config.state_dir(), &config.log_dir(), &config.data_dir)?;
+        log_owner::renew_token(&config.state_dir(), &config.log_dir(), &config.data_dir)?;
         Ok(is_first)
     }
 
@@ -189,7 +189,7 @@ fn a_flat_directory_is_moved_and_can_be_wiped() {
     assert!(!site.start(None).unwrap());
     assert_eq!(site.text("data/member/wal/SEGMENT"), "data/wal/SEGMENT");
     assert_eq!(site.text("data/member/snap/urd/migrated"), "data/migrated");
-    assert_eq!(entries(&site.path("data")).unwrap(), ["LOCK", "identity.json", "member"]);
+    assert_eq!(significant_names(&site.path("data")).unwrap(), ["LOCK", "identity.json", "member"]);
     site.move_back(None);
     for name in ["data/tree/checkpoint", "data/wal/SEGMENT", "data/migrated"] {
         assert_eq!(site.text(name), name);
@@ -201,7 +201,7 @@ fn a_flat_directory_is_moved_and_can_be_wiped() {
     assert!(!site.start(None).unwrap());
     assert!(site.text("data/identity.json").contains(r#""format":4"#));
     site.wipe();
-    assert_eq!(of_target(&site.path("data")).unwrap(), [""; 0]);
+    assert_eq!(names_blocking_restore(&site.path("data")).unwrap(), [""; 0]);
     assert!(site.start(None).unwrap());
 }
 
@@ -210,12 +210,12 @@ fn a_nested_directory_is_moved_and_can_go_back() {
     let site = Site::nested();
     for _ in 0..2 {
         assert!(!site.start(None).unwrap());
-        assert_eq!(entries(&site.path("data/member")).unwrap(), ["snap", "wal"]);
+        assert_eq!(significant_names(&site.path("data/member")).unwrap(), ["snap", "wal"]);
         assert!(!site.path("data/member/wal").is_symlink());
         assert_eq!(site.text("data/member/wal/SEGMENT"), "data/member/urd/wal/SEGMENT");
         assert_eq!(site.text("data/member/snap/db"), "data/member/urd/tree/checkpoint");
         site.move_back(None);
-        assert_eq!(entries(&site.path("data/member/urd/wal")).unwrap(), [SEGMENT]);
+        assert_eq!(significant_names(&site.path("data/member/urd/wal")).unwrap(), [SEGMENT]);
         assert_eq!(site.text("data/member/snap/db"), "data/member/urd/tree/checkpoint");
     }
 }

@@ -19,7 +19,7 @@ use crate::start::resolver::Resolver;
 
 const SERVICE: &str = "etcd-server";
 /// Timeout of the SRV lookups, for all domains in the resolver's search list together.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Finds the initial cluster in the SRV records of `domain` (`--discovery-srv`). Fails unless one of them is this member's.
 pub fn members(
@@ -29,26 +29,28 @@ pub fn members(
     stop: &Stop,
 ) -> Result<InitialCluster, RunError> {
     let Domain { name, service } = domain.clone();
-    let found = stop.run_until_stopped(PATIENCE, move || dns::find(SERVICE, &service, &name))?;
+    let records =
+        stop.run_until_stopped(LOOKUP_TIMEOUT, move || dns::find(SERVICE, &service, &name))?;
     let domain = domain.name.clone();
-    let Some(found) = found else {
+    let Some(records) = records else {
         return Err(DnsError::NoRecords { domain, reasons: "no answer in time".to_owned() }.into());
     };
-    if found.servers.is_empty() {
-        return Err(DnsError::NoRecords { domain, reasons: found.reasons() }.into());
+    if records.servers.is_empty() {
+        return Err(DnsError::NoRecords { domain, reasons: records.reasons() }.into());
     }
-    let urls = match urls(&found.servers) {
+    let urls = match sorted_urls(&records.servers) {
         Ok(urls) => urls,
         Err(reason) => return Err(DnsError::Malformed { domain, reason }.into()),
     };
     let advertised = &config.initial_advertise_peer_urls;
-    let own = resolver.find(&urls, advertised);
+    let matching = resolver.find_matching(&urls, advertised);
+    // A signal makes lookups fail, so report the signal first.
     stop.check()?;
-    let (own, reason) = match own {
-        Ok(own) => (own, String::new()),
+    let (own_urls, reason) = match matching {
+        Ok(own_urls) => (own_urls, String::new()),
         Err(reason) => (Vec::new(), format!(" ({reason})")),
     };
-    if own.is_empty() {
+    if own_urls.is_empty() {
         return Err(DnsError::NotListed {
             name: config.name.clone(),
             domain,
@@ -58,13 +60,13 @@ pub fn members(
         }
         .into());
     }
-    let cluster = cluster(&config.name, &own, urls);
-    tracing::info!(domain, members = %cluster, not_found = found.reasons(), "got the members from DNS");
+    let cluster = group_into_members(&config.name, &own_urls, urls);
+    tracing::info!(domain, members = %cluster, not_found = records.reasons(), "got the members from DNS");
     Ok(cluster)
 }
 
 /// The URLs of the servers that the SRV records name, sorted and without duplicates.
-fn urls(servers: &[SrvTarget]) -> Result<Vec<Url>, String> {
+fn sorted_urls(servers: &[SrvTarget]) -> Result<Vec<Url>, String> {
     let urls = servers.iter().map(|server| Url::parse(&server.to_string()));
     let mut urls = urls.collect::<Result<Vec<Url>, String>>()?;
     urls.sort_by_cached_key(|url| (url.host().to_owned(), url.port(), url.scheme()));
@@ -72,25 +74,25 @@ fn urls(servers: &[SrvTarget]) -> Result<Vec<Url>, String> {
     Ok(urls)
 }
 
-/// Groups the URLs that DNS has returned into members. This member is called `name`, and has the URLs `own`.
-fn cluster(name: &str, own: &[Url], urls: Vec<Url>) -> InitialCluster {
+/// Groups the `urls` that DNS has returned, sorted by host, into members. This member is called `own_name`, and has `own_urls`.
+fn group_into_members(own_name: &str, own_urls: &[Url], urls: Vec<Url>) -> InitialCluster {
     let mut groups: Vec<Vec<Url>> = Vec::new();
-    for host in urls.chunk_by(|one, other| one.host() == other.host()) {
-        match host {
+    for host_urls in urls.chunk_by(|one, other| one.host() == other.host()) {
+        match host_urls {
             // A host with one URL with TLS and one without is a single member. Otherwise each URL is a member.
             [one, other] if one.is_encrypted() != other.is_encrypted() => {
                 groups.push(vec![one.clone(), other.clone()]);
             }
-            _ => groups.extend(host.iter().map(|url| vec![url.clone()])),
+            _ => groups.extend(host_urls.iter().map(|url| vec![url.clone()])),
         }
     }
     let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
     // DNS has no names of members, so the others get numbers.
-    let mut numbers = (0_usize..).map(|number| number.to_string()).filter(|it| it != name);
+    let mut numbers = (0_usize..).map(|number| number.to_string()).filter(|it| it != own_name);
     for group in groups {
-        let is_own = group.iter().any(|url| own.contains(url));
-        let member = if is_own { Some(name.to_owned()) } else { numbers.next() };
-        members.entry(member.unwrap_or_default()).or_default().extend(group);
+        let is_own = group.iter().any(|url| own_urls.contains(url));
+        let member_name = if is_own { Some(own_name.to_owned()) } else { numbers.next() };
+        members.entry(member_name.unwrap_or_default()).or_default().extend(group);
     }
     for urls in members.values_mut() {
         urls.sort_unstable();
@@ -112,7 +114,7 @@ mod tests {
             })
             .collect();
         let own: Vec<Url> = own.iter().map(|url| Url::parse(url).unwrap()).collect();
-        cluster("1", &own, urls(&servers).unwrap()).to_string()
+        group_into_members("1", &own, sorted_urls(&servers).unwrap()).to_string()
     }
 
     /// Every member must find the same groups of URLs, whatever order the name server has.

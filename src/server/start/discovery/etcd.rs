@@ -14,7 +14,7 @@ use urd_system::stop::Stop;
 use crate::error::RunError;
 
 /// Timeout of asking peers whether they run etcd. Short, since a new cluster's first start may spend it on peers that are not up.
-const PATIENCE: Duration = Duration::from_secs(1);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A peer's JSON response to `GET /version`.
 #[derive(Deserialize)]
@@ -44,7 +44,7 @@ pub(crate) fn ask_versions(endpoints: Vec<Url>, tls: tls::Settings) -> Result<Re
         login: Default::default(),
         ca_flag: "--peer-trusted-ca-file",
     };
-    let timing = Timing { dial_timeout: PATIENCE, ..Timing::default() };
+    let timing = Timing { dial_timeout: DIAL_TIMEOUT, ..Timing::default() };
     let client = Client::start_timed(&source, timing).map_err(|error| error.to_string())?;
     let parse = |page: Bytes| serde_json::from_slice(&page).map_err(|error| error.to_string());
     let pages = block_on(client.get_each("/version"));
@@ -55,17 +55,17 @@ pub(crate) fn ask_versions(endpoints: Vec<Url>, tls: tls::Settings) -> Result<Re
 ///
 /// # Errors
 /// A signal ended the start.
-pub(super) fn find(
+pub(super) fn find_etcd_peer(
     endpoints: Vec<Url>,
-    identity: &TlsIdentity,
+    certificate: &TlsIdentity,
     stop: &Stop,
 ) -> Result<Option<(String, String)>, RunError> {
-    let tls = identity.settings().clone();
+    let tls = certificate.settings().clone();
     let request = move || {
         ask_versions(endpoints, tls).ok()?.into_iter().find_map(|(url, versions)| {
             let versions = versions.ok().filter(|versions| !versions.is_urd())?;
             Some((url, versions.etcdserver))
         })
     };
-    Ok(stop.run_until_stopped(2 * PATIENCE, request)?.flatten())
+    Ok(stop.run_until_stopped(2 * DIAL_TIMEOUT, request)?.flatten())
 }

@@ -36,7 +36,7 @@ const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Discovery practically never times out: the other members may start much later.
-const PATIENCE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const NO_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// Registers this member at the discovery cluster, and waits until all initial members have registered.
 pub fn members(
@@ -54,12 +54,12 @@ pub fn members(
     let registration = Registration {
         client: Client::start_timed(&cluster, timing).map_err(TokenError::from)?,
         request_timeout,
-        key: format!("{prefix}/members/{id:x}"),
-        record: config.initial_cluster.to_string(),
+        own_key: format!("{prefix}/members/{id:x}"),
+        own_record: config.initial_cluster.to_string(),
         token,
         prefix,
     };
-    let found = stop.run_until_stopped(PATIENCE, move || block_on(registration.run()))?;
+    let found = stop.run_until_stopped(NO_TIMEOUT, move || block_on(registration.run()))?;
     let found = found.unwrap_or_else(|| Err(TokenError::Refused("no answer".to_owned())))?;
     tracing::info!(members = %found, "discovery joined cluster successfully");
     Ok(found)
@@ -71,51 +71,58 @@ struct Registration {
     token: String,
     /// Prefix of this cluster's keys at the discovery cluster: `/_etcd/registry/TOKEN`.
     prefix: String,
-    key: String,
-    record: String,
+    own_key: String,
+    own_record: String,
 }
 
 impl Registration {
     /// Registers this member at the discovery cluster, and waits for the others. The first ones to register become the cluster.
     async fn run(self) -> Result<InitialCluster, TokenError> {
-        let size = self.size().await?;
+        let size = self.read_cluster_size().await?;
         // A member must not register if the cluster is full already.
-        self.members(size).await?;
+        self.read_registrations(size).await?;
         let request = pb::PutRequest {
-            key: self.key.clone().into(),
-            value: self.record.clone().into(),
+            key: self.own_key.clone().into(),
+            value: self.own_record.clone().into(),
             ..pb::PutRequest::default()
         };
         let _: pb::PutResponse = self.call(PUT, request).await?;
-        tracing::info!(key = self.key, record = self.record, "registered at the discovery cluster");
+        tracing::info!(
+            key = self.own_key,
+            record = self.own_record,
+            "registered at the discovery cluster"
+        );
         loop {
-            let (members, revision) = self.members(size).await?;
-            let own = members.iter().find(|member| member.key == self.key.as_bytes());
-            let own = own.map(|own| text(&own.value)).unwrap_or_default();
-            if own != self.record {
-                return Err(TokenError::SameUrls(own));
+            let (members, revision) = self.read_registrations(size).await?;
+            let own_registration =
+                members.iter().find(|member| member.key == self.own_key.as_bytes());
+            let stored_record =
+                own_registration.map(|it| trimmed_text(&it.value)).unwrap_or_default();
+            // The key is a hash of the peer URLs, so another member with the same URLs overwrites it.
+            if stored_record != self.own_record {
+                return Err(TokenError::SameUrls(stored_record));
             }
             if let Some(members) = members.get(..size) {
-                return cluster(members);
+                return join_registrations(members);
             }
             tracing::info!(
                 size,
                 found = members.len(),
                 "waiting for the other members to register"
             );
-            self.wait(revision.next()).await;
+            self.await_registration(revision.next()).await;
         }
     }
 
     /// Reads the number of initial members, which an operator has written to the discovery cluster.
-    async fn size(&self) -> Result<usize, TokenError> {
+    async fn read_cluster_size(&self) -> Result<usize, TokenError> {
         let key = format!("{}/_config/size", self.prefix);
         let request = pb::RangeRequest { key: key.clone().into(), ..pb::RangeRequest::default() };
         let found: pb::RangeResponse = self.call(RANGE, request).await?;
         let Some(found) = found.kvs.first() else {
             return Err(TokenError::NoSize { token: self.token.clone(), key });
         };
-        let value = text(&found.value);
+        let value = trimmed_text(&found.value);
         match value.parse::<usize>() {
             Ok(size) if size > 0 => Ok(size),
             _ => Err(TokenError::BadSize { key, value }),
@@ -126,27 +133,31 @@ impl Registration {
     ///
     /// # Errors
     /// `size` other members have registered before this one, so that the new cluster is full.
-    async fn members(&self, size: usize) -> Result<(Vec<KeyValue>, Revision), TokenError> {
-        let (key, range_end) = self.range();
+    async fn read_registrations(
+        &self,
+        size: usize,
+    ) -> Result<(Vec<KeyValue>, Revision), TokenError> {
+        let (key, range_end) = self.members_range();
         let request = pb::RangeRequest { key, range_end, ..pb::RangeRequest::default() };
-        let mut found: pb::RangeResponse = self.call(RANGE, request).await?;
-        found.kvs.sort_by_key(|member| member.create_revision);
-        if let Some(first) = found.kvs.get(..size)
-            && first.iter().all(|member| member.key != self.key.as_bytes())
+        let mut response: pb::RangeResponse = self.call(RANGE, request).await?;
+        response.kvs.sort_by_key(|member| member.create_revision);
+        if let Some(first_registered) = response.kvs.get(..size)
+            && first_registered.iter().all(|member| member.key != self.own_key.as_bytes())
         {
-            let members: Vec<String> = first.iter().map(|member| text(&member.value)).collect();
+            let members: Vec<String> =
+                first_registered.iter().map(|member| trimmed_text(&member.value)).collect();
             return Err(TokenError::Full {
                 token: self.token.clone(),
                 size,
                 members: members.join(","),
             });
         }
-        Ok((found.kvs, Revision(found.header.unwrap_or_default().revision)))
+        Ok((response.kvs, Revision(response.header.unwrap_or_default().revision)))
     }
 
     /// Waits until a member registers at `start_revision` or later, or until the watch on the discovery cluster ends.
-    async fn wait(&self, start_revision: Revision) {
-        let (key, range_end) = self.range();
+    async fn await_registration(&self, start_revision: Revision) {
+        let (key, range_end) = self.members_range();
         let create = pb::WatchCreateRequest {
             key,
             range_end,
@@ -173,7 +184,7 @@ impl Registration {
     }
 
     /// The `key` and `range_end` of the range in which members register at the discovery cluster.
-    fn range(&self) -> (Bytes, Bytes) {
+    fn members_range(&self) -> (Bytes, Bytes) {
         // `0` follows `/` in ASCII, so the range has exactly the keys with the prefix `members/`.
         (format!("{}/members/", self.prefix).into(), format!("{}/members0", self.prefix).into())
     }
@@ -189,7 +200,7 @@ impl Registration {
             let called = self.client.unary_within(self.request_timeout, path, request.clone());
             let status = match called.await {
                 Ok(answer) => return Ok(answer),
-                Err(status) if is_final(&status) => {
+                Err(status) if is_permanent(&status) => {
                     return Err(TokenError::Refused(status.message().to_owned()));
                 }
                 Err(status) => status,
@@ -206,7 +217,7 @@ impl Registration {
 }
 
 /// Whether an error of the discovery cluster is permanent, so that a retry is useless.
-fn is_final(status: &Status) -> bool {
+fn is_permanent(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::InvalidArgument
@@ -217,24 +228,24 @@ fn is_final(status: &Status) -> bool {
     )
 }
 
-fn text(bytes: &[u8]) -> String {
+fn trimmed_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).trim().to_owned()
 }
 
 /// Joins the members' registrations, each `NAME=URL,...`, into the initial cluster. Fails if one is malformed or repeats a name.
-fn cluster(records: &[KeyValue]) -> Result<InitialCluster, TokenError> {
+fn join_registrations(records: &[KeyValue]) -> Result<InitialCluster, TokenError> {
     let mut members = BTreeMap::new();
     for record in records {
-        let value = text(&record.value);
-        let found = InitialCluster::parse(&value);
-        let reason = match found.malformed {
-            None if found.members.is_empty() => Some("it names no member".to_owned()),
+        let value = trimmed_text(&record.value);
+        let parsed = InitialCluster::parse(&value);
+        let reason = match parsed.malformed {
+            None if parsed.members.is_empty() => Some("it names no member".to_owned()),
             malformed => malformed,
         };
         if let Some(reason) = reason {
-            return Err(TokenError::Record { key: text(&record.key), value, reason });
+            return Err(TokenError::Record { key: trimmed_text(&record.key), value, reason });
         }
-        for (name, urls) in found.members {
+        for (name, urls) in parsed.members {
             if members.contains_key(&name) {
                 return Err(TokenError::SameName(name));
             }
@@ -255,7 +266,7 @@ mod tests {
             ..KeyValue::default()
         };
         let records: Vec<KeyValue> = values.iter().map(record).collect();
-        cluster(&records).map(|it| it.to_string()).map_err(|error| error.to_string())
+        join_registrations(&records).map(|it| it.to_string()).map_err(|error| error.to_string())
     }
 
     #[test]
