@@ -19,6 +19,9 @@ use super::error::SystemError;
 /// Interval at which waiting threads and tasks check whether the process must stop, as after SIGTERM.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// For [`Stop::run_until_stopped`], if only a signal may end the wait.
+pub const NO_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+
 /// Stop signals within this time after the first one do not force an exit. The command `timeout`, for example, sends its signal
 /// twice: to its child, and to the process group.
 const REPEAT_TIME: Duration = Duration::from_secs(1);

@@ -1,26 +1,24 @@
 //! Refuses `--force-new-cluster` while the cluster runs without this member, as when the flag was left from an earlier recovery.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use urd_base::history::LogId;
 use urd_config::Config;
 use urd_member::admission::{AdmissionRequest, AdmissionResponse, RunningMember};
 use urd_runtime as runtime;
+use urd_system::SystemError;
+use urd_system::stop::NO_TIMEOUT;
 
 use super::wire;
 use crate::error::RunError;
 use crate::repair::known::KnownMembers;
 use crate::start::context::StartContext;
 
-/// The other members are usually gone. A start does not wait longer for them.
-const REPLIES_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// Refuses `--force-new-cluster` while the cluster runs without this member: there would be two clusters then. Asks the members
 /// that the data directory lists. One that does not respond in time counts as gone.
 ///
 /// # Errors
-/// A majority of the members with the raft log `log_id` runs, or a signal has arrived.
+/// A majority of the members with the raft log `log_id` runs, the members cannot be asked, or a signal has arrived.
 pub fn check_majority_is_lost(
     config: &Config,
     own_id: u64,
@@ -36,10 +34,13 @@ pub fn check_majority_is_lost(
     }
     let certificate = Arc::clone(&start.certificates.peer);
     let ask = move || {
-        let executor = runtime::Executor::new().ok()?;
-        Some(executor.run(wire::ask_all(&peer_urls, &AdmissionRequest::Status, &certificate)))
+        let executor = runtime::Executor::new()
+            .map_err(|error| SystemError::Executor { what: error.to_string() })?;
+        Ok(executor.run(wire::ask_all(&peer_urls, &AdmissionRequest::Status, &certificate)))
     };
-    let replies = start.stop.run_until_stopped(REPLIES_TIMEOUT, ask)?.flatten().unwrap_or_default();
+    // Each request has a timeout. One for all of them would discard the replies of the running members if another is slow.
+    let replies = start.stop.run_until_stopped(NO_TIMEOUT, ask)?;
+    let replies = replies.unwrap_or(Err(SystemError::Stopped))?;
     let as_running = |reply| match reply {
         Ok(AdmissionResponse::Running(member)) => Some(member),
         _ => None,

@@ -3,7 +3,6 @@
 
 use std::error::Error;
 use std::path::Path;
-use std::time::Duration;
 
 use futures_lite::future::block_on;
 use urd_config::archive::{Destination, Restore};
@@ -13,6 +12,7 @@ use urd_formats::archive::{ArchiveSource, UtcTime, restore};
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::{self, history, snapshot};
 use urd_store::Store;
+use urd_system::stop::NO_TIMEOUT;
 use urd_wal::disk::plain::PlainDisk;
 
 use super::bootstrap;
@@ -25,8 +25,6 @@ use crate::error::RunError;
 
 /// The text that failed health probes show while `--restore-from` is at work.
 pub const STATUS: &str = "the member restores its data from an archive";
-/// Reading an archive may take any time. Only a signal ends the wait.
-const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The opened backup of `--restore-from`.
 enum Backup {

@@ -24,7 +24,7 @@ use urd_config::discovery::Registry;
 use urd_config::{ClusterState, Config, InitialCluster};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::mvccpb::KeyValue;
-use urd_system::stop::Stop;
+use urd_system::stop::{NO_TIMEOUT, Stop};
 
 use super::error::TokenError;
 use crate::error::RunError;
@@ -35,8 +35,6 @@ const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// First pause between attempts to reach the discovery cluster. It doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Discovery practically never times out: the other members may start much later.
-const NO_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// Registers this member at the discovery cluster, and waits until all initial members have registered.
 pub fn members(
@@ -59,6 +57,7 @@ pub fn members(
         token,
         prefix,
     };
+    // The other members may start much later.
     let found = stop.run_until_stopped(NO_TIMEOUT, move || block_on(registration.run()))?;
     let found = found.unwrap_or_else(|| Err(TokenError::Refused("no answer".to_owned())))?;
     tracing::info!(members = %found, "discovery joined cluster successfully");

@@ -16,10 +16,16 @@ start_members 012
 put 0 second
 eventually reads 2 second || wrong "a member lags"
 
+# A member whose three URLs are silent is slow to ask. That must not hide the majority.
+run python3 -c 'import socket, time; silent = [socket.create_server(("127.0.0.1", port)) for port in (3001, 3002, 3003)]; time.sleep(300)'
+eventually at 0 member add silent --learner --peer-urls "$(echo http://127.0.0.1:300{1,2,3} | tr ' ' ,)" >/dev/null 2>&1
+eventually grep -qr --include=members 127.0.0.1:3003 "$T/m2" || wrong "the silent member is not recorded"
 end_members TERM 2
 start_members 2 --force-new-cluster
+eventually logs 2 'a majority of this cluster runs' || wrong "it is not refused for the majority: $(last_words "$T/m2.log")"
 wait "${pid_of[2]}" && wrong "a member is forced beside a majority"
-logs 2 'a majority of this cluster runs' || wrong "it is not refused for the majority: $(last_words "$T/m2.log")"
+silent=$(at 0 member list | awk -F ', ' '/127.0.0.1:3003/ { print $1 }')
+eventually at 0 member remove "$silent" >/dev/null 2>&1 || wrong "the silent member is not removed"
 roll_back 2
 start_members 2
 eventually reads 2 second || wrong "one older copy does not catch up: $(last_words "$T/m2.log")"
