@@ -82,7 +82,7 @@ pub(super) async fn serve<S: Service>(transport: &Transport, served: Rc<ServedCo
         calls: &calls,
         served: &served,
         unread,
-        slots_awaiting_body: Vec::new(),
+        awaiting_body: Vec::new(),
         waiting_requests: VecDeque::new(),
         requests_in_poll: 0,
         cached_now: None,
@@ -130,8 +130,9 @@ struct Connection<'a, S> {
     served: &'a Rc<ServedConnection<S>>,
     /// Received bytes that are left for the next poll.
     unread: Vec<u8>,
-    /// Slots of the streams that were opened in the current poll without a complete body, and may need a body timeout.
-    slots_awaiting_body: Vec<usize>,
+    /// Streams that were opened in the current poll without a complete body, and may need a body timeout: slot, and stream id
+    /// to detect a reused slot.
+    awaiting_body: Vec<(usize, u32)>,
     /// Complete requests that wait because the connection is at its limits: slot, and stream id to detect a reused slot.
     waiting_requests: VecDeque<(usize, u32)>,
     /// Number of requests passed to the service in the current poll of the connection's task. Large ones count as several.
@@ -351,7 +352,9 @@ impl<S: Service> Connection<'_, S> {
         match timeout {
             Some(Duration::ZERO) => return self.calls.expire(slot),
             Some(timeout) => self.set_timeout(slot, timeout),
-            None if !is_complete => self.slots_awaiting_body.push(slot),
+            None if !is_complete => {
+                self.awaiting_body.extend(self.calls.stream_id(slot).map(|id| (slot, id)))
+            }
             None => {}
         }
         if is_complete {
@@ -482,10 +485,13 @@ impl<S: Service> Connection<'_, S> {
 
     /// Sets a deadline for the body of each newly opened request that is still incomplete, unless the client has set one.
     fn set_body_timeouts(&mut self) {
-        for slot in std::mem::take(&mut self.slots_awaiting_body) {
+        for (slot, stream_id) in std::mem::take(&mut self.awaiting_body) {
             let needs_body_timeout =
                 (self.calls.session().streams.get(slot)).is_some_and(|stream| {
-                    !stream.request.ended && !stream.is_answered() && stream.call.deadline.is_none()
+                    stream.id == stream_id
+                        && !stream.request.ended
+                        && !stream.is_answered()
+                        && stream.call.deadline.is_none()
                 });
             if needs_body_timeout {
                 let deadline = self.now() + self.connections.options().body_timeout;

@@ -117,6 +117,23 @@ fn too_many_pings_end_the_connection_as_in_grpc() {
 }
 
 #[test]
+fn a_stream_does_not_inherit_the_body_timeout_of_the_call_before_it() {
+    let options = Options { body_timeout: Duration::from_millis(20), ..Options::default() };
+    with_server(options, async |server| {
+        let mut raw = server.raw().await;
+        // The put is answered at once, so the watch gets its slot in the same poll.
+        let watch = raw_frame(HEADERS, END_HEADERS, 3, &headers(STREAM));
+        let incomplete_range = raw_frame(HEADERS, END_HEADERS, 5, &headers(RANGE));
+        write(&mut raw, &[preface(), call(1, PUT, b""), watch, incomplete_range].concat()).await;
+        let methods = &server.connections.statistics().methods;
+        let timeouts =
+            |method| methods.method(method).handled[Code::DeadlineExceeded as usize].get();
+        until(|| timeouts(Method::Range) == 1).await;
+        assert_eq!((timeouts(Method::Watch), server.calls_open()), (0, 1));
+    });
+}
+
+#[test]
 fn pings_between_responses_are_allowed() {
     with_server(Options::default(), async |server| {
         let mut raw = server.raw().await;
