@@ -165,7 +165,7 @@ fn read_owner(directory: &Path) -> Result<Option<ArchiveOwner>, Error> {
     let record: Record =
         serde_json::from_slice(&bytes).map_err(|error| Error::damaged(&path, error))?;
     if record.format > OWNER_FORMAT {
-        return Err(Error::Newer { file: path, found: record.format });
+        return Err(Error::Newer { file: path, found: record.format, known: OWNER_FORMAT });
     }
     let cluster = ClusterId(record.cluster_id);
     let member = MemberId(record.member_id);
@@ -225,6 +225,6 @@ mod tests {
         let newer = r#"{"format":2,"cluster_id":1,"member_id":1}"#;
         fs::write(directory.path().join(OWNER_FILE), newer).unwrap();
         let error = ArchiveDirectory::open(directory.path(), owner(1)).unwrap_err().to_string();
-        assert!(error.contains("archive format 2"), "{error}");
+        assert!(error.contains("archive format 2, this binary reads format 1"), "{error}");
     }
 }

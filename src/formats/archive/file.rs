@@ -52,8 +52,8 @@ pub enum Error {
     })]
     NoKey { file: PathBuf, is_given: bool },
     /// The file has a newer archive format, `found`, than this binary reads.
-    #[error("{}: archive format {found}, this binary reads format {FORMAT}: {NEWER}", file.display())]
-    Newer { file: PathBuf, found: u32 },
+    #[error("{}: archive format {found}, this binary reads format {known}: {NEWER}", file.display())]
+    Newer { file: PathBuf, found: u32, known: u32 },
 }
 
 impl Error {
@@ -146,7 +146,7 @@ pub(super) fn decode_head(
     }
     let format = u32_at(head, 8);
     if format > FORMAT {
-        return Err(Error::Newer { file: path.to_owned(), found: format });
+        return Err(Error::Newer { file: path.to_owned(), found: format, known: FORMAT });
     }
     if u32_at(head, 48) != crc32fast::hash(&head[..48]) {
         return Err(Error::damaged(path, "the checksum of its head is wrong"));

@@ -70,7 +70,9 @@ impl<'a> Replay<'a> {
     /// remaining TTLs in v2's events are computed from `now`, in nanoseconds of Unix time.
     pub fn apply(self, store: &mut Store, now: i64) -> Result<ReplayReport, Error> {
         let entries = self.entries_to_replay()?;
-        let before = Position { index: self.begin, term: self.log.state.term };
+        // Operators compare members by their last entries. Failed campaigns raise the hard state's term, so it is the last resort.
+        let term = self.log.term(self.begin).unwrap_or(self.log.state.term);
+        let before = Position { index: self.begin, term };
         let last = entries.last().map_or(before, |it| Position { index: it.index, term: it.term });
         let mut import = self.begin_import(store, now, None)?;
         for entry in entries {

@@ -102,6 +102,25 @@ fn a_killed_member_may_not_have_written_its_commit_index() {
     assert!(matches!(error, Error::LogEnds { last: 4, committed: 5 }) && error.is_damage());
 }
 
+#[test]
+fn a_log_that_ends_with_its_snapshot_has_the_term_of_that_snapshot() {
+    let last = Position { index: 100, term: 2 };
+    let mut writer = EtcdLogWriter::new(OWNER);
+    writer.snapshot(last, &[1, 2, 3]);
+    // The member has campaigned in vain.
+    writer.state(HardState { term: 5, vote: 1, commit: 100 });
+    let log = EtcdLog::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap();
+    let replay = Replay {
+        log: &log,
+        snapshot: None,
+        begin: 100,
+        consistent_index: 100,
+        known_members: Vec::new(),
+        is_before_3_5: false,
+    };
+    assert_eq!(replay.apply(&mut Store::new(), 0).unwrap().last, last);
+}
+
 fn resume(log: &EtcdLog, consistent_index: u64, accepted: &[u64]) -> (Store, Continuation) {
     let snapshot = None;
     let known_members = Vec::new();
