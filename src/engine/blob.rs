@@ -58,17 +58,17 @@ impl BlobStorage {
 pub(crate) struct Blob {
     storage: BlobStorage,
     body_bytes: usize,
-    file: Option<Box<Origin>>,
+    file: Option<Box<BlobFile>>,
 }
 
-struct Origin {
+struct BlobFile {
     id: FileId,
     /// The path of the blob's file, for error messages.
     name: String,
     /// A bit for each page of the body that has been verified.
-    verified: Box<[AtomicU64]>,
-    /// If set, [`Blob::get`] verifies no checksums.
-    is_trusted: bool,
+    verified_pages: Box<[AtomicU64]>,
+    /// If set, [`Blob::read`] verifies no checksums.
+    skips_page_checks: bool,
 }
 
 impl Blob {
@@ -77,43 +77,53 @@ impl Blob {
         Self { body_bytes: body.len(), storage: BlobStorage::Heap(body), file: None }
     }
 
-    /// Reads the trailer of a file. No page is verified yet.
+    /// A blob over `storage`, the contents of the file `number`. Checks the file's trailer, but no page yet. `name` is the file's
+    /// path, for error messages.
     pub(crate) fn of_file(name: String, number: u64, storage: BlobStorage) -> Checked<Self> {
-        let bytes = storage.bytes().len();
-        let fits = |(body, _): &(usize, u32)| *body < bytes && file_bytes(*body) == bytes;
-        let Some((body_bytes, fingerprint)) = trailer(storage.bytes()).filter(fits) else {
-            let offset = bytes.saturating_sub(TRAILER_BYTES);
+        let total_bytes = storage.bytes().len();
+        let matches_file_length = |(body_bytes, _): &(usize, u32)| {
+            *body_bytes < total_bytes && file_bytes(*body_bytes) == total_bytes
+        };
+        let Some((body_bytes, fingerprint)) =
+            parse_trailer(storage.bytes()).filter(matches_file_length)
+        else {
+            let offset = total_bytes.saturating_sub(TRAILER_BYTES);
             return Err(Damage::at(&name, offset, "the file does not end with a valid trailer"));
         };
-        let verified = (0..body_bytes.div_ceil(64 * PAGE_BYTES)).map(|_| AtomicU64::new(0));
-        let id = FileId { number, bytes: bytes as u64, fingerprint };
-        let origin = Origin { id, name, verified: verified.collect(), is_trusted: false };
-        Ok(Self { storage, body_bytes, file: Some(Box::new(origin)) })
+        // The bitmap has a bit for each page, so a word covers 64 pages.
+        let bitmap_words = (0..body_bytes.div_ceil(64 * PAGE_BYTES)).map(|_| AtomicU64::new(0));
+        let id = FileId { number, bytes: total_bytes as u64, fingerprint };
+        let file =
+            BlobFile { id, name, verified_pages: bitmap_words.collect(), skips_page_checks: false };
+        Ok(Self { storage, body_bytes, file: Some(Box::new(file)) })
     }
 
     /// Turns off the page checksums, so that a reader with its own checksums can read the intact parts of a damaged page.
-    pub(crate) fn trusted(mut self) -> Self {
+    pub(crate) fn without_page_checks(mut self) -> Self {
         if let Some(file) = &mut self.file {
-            file.is_trusted = true;
+            file.skips_page_checks = true;
         }
         self
     }
 
-    pub(crate) fn file(&self) -> Option<FileId> {
+    /// The id of the blob's file. `None` if the blob exists only in memory.
+    pub(crate) fn file_id(&self) -> Option<FileId> {
         self.file.as_ref().map(|file| file.id)
     }
 
+    /// The length of the blob's data, without page checksums and trailer.
     pub(crate) fn len(&self) -> usize {
         self.body_bytes
     }
 
     /// The blob's size in the heap or on the disk, with any checksums and trailer.
-    pub(crate) fn size(&self) -> u64 {
-        self.all().len() as u64
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.raw_bytes().len() as u64
     }
 
+    /// All bytes of the blob, with any page checksums and trailer. Verifies nothing.
     #[inline]
-    pub(crate) fn all(&self) -> &[u8] {
+    pub(crate) fn raw_bytes(&self) -> &[u8] {
         self.storage.bytes()
     }
 
@@ -124,8 +134,8 @@ impl Blob {
 
     /// Reads `range` of the blob's data without verifying page checksums, for a caller that has its own checksum.
     #[inline]
-    pub(crate) fn unverified(&self, range: Range<usize>) -> Checked<&[u8]> {
-        match self.all().get(range.clone()) {
+    pub(crate) fn read_unverified(&self, range: Range<usize>) -> Checked<&[u8]> {
+        match self.raw_bytes().get(range.clone()) {
             Some(bytes) if range.end <= self.body_bytes => Ok(bytes),
             _ => Err(self.damage(range.start, "a reference beyond the end of the file")),
         }
@@ -134,13 +144,13 @@ impl Blob {
     /// Reads `range` of the blob's data. Verifies a page's checksum at its first read, and at as many repeated reads as
     /// [`allow_rechecks`] allows.
     #[inline]
-    pub(crate) fn get(&self, range: Range<usize>) -> Checked<&[u8]> {
-        let bytes = self.unverified(range.clone())?;
+    pub(crate) fn read(&self, range: Range<usize>) -> Checked<&[u8]> {
+        let bytes = self.read_unverified(range.clone())?;
         if let Some(file) = &self.file {
-            for page in pages(&range) {
-                let word = &file.verified[page / 64];
+            for page in page_numbers(&range) {
+                let word = &file.verified_pages[page / 64];
                 let bit = 1 << (page % 64);
-                if (word.load(Relaxed) & bit == 0 || may_recheck()) && !file.is_trusted {
+                if (word.load(Relaxed) & bit == 0 || may_recheck()) && !file.skips_page_checks {
                     if let Err(damage) = self.verify_page(page) {
                         // A prefetch ignores the error, so the next read must verify the page again.
                         word.fetch_and(!bit, Relaxed);
@@ -153,18 +163,18 @@ impl Blob {
         Ok(bytes)
     }
 
-    /// Whether [`Blob::get`] has already read and verified the page that contains `offset`. Always true without a file.
-    pub(crate) fn was_read(&self, offset: usize) -> bool {
+    /// Whether [`Blob::read`] has already read and verified the page that contains `offset`. Always true without a file.
+    pub(crate) fn was_page_read(&self, offset: usize) -> bool {
         let page = offset / PAGE_BYTES;
-        let word = self.file.as_ref().and_then(|file| file.verified.get(page / 64));
+        let word = self.file.as_ref().and_then(|file| file.verified_pages.get(page / 64));
         word.is_none_or(|word| word.load(Relaxed) >> (page % 64) & 1 != 0)
     }
 
     /// Reads `range` of the blob's data for copying. Verifies the checksums of all its pages, even those verified before.
-    pub(crate) fn verified(&self, range: Range<usize>) -> Checked<&[u8]> {
-        let bytes = self.unverified(range.clone())?;
+    pub(crate) fn read_reverified(&self, range: Range<usize>) -> Checked<&[u8]> {
+        let bytes = self.read_unverified(range.clone())?;
         if self.file.is_some() {
-            for page in pages(&range) {
+            for page in page_numbers(&range) {
                 self.verify_page(page)?;
             }
         }
@@ -176,11 +186,12 @@ impl Blob {
         if self.file.is_none() {
             return Ok(());
         }
-        let all = self.all();
-        let begin = self.body_bytes + 4 * self.body_bytes.div_ceil(PAGE_BYTES);
-        let padding = &all[begin..all.len() - TRAILER_BYTES];
+        let whole_file = self.raw_bytes();
+        // The data are followed by a checksum of 4 bytes for each page.
+        let padding_start = self.body_bytes + 4 * self.body_bytes.div_ceil(PAGE_BYTES);
+        let padding = &whole_file[padding_start..whole_file.len() - TRAILER_BYTES];
         match padding.iter().position(|byte| *byte != 0) {
-            Some(at) => Err(self.damage(begin + at, "a byte that should be zero is not")),
+            Some(at) => Err(self.damage(padding_start + at, "a byte that should be zero is not")),
             None => Ok(()),
         }
     }
@@ -189,42 +200,45 @@ impl Blob {
     pub(crate) fn footer(&self, bytes: usize) -> Checked<ByteReader<'_>> {
         let begin = self.len().checked_sub(bytes);
         let begin = begin.ok_or_else(|| self.damage(0, "the file is too short"))?;
-        self.get(begin..self.len()).map(ByteReader)
+        self.read(begin..self.len()).map(ByteReader)
     }
 
+    /// Compares the page with the number `page` with its checksum, which is stored after the blob's data.
     #[inline(never)]
     fn verify_page(&self, page: usize) -> Checked<()> {
-        let begin = page * PAGE_BYTES;
-        if self.is_intact(begin, &self.all()[begin..]) {
+        let page_offset = page * PAGE_BYTES;
+        if self.is_page_intact(page_offset, &self.raw_bytes()[page_offset..]) {
             return Ok(());
         }
-        Err(self.damage(begin, "the checksum of the page is wrong"))
+        Err(self.damage(page_offset, "the checksum of the page is wrong"))
     }
 
-    /// Whether `bytes`, a copy of the page at offset `begin`, match that page's checksum.
-    pub(crate) fn is_intact(&self, begin: usize, bytes: &[u8]) -> bool {
-        let found = crc32fast::hash(&bytes[..PAGE_BYTES.min(self.body_bytes - begin)]);
-        self.all()[self.body_bytes + 4 * (begin / PAGE_BYTES)..].starts_with(&found.to_le_bytes())
+    /// Whether `bytes`, a copy of the page at `page_offset`, match that page's checksum.
+    pub(crate) fn is_page_intact(&self, page_offset: usize, bytes: &[u8]) -> bool {
+        let computed = crc32fast::hash(&bytes[..PAGE_BYTES.min(self.body_bytes - page_offset)]);
+        self.raw_bytes()[self.body_bytes + 4 * (page_offset / PAGE_BYTES)..]
+            .starts_with(&computed.to_le_bytes())
     }
 
     /// The file and the page-aligned range with which to read `range` by `O_DIRECT`. `None` if the last of these pages is in the
     /// page cache, or if direct I/O is not available.
-    pub(crate) fn read_if_missing(&self, range: &Range<usize>) -> Option<DirectRead<'_>> {
+    pub(crate) fn direct_read_if_uncached(&self, range: &Range<usize>) -> Option<DirectRead<'_>> {
         let BlobStorage::Mapped(map) = &self.storage else { return None };
-        let Range { start, end } = pages(&(range.start..range.end.min(self.body_bytes)));
-        if start >= end || map.is_cached((end - 1) * PAGE_BYTES) {
+        let Range { start: first_page, end: end_page } =
+            page_numbers(&(range.start..range.end.min(self.body_bytes)));
+        if first_page >= end_page || map.is_cached((end_page - 1) * PAGE_BYTES) {
             return None;
         }
-        Some((map.direct()?, start * PAGE_BYTES..end * PAGE_BYTES))
+        Some((map.direct_file()?, first_page * PAGE_BYTES..end_page * PAGE_BYTES))
     }
 
     /// Asks the kernel to prefetch `range` of a mapped file into the page cache, without waiting for it.
-    pub(crate) fn request(&self, range: Range<usize>) {
+    pub(crate) fn prefetch_from_disk(&self, range: Range<usize>) {
         if let BlobStorage::Mapped(map) = &self.storage {
             // Request 128 KiB at a time: the kernel limits how much it reads for one `madvise`.
-            let step = 128 << 10;
-            for begin in range.clone().step_by(step) {
-                map.advise(Advice::WillNeed, begin..range.end.min(begin + step));
+            let step_bytes = 128 << 10;
+            for begin in range.clone().step_by(step_bytes) {
+                map.advise(Advice::WillNeed, begin..range.end.min(begin + step_bytes));
             }
         }
     }
@@ -233,14 +247,17 @@ impl Blob {
     /// On entering a block it requests the next one; at the file's start it requests the current one too.
     #[inline]
     pub(crate) fn read_ahead(&self, from: usize, to: usize) {
-        let before = from / READ_AHEAD_BYTES;
-        let window = to / READ_AHEAD_BYTES;
-        if from == 0 || before != window {
-            let first = if from == 0 { window } else { window + 1 };
-            self.request(first * READ_AHEAD_BYTES..self.len().min((window + 2) * READ_AHEAD_BYTES));
+        let from_block = from / READ_AHEAD_BYTES;
+        let to_block = to / READ_AHEAD_BYTES;
+        if from == 0 || from_block != to_block {
+            let first_block = if from == 0 { to_block } else { to_block + 1 };
+            self.prefetch_from_disk(
+                first_block * READ_AHEAD_BYTES..self.len().min((to_block + 2) * READ_AHEAD_BYTES),
+            );
         }
     }
 
+    /// Turns the kernel's read-ahead for a mapped file off (`true`, for random reads) or on.
     pub(crate) fn expect_scattered_reads(&self, enabled: bool) {
         if let BlobStorage::Mapped(map) = &self.storage {
             map.advise(if enabled { Advice::Random } else { Advice::Normal }, 0..usize::MAX);
@@ -249,69 +266,75 @@ impl Blob {
 }
 
 #[inline]
-fn pages(range: &Range<usize>) -> Range<usize> {
+fn page_numbers(range: &Range<usize>) -> Range<usize> {
     range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES)
 }
 
-/// Parses the trailer in `last`, the end of a file: the data's length and the checksum of the page checksums. `None` if invalid.
-pub(crate) fn trailer(last: &[u8]) -> Option<(usize, u32)> {
-    let mut input = ByteReader(last.last_chunk::<TRAILER_BYTES>()?);
+/// Parses the trailer at the end of a file: the data's length and the checksum of the page checksums. `None` if invalid.
+pub(crate) fn parse_trailer(file_end: &[u8]) -> Option<(usize, u32)> {
+    let mut input = ByteReader(file_end.last_chunk::<TRAILER_BYTES>()?);
     let body_bytes = usize::try_from(input.u64()?).ok()?;
     let fingerprint = input.u32()?;
+    // The unread rest of the trailer must be the magic bytes.
     if input.0 != MAGIC {
         return None;
     }
     Some((body_bytes, fingerprint))
 }
 
+/// The length of a file with `body_bytes` of data, with its page checksums, padding and trailer.
 fn file_bytes(body_bytes: usize) -> usize {
     (body_bytes + 4 * body_bytes.div_ceil(PAGE_BYTES) + TRAILER_BYTES).next_multiple_of(PAGE_BYTES)
 }
 
 /// Checksums the pages of a new file as they are produced, and appends the checksums and the trailer at the end.
 #[derive(Default)]
-pub(crate) struct Sealer {
+pub(crate) struct FileChecksummer {
     checksums: Vec<u8>,
     /// Number of bytes of the new file that were produced so far.
-    pub(crate) offset: u64,
-    /// A checksum over all page checksums of the new file. Valid only after `Sealer::finish`.
+    pub(crate) produced_bytes: u64,
+    /// A checksum over all page checksums of the new file. Valid only after `FileChecksummer::finish`.
     pub(crate) fingerprint: u32,
 }
 
-impl Sealer {
-    /// Takes all whole blocks of `unit` bytes from the front of `body`, records their page checksums, and returns them for
-    /// writing. `unit` must be a multiple of the page size.
-    pub(crate) fn take(&mut self, body: &mut Vec<u8>, unit: usize) -> Vec<u8> {
-        if body.len() < unit {
+impl FileChecksummer {
+    /// Takes all whole blocks of `unit_bytes` from the front of `body`, records their page checksums, and returns them for
+    /// writing. `unit_bytes` must be a multiple of the page size.
+    pub(crate) fn take_whole_units(&mut self, body: &mut Vec<u8>, unit_bytes: usize) -> Vec<u8> {
+        if body.len() < unit_bytes {
             return Vec::new();
         }
-        let rest = body.split_off(body.len() / unit * unit);
-        self.add(body);
-        std::mem::replace(body, rest)
+        let remainder = body.split_off(body.len() / unit_bytes * unit_bytes);
+        self.add_pages(body);
+        std::mem::replace(body, remainder)
     }
 
-    /// Completes the file: appends the page checksums, the padding and the trailer to `last`, the end of the body.
-    pub(crate) fn finish(&mut self, mut last: Vec<u8>) -> Vec<u8> {
-        let before = self.offset as usize;
-        self.add(&last);
-        let body_bytes = self.offset as usize;
+    /// Completes the file: appends the page checksums, the padding and the trailer to `tail`, the rest of the file's data, and
+    /// returns it for writing. The trailer has the data's length, a checksum of all page checksums (fingerprint), and `MAGIC`.
+    pub(crate) fn finish(&mut self, mut tail: Vec<u8>) -> Vec<u8> {
+        let tail_offset = self.produced_bytes as usize;
+        self.add_pages(&tail);
+        let body_bytes = self.produced_bytes as usize;
         self.fingerprint = crc32fast::hash(&self.checksums);
-        last.extend_from_slice(&self.checksums);
-        last.resize(file_bytes(body_bytes) - TRAILER_BYTES - before, 0);
-        last.extend_from_slice(&self.offset.to_le_bytes());
-        last.extend_from_slice(&self.fingerprint.to_le_bytes());
-        last.extend_from_slice(&MAGIC);
-        self.offset = (before + last.len()) as u64;
-        last
+        tail.extend_from_slice(&self.checksums);
+        tail.resize(file_bytes(body_bytes) - TRAILER_BYTES - tail_offset, 0);
+        tail.extend_from_slice(&self.produced_bytes.to_le_bytes());
+        tail.extend_from_slice(&self.fingerprint.to_le_bytes());
+        tail.extend_from_slice(&MAGIC);
+        self.produced_bytes = (tail_offset + tail.len()) as u64;
+        tail
     }
 
     /// Records the checksum of each page of `bytes`, the next part of the file's body. Only the last part may end within a page.
-    pub(crate) fn add(&mut self, bytes: &[u8]) {
-        assert!(self.offset.is_multiple_of(PAGE_BYTES as u64), "invariant: pieces are whole pages");
+    pub(crate) fn add_pages(&mut self, bytes: &[u8]) {
+        assert!(
+            self.produced_bytes.is_multiple_of(PAGE_BYTES as u64),
+            "invariant: pieces are whole pages"
+        );
         let checksums =
             bytes.chunks(PAGE_BYTES).flat_map(|page| crc32fast::hash(page).to_le_bytes());
         self.checksums.extend(checksums);
-        self.offset += bytes.len() as u64;
+        self.produced_bytes += bytes.len() as u64;
     }
 }
 
@@ -321,16 +344,16 @@ mod tests {
 
     #[test]
     fn a_page_that_fails_a_repeated_check_fails_all_later_reads() {
-        let file = Sealer::default().finish(vec![7; PAGE_BYTES]);
+        let file = FileChecksummer::default().finish(vec![7; PAGE_BYTES]);
         let mut blob = Blob::of_file("file".to_owned(), 1, BlobStorage::Heap(file)).unwrap();
-        blob.get(0..1).unwrap();
+        blob.read(0..1).unwrap();
         let BlobStorage::Heap(bytes) = &mut blob.storage else { unreachable!() };
         bytes[0] ^= 1;
         // Tests that run beside this one may use up the budget.
-        while blob.get(0..1).is_ok() {
+        while blob.read(0..1).is_ok() {
             allow_rechecks(1);
         }
-        assert!(!blob.was_read(0));
-        assert!(blob.get(0..1).is_err());
+        assert!(!blob.was_page_read(0));
+        assert!(blob.read(0..1).is_err());
     }
 }

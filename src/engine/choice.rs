@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::history::worth_rewriting;
-use crate::index::tier;
+use crate::history::range_worth_rewriting;
+use crate::index::run_count_to_merge;
 use crate::job::JobKind;
 use crate::output::FileRole;
 use crate::plan::{Defragmentation, JobPlan};
@@ -48,26 +48,28 @@ pub(crate) enum NextJob {
 
 /// The job to begin now. Checkpoints and compactions go before merges, and merges before rewrites.
 pub(crate) fn choose(plan: &JobPlan, data: &EngineReader, allowed: AllowedJobs) -> NextJob {
-    let compaction = allowed.compacted.filter(|until| *until >= data.history.compacted_before);
-    if let Some(next) = checkpoint_or_compaction(plan, allowed.checkpoint, compaction) {
+    // Ignore a compaction up to a revision that is compacted already.
+    let compact_until = allowed.compacted.filter(|until| *until >= data.history.compacted_before);
+    if let Some(next) = checkpoint_or_compaction(plan, allowed.checkpoint, compact_until) {
         return next;
     }
-    if !allowed.merges || plan.is_idle {
+    if !allowed.merges || plan.found_no_merge_or_rewrite {
         return NextJob::Wait;
     }
     // Postpone rewrites and merges that free space until the compaction is complete, when they free more.
-    let is_compacted = compaction.is_none() && !plan.is_running(JobKind::Compaction);
+    let is_compaction_complete = compact_until.is_none() && !plan.is_running(JobKind::Compaction);
     for role in [FileRole::Keys, FileRole::Tables] {
-        if let Some(runs) = runs_to_merge(plan, data, role, is_compacted) {
+        if let Some(runs) = runs_to_merge(plan, data, role, is_compaction_complete) {
             return NextJob::Merge { role, runs };
         }
     }
-    if !is_compacted {
+    if !is_compaction_complete {
         return NextJob::Wait;
     }
     if let Some(segments) = segments_to_rewrite(plan, data) {
         return NextJob::Rewrite { segments };
     }
+    // No merge or rewrite can begin. If no job runs either, a defragmentation has copied all old files, and can delete them.
     match plan.defragmentation {
         Some(Defragmentation::Copy { .. }) if plan.running.is_empty() => {
             NextJob::CommitDefragmentation
@@ -76,16 +78,18 @@ pub(crate) fn choose(plan: &JobPlan, data: &EngineReader, allowed: AllowedJobs) 
     }
 }
 
-/// Chooses between a checkpoint and a compaction up to the revision `compaction`. They alternate, so that neither starves.
+/// Chooses between a checkpoint and a compaction up to the revision `compact_until`. They alternate, so that neither starves. A
+/// compaction marks records in any history segment, so it runs beside neither a checkpoint nor a rewrite of segments. A
+/// defragmentation's checkpoints wait until the compaction is complete.
 fn checkpoint_or_compaction(
     plan: &JobPlan,
     is_checkpoint_due: bool,
-    compaction: Option<u64>,
+    compact_until: Option<u64>,
 ) -> Option<NextJob> {
     if plan.is_running(JobKind::Checkpoint) || plan.is_running(JobKind::Compaction) {
         return None;
     }
-    if let Some(until) = compaction
+    if let Some(until) = compact_until
         && !plan.is_running(JobKind::Rewrite)
         && (plan.is_compaction_next || !is_checkpoint_due)
     {
@@ -95,47 +99,54 @@ fn checkpoint_or_compaction(
         plan.defragmentation,
         Some(Defragmentation::Flush { .. } | Defragmentation::Commit { .. })
     );
-    if is_checkpoint_due || defragmentation_needs_checkpoint && compaction.is_none() {
+    if is_checkpoint_due || defragmentation_needs_checkpoint && compact_until.is_none() {
         return Some(NextJob::Checkpoint);
     }
     None
 }
 
-/// The positions of the run files to merge in the index of `role`.
+/// The positions of the run files to merge in the index of `role`. Prefers a defragmentation, then a merge that drops many
+/// compacted entries, then one of the newest runs of a similar size.
 fn runs_to_merge(
     plan: &JobPlan,
     data: &EngineReader,
     role: FileRole,
-    is_compacted: bool,
+    is_compaction_complete: bool,
 ) -> Option<Range<usize>> {
     let (index, compacted_before) = data.index(role);
-    let files = &index.runs[..index.files()];
+    let file_runs = &index.runs[..index.runs_in_files()];
     let jobs = plan.running.iter().filter(|job| job.role == role);
-    let last_busy = jobs.filter_map(|job| index.position(job.runs.last()?)).max();
+    // The position of the newest run that a running merge reads.
+    let last_claimed = jobs.filter_map(|job| index.position_of_run(job.input_runs.last()?)).max();
     // A merge that frees space begins at the oldest run, so it waits for the other merges of its index.
-    if last_busy.is_none() {
-        if let Some(runs) = runs_to_defragment(plan, files, compacted_before) {
+    if last_claimed.is_none() {
+        if let Some(runs) = runs_to_defragment(plan, file_runs, compacted_before) {
             return Some(runs);
         }
-        if is_compacted && let Some(runs) = runs_with_garbage(data, role, files) {
+        if is_compaction_complete && let Some(runs) = runs_with_garbage(data, role, file_runs) {
             return Some(runs);
         }
     }
-    let free = &files[last_busy.map_or(0, |last| last + 1)..];
-    match tier(free.iter().map(|run| run.blob.size())) {
+    let unclaimed = &file_runs[last_claimed.map_or(0, |last| last + 1)..];
+    match run_count_to_merge(unclaimed.iter().map(|run| run.blob.stored_bytes())) {
         0 => None,
-        count => Some(files.len() - count..files.len()),
+        count => Some(file_runs.len() - count..file_runs.len()),
     }
 }
 
-/// The positions of an index's run files up to the last one that a defragmentation has to copy.
+/// The positions of an index's run files up to the last one that a defragmentation has to copy. `None` if there is no such file,
+/// or if merging them gains nothing.
 fn runs_to_defragment(
     plan: &JobPlan,
     files: &[Arc<Run>],
     compacted_before: u64,
 ) -> Option<Range<usize>> {
-    let last = files.iter().rposition(|run| plan.is_defragmenting_file(&run.blob))?;
-    if can_shrink(&files[..=last], compacted_before) { Some(0..last + 1) } else { None }
+    let last_to_copy = files.iter().rposition(|run| plan.is_defragmenting_file(&run.blob))?;
+    if can_shrink(&files[..=last_to_copy], compacted_before) {
+        Some(0..last_to_copy + 1)
+    } else {
+        None
+    }
 }
 
 /// The positions of an index's oldest run files that are worth merging. `None` if that frees less than about a third of them.
@@ -145,35 +156,46 @@ fn runs_with_garbage(
     files: &[Arc<Run>],
 ) -> Option<Range<usize>> {
     let (index, compacted_before) = data.index(role);
-    let old = &files[..files.partition_point(|run| run.footer.oldest < compacted_before)];
-    let is_worth = if role == FileRole::Keys {
-        3 * total_entries(&index.runs).saturating_sub(data.history.kept) >= total_entries(old)
+    // Only runs with changes before the compacted revision can have obsolete entries.
+    let old_runs =
+        &files[..files.partition_point(|run| run.footer.oldest_revision < compacted_before)];
+    let is_worth_merging = if role == FileRole::Keys {
+        // The index needs an entry for each record that the history keeps. The rest is obsolete.
+        3 * total_entries(&index.runs).saturating_sub(data.history.kept_records)
+            >= total_entries(old_runs)
     } else {
         // For tables (leases, users, v2), measure garbage in bytes rather than entries: their records vary widely in size.
-        2 * total_bytes(old) >= 3 * data.table_bytes + 4096
+        // The runs must be half as large again as the live records, plus 2 KiB.
+        2 * total_bytes(old_runs) >= 3 * data.table_bytes + 4096
     };
-    if is_worth && can_shrink(old, compacted_before) { Some(0..old.len()) } else { None }
+    if is_worth_merging && can_shrink(old_runs, compacted_before) {
+        Some(0..old_runs.len())
+    } else {
+        None
+    }
 }
 
 /// Whether a merge of `runs` can gain anything: there are several, or the only one has changes that were compacted since.
 fn can_shrink(runs: &[Arc<Run>], compacted_before: u64) -> bool {
     match runs {
         [run] => {
+            // A compaction has happened since the run was written, and the run had changes that were not compacted then.
             run.footer.compacted_before < compacted_before
-                && run.footer.compacted_before <= run.footer.newest
+                && run.footer.compacted_before <= run.footer.newest_revision
         }
         _ => !runs.is_empty(),
     }
 }
 
-/// The positions of the history files to rewrite as one.
+/// The positions of the history files to rewrite as one, without their dead (compacted) records. A file qualifies if at least
+/// half of it is dead, or in a defragmentation if any of it is. Small files are joined, too.
 fn segments_to_rewrite(plan: &JobPlan, data: &EngineReader) -> Option<Range<usize>> {
     if plan.is_running(JobKind::Rewrite) {
         return None;
     }
-    let files = &data.history.sealed[..data.history.files()];
-    worth_rewriting(files, &data.sizes, |part| {
-        part.dead_bytes() >= part.live_bytes()
+    let files = &data.history.frozen[..data.history.segments_in_files()];
+    range_worth_rewriting(files, &data.sizes, |part| {
+        part.dead_bytes() >= part.bytes_without_dead()
             || part.dead_bytes() > 0 && plan.is_defragmenting_file(&part.segment.blob)
     })
 }

@@ -19,7 +19,7 @@ pub type Checked<T> = Result<T, Box<Damage>>;
 /// Unwraps a read of data that this process has built in the heap.
 #[inline(always)]
 #[track_caller]
-pub(crate) fn of_heap<T>(read: Checked<T>) -> T {
+pub(crate) fn unwrap_heap_read<T>(read: Checked<T>) -> T {
     read.expect("invariant: data in the heap are not damaged")
 }
 

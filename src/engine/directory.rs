@@ -13,7 +13,7 @@ use urd_base::numbers::NUMBER_LIMIT;
 use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
-use crate::blob::{Blob, BlobStorage, PAGE_BYTES, trailer};
+use crate::blob::{Blob, BlobStorage, PAGE_BYTES, parse_trailer};
 use crate::damage::{Checked, Damage, REMEDY};
 use crate::manifest::{self, FORMAT, Manifest};
 use crate::map::MappedFile;
@@ -58,14 +58,14 @@ impl EngineError {
 }
 
 /// Parses the name of a data file into its kind (history, keys or tables) and its number. `None` for any other file.
-pub(crate) fn parse(name: &str) -> Option<(FileRole, u64)> {
+pub(crate) fn parse_file_name(name: &str) -> Option<(FileRole, u64)> {
     let number =
         u64::from_str_radix(name.get(..16)?, 16).ok().filter(|number| *number < NUMBER_LIMIT)?;
     FileRole::ALL.into_iter().find(|role| role.file_name(number) == name).map(|role| (role, number))
 }
 
 pub(crate) fn file_number(name: &str) -> Option<u64> {
-    parse(name).map(|(_, number)| number)
+    parse_file_name(name).map(|(_, number)| number)
 }
 
 /// Whether `name` is the name of a data file: one with history, keys or tables.
@@ -73,46 +73,51 @@ pub fn is_data_file(name: &str) -> bool {
     file_number(name).is_some()
 }
 
-/// Whether a file that ends with the bytes `last` has the trailer of the engine's files.
-pub fn has_trailer(last: &[u8]) -> bool {
-    trailer(last).is_some()
+/// Whether a file that ends with the bytes `file_end` has the trailer of the engine's files.
+pub fn has_trailer(file_end: &[u8]) -> bool {
+    parse_trailer(file_end).is_some()
 }
 
 /// The manifest's file, its decoded contents, and the result of opening each file that it lists.
 pub(crate) type Loaded = (Blob, Manifest, Vec<Checked<Blob>>);
 
 /// Opens the manifest `name` and the files that it lists. `None` if the manifest is missing or empty.
-pub(crate) async fn load<D: ReadDisk>(disk: &D, name: &str) -> Result<Option<Loaded>, EngineError> {
+pub(crate) async fn open_manifest_and_files<D: ReadDisk>(
+    disk: &D,
+    name: &str,
+) -> Result<Option<Loaded>, EngineError> {
     let listed = disk.list().await.map_err(EngineError::of(disk, "find", name))?;
-    let load = async |name: &str| match listed.iter().find(|file| file.name == name) {
-        Some(file) if file.bytes > 0 => storage(disk, name, file.bytes).await.map(Some),
+    let open_unless_empty = async |name: &str| match listed.iter().find(|file| file.name == name) {
+        Some(file) if file.bytes > 0 => open_storage(disk, name, file.bytes).await.map(Some),
         _ => Ok(None),
     };
-    let Some(own) = load(name).await? else { return Ok(None) };
-    let newer = manifest::format(own.bytes()).filter(|found| *found > FORMAT);
-    let own = Blob::of_file(disk.path(name), 0, own);
+    let Some(manifest_file) = open_unless_empty(name).await? else { return Ok(None) };
+    let newer_format = manifest::format(manifest_file.bytes()).filter(|found| *found > FORMAT);
+    let manifest_file = Blob::of_file(disk.path(name), 0, manifest_file);
     // A higher format number means a later release, unless the checksum of the manifest's first page is wrong: then it is damage.
     // This relies on later formats keeping the page checksums as long as this release can parse the file's trailer.
-    if let Some(found) = newer
-        && !own.as_ref().is_ok_and(|it| it.verified(0..1).is_err())
+    if let Some(found) = newer_format
+        && !manifest_file.as_ref().is_ok_and(|it| it.read_reverified(0..1).is_err())
     {
         return Err(EngineError::Newer { file: disk.path(name), found });
     }
-    let own = own?;
-    let manifest = Manifest::decode(&own)?;
+    let manifest_file = manifest_file?;
+    let manifest = Manifest::decode(&manifest_file)?;
     let mut blobs = Vec::new();
     for file in &manifest.files {
+        // A missing or damaged data file is not an error here: a salvage can use the other files.
         let name = file.role.file_name(file.id.number);
         let what = "the checkpoint lists this file, which is missing or empty";
-        let storage = load(&name).await?.ok_or_else(|| Damage::at(&disk.path(&name), 0, what));
+        let storage =
+            open_unless_empty(&name).await?.ok_or_else(|| Damage::at(&disk.path(&name), 0, what));
         blobs.push(storage.and_then(|it| Blob::of_file(disk.path(&name), file.id.number, it)));
     }
-    Ok(Some((own, manifest, blobs)))
+    Ok(Some((manifest_file, manifest, blobs)))
 }
 
 /// Gives access to the contents of the file `name`, which is `bytes` long: maps a real file, and copies one of a simulated disk
 /// to the heap.
-async fn storage<D: ReadDisk>(
+async fn open_storage<D: ReadDisk>(
     disk: &D,
     name: &str,
     bytes: u64,
@@ -124,11 +129,12 @@ async fn storage<D: ReadDisk>(
     storage.map_err(EngineError::of(disk, "map", name))
 }
 
+/// Removes each file of the directory whose name `should_remove` accepts.
 pub(crate) async fn remove_if<D: Disk>(
     disk: &D,
-    is_removed: impl Fn(&str) -> bool,
+    should_remove: impl Fn(&str) -> bool,
 ) -> Result<(), EngineError> {
-    for file in list(disk).await?.iter().filter(|file| is_removed(&file.name)) {
+    for file in list(disk).await?.iter().filter(|file| should_remove(&file.name)) {
         remove(disk, &file.name).await?;
     }
     Ok(())
@@ -140,15 +146,20 @@ pub(crate) async fn create_if_missing<D: Disk>(disk: &D, name: &str) -> io::Resu
 
 /// Removes a file, if it exists.
 pub async fn remove<D: Disk>(disk: &D, name: &str) -> Result<(), EngineError> {
-    absent(disk, name, disk.remove(name).await)
+    ignore_missing_file(disk, name, disk.remove(name).await)
 }
 
 /// Removes a data file, if it exists. Its blocks are freed gradually, so that writes to the log do not stall.
-pub(crate) async fn retire<D: Disk>(disk: &D, name: &str) -> Result<(), EngineError> {
-    absent(disk, name, disk.remove_gradually(name).await)
+pub(crate) async fn remove_gradually<D: Disk>(disk: &D, name: &str) -> Result<(), EngineError> {
+    ignore_missing_file(disk, name, disk.remove_gradually(name).await)
 }
 
-fn absent<D: Disk>(disk: &D, name: &str, removal: io::Result<()>) -> Result<(), EngineError> {
+/// The result of the `removal` of the file `name`. A file that did not exist is no error.
+fn ignore_missing_file<D: Disk>(
+    disk: &D,
+    name: &str,
+    removal: io::Result<()>,
+) -> Result<(), EngineError> {
     if_present(removal).map(drop).map_err(EngineError::of(disk, "remove", name))
 }
 
@@ -161,15 +172,15 @@ pub(crate) async fn write<D: Disk>(
 ) -> Result<(OutputFile, Blob), EngineError> {
     let name = output.role.file_name(output.number);
     let file = disk.open_cached(&name).await.map_err(EngineError::of(disk, "create", &name))?;
-    let written = fill(disk, &file, &name, output, sizes, is_canceled).await;
+    let written = write_contents(disk, &file, &name, output, sizes, is_canceled).await;
     let closed = file.close().await.map_err(EngineError::of(disk, "close", &name));
-    let open = async {
+    let open_for_reading = async {
         let output = closed.and(written)?;
-        let id = output.file().expect("invariant: the file is complete");
-        let storage = storage(disk, &name, id.bytes).await?;
+        let id = output.file_id().expect("invariant: the file is complete");
+        let storage = open_storage(disk, &name, id.bytes).await?;
         Ok((output, Blob::of_file(disk.path(&name), id.number, storage)?))
     };
-    let opened = open.await;
+    let opened = open_for_reading.await;
     if opened.is_err() {
         remove(disk, &name).await?;
     }
@@ -178,7 +189,7 @@ pub(crate) async fn write<D: Disk>(
 
 /// Produces the contents of `output`, writes them to `file`, and syncs it. Checks `is_canceled` between groups of pieces. Returns
 /// the completed `output`.
-async fn fill<D: Disk>(
+async fn write_contents<D: Disk>(
     disk: &D,
     file: &D::File,
     name: &str,
@@ -187,22 +198,22 @@ async fn fill<D: Disk>(
     is_canceled: &AtomicBool,
 ) -> Result<OutputFile, EngineError> {
     let EngineSizes { write_bytes, steps_per_cancel_check, .. } = *sizes;
-    let io = EngineError::of(disk, "write", name);
+    let io_error = EngineError::of(disk, "write", name);
     // Reserve the space first, so that a file that cannot fit fails before it takes the last free space from the log.
-    let reserved = output.estimate / PAGE_BYTES as u64 * PAGE_BYTES as u64;
-    if reserved > write_bytes as u64 {
-        file.allocate(reserved).await.map_err(&io)?;
+    let reserved_bytes = output.estimated_bytes / PAGE_BYTES as u64 * PAGE_BYTES as u64;
+    if reserved_bytes > write_bytes as u64 {
+        file.allocate(reserved_bytes).await.map_err(&io_error)?;
     }
-    let shared: Arc<Mutex<Checked<OutputFile>>> = Arc::new(Mutex::new(Ok(output)));
-    while shared.lock().as_ref().is_ok_and(|output| output.file().is_none()) {
+    let shared_output: Arc<Mutex<Checked<OutputFile>>> = Arc::new(Mutex::new(Ok(output)));
+    while shared_output.lock().as_ref().is_ok_and(|output| output.file_id().is_none()) {
         if is_canceled.load(Relaxed) {
             RarePath::CanceledJob.mark();
             return Err(EngineError::Canceled);
         }
-        let shared = Arc::clone(&shared);
+        let shared_output = Arc::clone(&shared_output);
         // The iterator is lazy, so the file's contents are computed on the I/O thread that writes them.
         let pieces = std::iter::from_fn(move || {
-            let mut state = shared.lock();
+            let mut state = shared_output.lock();
             match state.as_mut().ok()?.next_piece(write_bytes) {
                 Ok(piece) => piece,
                 Err(damage) => {
@@ -212,44 +223,52 @@ async fn fill<D: Disk>(
             }
         });
         let pieces = pieces.take(steps_per_cancel_check).filter(|(_, piece)| !piece.is_empty());
-        file.write_pieces(pieces, write_bytes / 2).await.map_err(|(_, source)| io(source))?;
+        // Sync after each piece of full size, so that a write to the raft log never queues behind more than that at the disk.
+        file.write_pieces(pieces, write_bytes / 2).await.map_err(|(_, source)| io_error(source))?;
     }
-    // Move the output, or the damage that has stopped it, out of the mutex. `taken` is a placeholder that is never read.
-    let taken = Blob::in_memory(Vec::new()).damage(0, "taken");
-    let output = std::mem::replace(&mut *shared.lock(), Err(taken))?;
-    if let Some(id) = output.file().filter(|id| id.bytes < reserved) {
-        file.truncate(id.bytes).await.map_err(&io)?;
+    // Move the output, or the damage that has stopped it, out of the mutex. The placeholder is never read.
+    let placeholder = Blob::in_memory(Vec::new()).damage(0, "taken");
+    let output = std::mem::replace(&mut *shared_output.lock(), Err(placeholder))?;
+    // Give back the reserved space that the file has not used.
+    if let Some(id) = output.file_id().filter(|id| id.bytes < reserved_bytes) {
+        file.truncate(id.bytes).await.map_err(&io_error)?;
     }
-    file.sync().await.map_err(&io)?;
+    file.sync().await.map_err(&io_error)?;
     Ok(output)
 }
 
 /// Writes a manifest under a temporary name, and syncs it. Also syncs the directory, so that the listed files survive a crash.
-pub(crate) async fn write_draft<D: Disk>(
+pub(crate) async fn write_temporary_manifest<D: Disk>(
     disk: &D,
     name: &str,
     manifest: Manifest,
 ) -> Result<(), EngineError> {
+    // Remove a file that an earlier attempt has left: `open_cached` does not truncate.
     remove(disk, name).await?;
-    let io = EngineError::of(disk, "write", name);
-    let file = disk.open_cached(name).await.map_err(&io)?;
+    let io_error = EngineError::of(disk, "write", name);
+    let file = disk.open_cached(name).await.map_err(&io_error)?;
     let piece = std::iter::once_with(move || (0, manifest.encode()));
-    file.write_pieces(piece, usize::MAX).await.map_err(|(_, source)| io(source))?;
-    file.sync().await.map_err(&io)?;
-    file.close().await.map_err(&io)?;
-    disk.sync_directory().await.map_err(&io)
+    // `usize::MAX`: do not sync on the way.
+    file.write_pieces(piece, usize::MAX).await.map_err(|(_, source)| io_error(source))?;
+    file.sync().await.map_err(&io_error)?;
+    file.close().await.map_err(&io_error)?;
+    disk.sync_directory().await.map_err(&io_error)
 }
 
 /// Durably renames the temporary file `draft` to the manifest `name`. After an error, a start may find the old or new manifest.
-pub(crate) async fn commit<D: Disk>(disk: &D, draft: &str, name: &str) -> Result<(), EngineError> {
-    let io = EngineError::of(disk, "replace", name);
-    disk.rename(draft, name).await.map_err(&io)?;
-    disk.sync_directory().await.map_err(&io)
+pub(crate) async fn commit_manifest<D: Disk>(
+    disk: &D,
+    draft: &str,
+    name: &str,
+) -> Result<(), EngineError> {
+    let io_error = EngineError::of(disk, "replace", name);
+    disk.rename(draft, name).await.map_err(&io_error)?;
+    disk.sync_directory().await.map_err(&io_error)
 }
 
 /// Durably makes the file `draft`, a B+tree in the format of earlier releases, the checkpoint. Then removes the engine's files.
 pub async fn replace<D: Disk>(disk: &D, draft: &str) -> Result<(), EngineError> {
-    commit(disk, draft, CHECKPOINT_FILE).await?;
+    commit_manifest(disk, draft, CHECKPOINT_FILE).await?;
     remove_files(disk).await
 }
 
@@ -258,6 +277,7 @@ pub async fn remove_files<D: Disk>(disk: &D) -> Result<(), EngineError> {
     remove_if(disk, is_data_file).await
 }
 
+/// The files in the engine's directory, which is the one with the checkpoint file.
 pub(crate) async fn list<D: Disk>(
     disk: &D,
 ) -> Result<Vec<urd_wal::disk::DirectoryEntry>, EngineError> {

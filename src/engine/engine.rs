@@ -9,12 +9,12 @@ use crate::damage::Checked;
 use crate::history::{History, HistoryChange};
 use crate::index::{ALL_COMPACTED, CachedLookUps, Index, MemoryMerges};
 use crate::plan::JobPlan;
-use crate::reader::{EngineReader, EngineSnapshot, EngineStatistics, RECORD_BYTES};
+use crate::reader::{EngineReader, EngineSnapshot, EngineStatistics, TABLE_RECORD_OVERHEAD_BYTES};
 use crate::run::IndexEntry;
 use crate::sizes::EngineSizes;
 
 /// Approximate size of an index entry without its key and payload.
-const ENTRY_BYTES: usize = 14;
+const INDEX_ENTRY_OVERHEAD_BYTES: usize = 14;
 
 /// The store's only writer. It reads its own changes at once; readers see them after [`Engine::publish`].
 #[derive(Default)]
@@ -29,11 +29,11 @@ pub struct Engine {
 /// The position in the key index for a key's next change. Valid until any key changes, or the engine publishes.
 #[derive(Clone, Copy, Debug)]
 pub struct InsertionPoint {
-    position: usize,
+    buffer_position: usize,
     /// The key's newest change. `None` if the key is deleted or has never existed.
     previous: Option<ChangeId>,
     /// The engine's newest change when this insertion point was computed. Any later change makes the point stale.
-    after: Option<ChangeId>,
+    last_change_id: Option<ChangeId>,
 }
 
 impl Deref for Engine {
@@ -64,7 +64,7 @@ impl Engine {
         sizes.assert_valid();
         self.data.sizes = sizes;
         // Other segments may be worth a rewrite now.
-        self.plan.is_idle = false;
+        self.plan.found_no_merge_or_rewrite = false;
     }
 
     /// This engine after [`Engine::set_sizes`].
@@ -79,18 +79,18 @@ impl Engine {
         self.data.sizes
     }
 
-    /// Creates an engine that continues from existing `data`. The files that it writes are numbered from `next_file`.
-    pub(crate) fn of(data: EngineReader, next_file: u64) -> Self {
+    /// Creates an engine that continues from existing `data`. The files that it writes are numbered from `next_file_number`.
+    pub(crate) fn from_data(data: EngineReader, next_file_number: u64) -> Self {
         let mut engine = Self { data, ..Self::default() };
-        engine.plan.next_file = next_file;
-        engine.count_files();
+        engine.plan.next_file_number = next_file_number;
+        engine.update_file_totals();
         engine.publish();
         engine
     }
 
-    /// Caches key look-ups that were done in advance on a snapshot. They are kept until the next `adopt` or [`Engine::publish`].
-    pub fn cache_look_ups(&mut self, found: CachedLookUps) {
-        self.data.keys.cache_look_ups(found, self.data.history.compacted_before);
+    /// Caches key look-ups that were done in advance on a snapshot. The next call, or [`Engine::publish`], drops them.
+    pub fn cache_look_ups(&mut self, look_ups: CachedLookUps) {
+        self.data.keys.cache_look_ups(look_ups, self.data.history.compacted_before);
     }
 
     /// Looks up `key`: returns where to insert its next change, and its current version if the key exists.
@@ -99,11 +99,12 @@ impl Engine {
         &self,
         key: &[u8],
     ) -> Checked<(InsertionPoint, Option<IndexEntry<'_>>)> {
-        let (entry, position) = self.data.keys.find(key, ChangeId::MAX)?;
+        let (entry, buffer_position) = self.data.keys.find(key, ChangeId::MAX)?;
         let entry = entry.filter(|entry| entry.is_live);
         let previous = entry.map(|entry| entry.id);
-        let after = self.data.history.last();
-        Ok((InsertionPoint { position, previous, after }, entry))
+        // With this id, a put or deletion asserts that no other change has made the insertion point stale.
+        let last_change_id = self.data.history.last_change_id();
+        Ok((InsertionPoint { buffer_position, previous, last_change_id }, entry))
     }
 
     /// Adds a version of `key`. `point` comes from [`Engine::look_up_for_write`]. `id` must be after all existing changes and the
@@ -118,55 +119,56 @@ impl Engine {
         value: &[u8],
     ) {
         let previous = point.previous;
-        self.append(point, &HistoryChange { id, key, is_live: true, previous, head, value });
+        self.append_change(point, &HistoryChange { id, key, is_live: true, previous, head, value });
     }
 
     /// Adds a deletion of `key`, which need not exist. `point` comes from [`Engine::look_up_for_write`].
     pub fn delete(&mut self, point: InsertionPoint, id: ChangeId, key: &[u8]) {
         let previous = point.previous;
-        self.append(
+        self.append_change(
             point,
             &HistoryChange { id, key, is_live: false, previous, head: &[], value: &[] },
         );
     }
 
     /// Adds a put or a deletion to the history, and its entry to the key index at `point`. A full write buffer of the index
-    /// becomes a sorted run.
+    /// becomes a sorted run. `change.head`, the version's metadata, is stored in both.
     #[inline]
-    fn append(&mut self, point: InsertionPoint, change: &HistoryChange<'_>) {
+    fn append_change(&mut self, point: InsertionPoint, change: &HistoryChange<'_>) {
         let EngineReader { keys, history, sizes, .. } = &mut self.data;
         assert_eq!(
-            point.after,
-            history.last(),
+            point.last_change_id,
+            history.last_change_id(),
             "invariant: an insertion point is used before the next change"
         );
         let HistoryChange { id, key, is_live, previous, head, .. } = *change;
         let record_bytes = history.push(change, sizes);
-        self.plan.unwritten_bytes += record_bytes + (key.len() + head.len() + ENTRY_BYTES) as u64;
+        self.plan.unwritten_bytes +=
+            record_bytes + (key.len() + head.len() + INDEX_ENTRY_OVERHEAD_BYTES) as u64;
         let entry = IndexEntry { key, id, is_live, was_live: previous.is_some(), payload: head };
-        keys.insert(point.position, &entry);
+        keys.insert(point.buffer_position, &entry);
         if keys.is_buffer_full(sizes) {
-            keys.seal(&mut self.key_merges, history.compacted_before, sizes);
+            keys.seal_buffer(&mut self.key_merges, history.compacted_before, sizes);
         }
     }
 
     /// Removes all versioned keys with their history, and forgets all compactions.
     pub fn clear_keys(&mut self) {
-        self.plan.abandon(&self.data);
+        self.plan.schedule_deletion_of_key_files(&self.data);
         self.data.keys = Index::default();
         self.data.history = History::default();
         self.key_merges = MemoryMerges::default();
-        self.count_files();
+        self.update_file_totals();
     }
 
     /// Inserts or replaces a record of the unversioned tables.
     pub fn insert(&mut self, key: &[u8], value: &[u8]) -> Checked<()> {
-        self.set(key, Some(value)).map(drop)
+        self.set_table_record(key, Some(value)).map(drop)
     }
 
     /// Removes a record of the unversioned tables. Returns false if there is none.
     pub fn remove(&mut self, key: &[u8]) -> Checked<bool> {
-        self.set(key, None)
+        self.set_table_record(key, None)
     }
 
     /// Removes all records with keys in `from..end` from the unversioned tables.
@@ -186,70 +188,73 @@ impl Engine {
     /// know the record's value `before`.
     pub fn set_known(&mut self, key: &[u8], before: Option<&[u8]>, value: Option<&[u8]>) {
         debug_assert!(
-            self.get(key).map_or(true, |found| found == before),
+            self.get(key).map_or(true, |stored| stored == before),
             "invariant: the caller knows the record"
         );
         if before != value {
-            let position = self.data.tables.position_of(key, ChangeId::MAX);
-            self.replace(position, key, before.map(<[u8]>::len), value);
+            let position = self.data.tables.buffer_position_of(key, ChangeId::MAX);
+            self.write_table_record(position, key, before.map(<[u8]>::len), value);
         }
     }
 
     /// Inserts, replaces or (`None`) removes a record of the unversioned tables. Returns whether `key` had a record before.
-    fn set(&mut self, key: &[u8], value: Option<&[u8]>) -> Checked<bool> {
-        let (entry, position) = self.data.tables.find(key, ChangeId::MAX)?;
-        let before = entry.filter(|entry| entry.is_live).map(|entry| entry.payload);
-        let length = before.map(<[u8]>::len);
-        if before != value {
-            self.replace(position, key, length, value);
+    fn set_table_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Checked<bool> {
+        let (entry, buffer_position) = self.data.tables.find(key, ChangeId::MAX)?;
+        let old_value = entry.filter(|entry| entry.is_live).map(|entry| entry.payload);
+        let old_value_bytes = old_value.map(<[u8]>::len);
+        if old_value != value {
+            self.write_table_record(buffer_position, key, old_value_bytes, value);
         }
-        Ok(length.is_some())
+        Ok(old_value_bytes.is_some())
     }
 
-    /// Writes or removes a record of the unversioned tables. `before` is the length of its previous value, if it had one.
-    fn replace(
+    /// Adds a record of the unversioned tables, or (`None`) its removal, to their write buffer, and updates the byte counters.
+    /// `old_value_bytes` is the length of the previous value, if there was one. A full buffer becomes a sorted run.
+    fn write_table_record(
         &mut self,
-        position: usize,
+        buffer_position: usize,
         key: &[u8],
-        before: Option<usize>,
+        old_value_bytes: Option<usize>,
         value: Option<&[u8]>,
     ) {
         let EngineReader { tables, table_bytes, sizes, .. } = &mut self.data;
-        let was_live = before.is_some();
+        let was_live = old_value_bytes.is_some();
         let is_live = value.is_some();
-        let bytes = |length: usize| (key.len() + length) as u64 + RECORD_BYTES;
+        let record_bytes =
+            |value_bytes: usize| (key.len() + value_bytes) as u64 + TABLE_RECORD_OVERHEAD_BYTES;
         let payload = value.unwrap_or_default();
         if is_live {
-            *table_bytes += bytes(payload.len());
+            *table_bytes += record_bytes(payload.len());
         }
-        if let Some(length) = before {
-            *table_bytes -= bytes(length);
+        if let Some(value_bytes) = old_value_bytes {
+            *table_bytes -= record_bytes(value_bytes);
         }
-        self.plan.unwritten_bytes += bytes(payload.len());
+        self.plan.unwritten_bytes += record_bytes(payload.len());
+        // Tables have no revisions, so all their entries have the same id.
         let entry = IndexEntry { key, id: ChangeId::default(), is_live, was_live, payload };
-        tables.insert(position, &entry);
+        tables.insert(buffer_position, &entry);
         if tables.is_buffer_full(sizes) {
-            tables.seal(&mut self.table_merges, ALL_COMPACTED, sizes);
+            tables.seal_buffer(&mut self.table_merges, ALL_COMPACTED, sizes);
         }
     }
 
     /// Moves all buffered changes into immutable index runs and history segments, in memory.
-    pub(crate) fn seal(&mut self) {
+    pub(crate) fn seal_buffers(&mut self) {
         let EngineReader { keys, tables, history, sizes, .. } = &mut self.data;
-        keys.seal(&mut self.key_merges, history.compacted_before, sizes);
-        tables.seal(&mut self.table_merges, ALL_COMPACTED, sizes);
-        history.seal(sizes);
+        keys.seal_buffer(&mut self.key_merges, history.compacted_before, sizes);
+        tables.seal_buffer(&mut self.table_merges, ALL_COMPACTED, sizes);
+        history.seal_buffer(sizes);
     }
 
-    /// Makes all changes, and the results of all finished jobs, visible to readers.
+    /// Makes all changes, and the results of all finished jobs, visible to readers. Drops the cached key look-ups.
     pub fn publish(&mut self) -> EngineSnapshot {
-        self.seal();
-        self.data.keys.found = None;
+        self.seal_buffers();
+        self.data.keys.cached_look_ups = None;
         let data = &self.data;
         self.published = EngineSnapshot(Arc::new(EngineReader {
-            keys: data.keys.share(),
-            tables: data.tables.share(),
-            history: data.history.share(),
+            keys: data.keys.clone_for_readers(),
+            tables: data.tables.clone_for_readers(),
+            history: data.history.clone_for_readers(),
             table_bytes: data.table_bytes,
             expects_scattered_reads: Arc::clone(&data.expects_scattered_reads),
             sizes: data.sizes,
@@ -264,7 +269,7 @@ impl Engine {
 
     /// The engine's sizes, for the status, the metrics and the quota.
     pub fn statistics(&self) -> EngineStatistics {
-        // The plan of the next checkpoint knows the files, and the changes that are not in a file yet.
+        // The job plan counts the files, and the changes that are not in a file yet.
         let plan = &self.plan;
         let data = &self.data;
         let obsolete_bytes = plan.obsolete_bytes();
@@ -278,23 +283,23 @@ impl Engine {
             bytes_in_use: data.bytes_in_use(),
             // The puts and deletions of keys that are not compacted, and the existing records without versions (`tables`), such
             // as leases and users.
-            records: data.history.kept + data.tables.live,
+            records: data.history.kept_records + data.tables.live_keys,
             unwritten_bytes: plan.unwritten_bytes,
             flushing_bytes: plan.flushing_bytes,
             obsolete_bytes,
-            checkpoint: plan.checkpoint,
-            files: plan.files,
+            checkpoint: plan.checkpoint_number,
+            files: plan.file_count,
             // A look-up searches the sorted files (runs) of one index, so the larger index is the worst case.
-            runs: data.keys.files().max(data.tables.files()) as u64,
+            runs: data.keys.runs_in_files().max(data.tables.runs_in_files()) as u64,
         }
     }
 
     /// Recomputes the number of files and their total size.
-    pub(crate) fn count_files(&mut self) {
-        self.plan.files = 0;
+    pub(crate) fn update_file_totals(&mut self) {
+        self.plan.file_count = 0;
         self.plan.file_bytes = 0;
-        for file in self.data.blobs().filter_map(|blob| blob.file()) {
-            self.plan.files += 1;
+        for file in self.data.blobs().filter_map(|blob| blob.file_id()) {
+            self.plan.file_count += 1;
             self.plan.file_bytes += file.bytes;
         }
     }

@@ -63,7 +63,7 @@ pub struct JobResult {
     pub(crate) number: u64,
     /// The files that the job has completed, even if it failed afterwards.
     pub(crate) files: Vec<(OutputFile, Blob)>,
-    pub(crate) compacted: Option<CompactionResult>,
+    pub(crate) compaction: Option<CompactionResult>,
     pub(crate) result: Result<(), EngineError>,
 }
 
@@ -75,35 +75,43 @@ impl EngineJob {
     /// Runs the job in the engine's directory. Long computations run on the disk's threads.
     pub async fn run<D: Disk>(self, disk: &D) -> JobResult {
         let Self { kind, number, work, sizes, is_canceled } = self;
-        let mut done =
-            JobResult { kind, number, files: Vec::new(), compacted: None, result: Ok(()) };
-        let run = async {
+        let mut job_result =
+            JobResult { kind, number, files: Vec::new(), compaction: None, result: Ok(()) };
+        let do_work = async {
             match work {
                 JobWork::Compaction(compaction) => {
-                    done.compacted = Some(disk.compute(move || compaction.run()).await?)
+                    job_result.compaction = Some(disk.compute(move || compaction.run()).await?)
                 }
-                JobWork::Output(output) => {
-                    done.files.push(directory::write(disk, output, &sizes, &is_canceled).await?)
-                }
+                JobWork::Output(output) => job_result
+                    .files
+                    .push(directory::write(disk, output, &sizes, &is_canceled).await?),
                 JobWork::Checkpoint { outputs, manifest, name, obsolete } => {
-                    let draft = format!("{name}.new");
-                    let files = &mut done.files;
-                    let written =
-                        write_all(disk, outputs, manifest, &draft, &sizes, &is_canceled, files);
+                    let temporary_name = format!("{name}.new");
+                    let files = &mut job_result.files;
+                    let written = write_checkpoint_files(
+                        disk,
+                        outputs,
+                        manifest,
+                        &temporary_name,
+                        &sizes,
+                        &is_canceled,
+                        files,
+                    );
                     if let Err(failure) = written.await {
-                        discard(disk, &draft, files).await?;
+                        remove_failed_checkpoint(disk, &temporary_name, files).await?;
                         return Err(failure);
                     }
-                    directory::commit(disk, &draft, name).await?;
+                    // Only once the new manifest is durable may the files of earlier checkpoints be deleted.
+                    directory::commit_manifest(disk, &temporary_name, name).await?;
                     for (role, id) in obsolete {
-                        directory::retire(disk, &role.file_name(id.number)).await?;
+                        directory::remove_gradually(disk, &role.file_name(id.number)).await?;
                     }
                 }
             }
             Ok(())
         };
-        done.result = run.await;
-        done
+        job_result.result = do_work.await;
+        job_result
     }
 
     /// Runs a compaction on this thread, for an engine without a directory.
@@ -114,43 +122,43 @@ impl EngineJob {
         let Self { kind, number, work: JobWork::Compaction(compaction), .. } = self else {
             panic!("not a compaction")
         };
-        let (compacted, result) = match compaction.run() {
-            Ok(compacted) => (Some(compacted), Ok(())),
+        let (compaction_result, result) = match compaction.run() {
+            Ok(compaction_result) => (Some(compaction_result), Ok(())),
             Err(damage) => (None, Err(damage.into())),
         };
-        JobResult { kind, number, files: Vec::new(), compacted, result }
+        JobResult { kind, number, files: Vec::new(), compaction: compaction_result, result }
     }
 }
 
-/// Writes the files of a checkpoint, and its manifest under the name `draft`. Adds each complete file to `files`.
-async fn write_all<D: Disk>(
+/// Writes the files of a checkpoint, and its manifest under the name `temporary_name`. Adds each complete file to `files`.
+async fn write_checkpoint_files<D: Disk>(
     disk: &D,
     outputs: Vec<OutputFile>,
     mut manifest: Manifest,
-    draft: &str,
+    temporary_name: &str,
     sizes: &EngineSizes,
     is_canceled: &AtomicBool,
     files: &mut Vec<(OutputFile, Blob)>,
 ) -> Result<(), EngineError> {
     for output in outputs {
         let (output, blob) = directory::write(disk, output, sizes, is_canceled).await?;
-        manifest.add(output.role, blob.file().expect("invariant: it is a file"));
+        manifest.add(output.role, blob.file_id().expect("invariant: it is a file"));
         files.push((output, blob));
     }
-    directory::write_draft(disk, draft, manifest).await
+    directory::write_temporary_manifest(disk, temporary_name, manifest).await
 }
 
 /// Removes the files of a checkpoint that has failed before its rename. Otherwise each retry on a full disk would take more of
 /// the space that the next one needs.
-async fn discard<D: Disk>(
+async fn remove_failed_checkpoint<D: Disk>(
     disk: &D,
-    draft: &str,
+    temporary_manifest: &str,
     files: &mut Vec<(OutputFile, Blob)>,
 ) -> Result<(), EngineError> {
     RarePath::FilesOfFailedJob.mark_if(!files.is_empty());
-    directory::remove(disk, draft).await?;
+    directory::remove(disk, temporary_manifest).await?;
     while let Some((output, blob)) = files.pop() {
-        // A mapped file keeps its blocks.
+        // Drop the mapping first: a removed file keeps its blocks while it is mapped.
         drop(blob);
         directory::remove(disk, &output.role.file_name(output.number)).await?;
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use urd_base::numbers::{ByteReader, NUMBER_LIMIT, put_numbers};
 
-use crate::blob::{Blob, FileId, Sealer};
+use crate::blob::{Blob, FileChecksummer, FileId};
 use crate::damage::{Checked, Damage};
 use crate::history::{DeadRecords, History, HistoryPart, Segment};
 use crate::index::Index;
@@ -29,7 +29,7 @@ pub(crate) struct Manifest {
     /// The checkpoint's files, grouped by kind (history, keys, tables), the oldest first in each group.
     pub(crate) files: Vec<ListedFile>,
     /// The checkpoint's sequence number within its directory.
-    pub(crate) number: u64,
+    pub(crate) checkpoint_number: u64,
     compacted_before: u64,
     kept_bytes: u64,
     table_bytes: u64,
@@ -48,12 +48,13 @@ impl Manifest {
         let keys = data.keys.runs.iter().map(|run| (FileRole::Keys, &run.blob, &None));
         let tables = data.tables.runs.iter().map(|run| (FileRole::Tables, &run.blob, &None));
         let files = segments.chain(keys).chain(tables).filter_map(|(role, blob, dead)| {
-            Some(ListedFile { role, id: blob.file()?, dead: dead.clone() })
+            Some(ListedFile { role, id: blob.file_id()?, dead: dead.clone() })
         });
         let History { compacted_before, kept_bytes, .. } = data.history;
         let files = files.collect();
         let table_bytes = data.table_bytes;
-        Self { files, number: 1, compacted_before, kept_bytes, table_bytes }
+        // A checkpoint sets its own number afterwards. An exported snapshot keeps the number 1.
+        Self { files, checkpoint_number: 1, compacted_before, kept_bytes, table_bytes }
     }
 
     /// Lists a file as the newest one of its `role`.
@@ -66,31 +67,39 @@ impl Manifest {
     /// checksums.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut body = [&MAGIC[..], &FORMAT.to_le_bytes()].concat();
-        let count = self.files.len() as u64;
+        let file_count = self.files.len() as u64;
         put_numbers(
             &mut body,
-            &[self.number, self.compacted_before, self.kept_bytes, self.table_bytes, count],
+            &[
+                self.checkpoint_number,
+                self.compacted_before,
+                self.kept_bytes,
+                self.table_bytes,
+                file_count,
+            ],
         );
-        let none = Arc::default();
+        let no_dead_records = Arc::default();
         for ListedFile { role, id, dead } in &self.files {
-            let DeadRecords { bits, bytes, .. } = &**dead.as_ref().unwrap_or(&none);
+            let DeadRecords { bits, bytes: dead_bytes, .. } =
+                &**dead.as_ref().unwrap_or(&no_dead_records);
             let fingerprint = id.fingerprint.into();
-            let words = bits.len() as u64;
+            let bitmap_words = bits.len() as u64;
             put_numbers(
                 &mut body,
-                &[*role as u64, id.number, id.bytes, fingerprint, *bytes, words],
+                &[*role as u64, id.number, id.bytes, fingerprint, *dead_bytes, bitmap_words],
             );
             put_numbers(&mut body, bits);
         }
-        Sealer::default().finish(body)
+        FileChecksummer::default().finish(body)
     }
 
+    /// Parses and verifies a manifest's file, which lists the files of a checkpoint.
     pub(crate) fn decode(blob: &Blob) -> Checked<Self> {
-        let body = blob.verified(0..blob.len())?;
+        let body = blob.read_reverified(0..blob.len())?;
         // Encode the manifest again and compare the bytes, to verify the magic bytes, the format and the length, as well as the
         // padding and the trailer, which no page checksum covers.
         match Self::decode_body(body) {
-            Some(manifest) if manifest.encode() == blob.all() => Ok(manifest),
+            Some(manifest) if manifest.encode() == blob.raw_bytes() => Ok(manifest),
             _ => Err(blob.damage(0, "the list of files is invalid")),
         }
     }
@@ -99,32 +108,34 @@ impl Manifest {
     /// range, or the files are not in the order of their roles.
     fn decode_body(body: &[u8]) -> Option<Self> {
         let mut input = ByteReader(body.get(MAGIC.len() + size_of_val(&FORMAT)..)?);
-        let [number, compacted_before, kept_bytes, table_bytes, file_count] = input.numbers()?;
+        let [checkpoint_number, compacted_before, kept_bytes, table_bytes, file_count] =
+            input.numbers()?;
         let files = (0..file_count).map(|_| decode_file(&mut input)).collect::<Option<Vec<_>>>()?;
-        let largest_counter = number.max(compacted_before).max(kept_bytes).max(table_bytes);
+        let largest_counter =
+            checkpoint_number.max(compacted_before).max(kept_bytes).max(table_bytes);
         if largest_counter >= NUMBER_LIMIT || !files.is_sorted_by_key(|file| file.role) {
             return None;
         }
-        Some(Self { files, number, compacted_before, kept_bytes, table_bytes })
+        Some(Self { files, checkpoint_number, compacted_before, kept_bytes, table_bytes })
     }
 
-    /// Builds a reader from `blobs`, the files that this manifest lists. `own` is the manifest's file, for error messages. Skips
-    /// a damaged file if `on_damage` returns `Ok`.
+    /// Builds a reader from `blobs`, the files that this manifest lists. `manifest_blob` is the manifest's file, for error
+    /// messages. Skips a damaged file if `on_damage` returns `Ok`.
     pub(crate) fn assemble(
         &self,
-        own: &Blob,
+        manifest_blob: &Blob,
         blobs: Vec<Blob>,
         mut on_damage: impl FnMut(Box<Damage>) -> Checked<()>,
     ) -> Checked<EngineReader> {
         let mut parts = Vec::<HistoryPart>::new();
         let mut keys = Vec::new();
         let mut tables = Vec::new();
-        let mut add = |listed: &ListedFile, blob: Blob| {
-            if blob.file() != Some(listed.id) {
+        let mut add_file = |listed: &ListedFile, blob: Blob| {
+            if blob.file_id() != Some(listed.id) {
                 return Err(blob.damage(blob.len(), "it is not the file that the checkpoint lists"));
             }
             if listed.role == FileRole::History {
-                let part = part(listed, blob, parts.last())?;
+                let part = open_history_file(listed, blob, parts.last())?;
                 parts.push(part);
                 return Ok(());
             }
@@ -136,15 +147,18 @@ impl Manifest {
             Ok(())
         };
         for (listed, blob) in self.files.iter().zip(blobs) {
-            if let Err(damage) = add(listed, blob) {
+            if let Err(damage) = add_file(listed, blob) {
                 on_damage(damage)?;
             }
         }
-        let index = |runs| Index::of(runs).ok_or_else(|| own.damage(0, "a run is missing"));
+        // Runs that delete more keys than they create show that an earlier run is missing.
+        let build_index = |runs| {
+            Index::from_runs(runs).ok_or_else(|| manifest_blob.damage(0, "a run is missing"))
+        };
         Ok(EngineReader {
-            keys: index(keys)?,
-            tables: index(tables)?,
-            history: History::of(parts, self.kept_bytes, self.compacted_before),
+            keys: build_index(keys)?,
+            tables: build_index(tables)?,
+            history: History::from_segments(parts, self.kept_bytes, self.compacted_before),
             table_bytes: self.table_bytes,
             expects_scattered_reads: Arc::default(),
             sizes: EngineSizes::default(),
@@ -153,36 +167,42 @@ impl Manifest {
 }
 
 /// Opens a history file, and attaches the manifest's bitmap of its compacted (dead) records. Fails if the bitmap does not fit the
-/// file, or if the file's changes do not follow those of the segment `before`.
-fn part(listed: &ListedFile, blob: Blob, before: Option<&HistoryPart>) -> Checked<HistoryPart> {
+/// file, or if the file's changes do not follow those of the segment `previous`.
+fn open_history_file(
+    listed: &ListedFile,
+    blob: Blob,
+    previous: Option<&HistoryPart>,
+) -> Checked<HistoryPart> {
     let mut part = HistoryPart::new(Segment::open(blob)?);
     let segment = &part.segment;
-    let records = part.segment.records().len();
-    let fits = |dead: &Arc<DeadRecords>| {
-        dead.bits.len() == records.div_ceil(64)
-            && dead.count < records as u64
+    let record_count = part.segment.records().len();
+    let bitmap_fits = |dead: &Arc<DeadRecords>| {
+        dead.bits.len() == record_count.div_ceil(64)
+            && dead.count < record_count as u64
             && dead.bytes < segment.blob.len() as u64
     };
-    let follows = before.is_none_or(|before| before.segment.last < segment.first);
-    if !follows || !listed.dead.as_ref().is_none_or(fits) {
+    let follows_previous =
+        previous.is_none_or(|previous| previous.segment.last_id < segment.first_id);
+    if !follows_previous || !listed.dead.as_ref().is_none_or(bitmap_fits) {
         return Err(segment.blob.damage(0, "it does not fit its place in the checkpoint"));
     }
     part.dead.clone_from(&listed.dead);
     Ok(part)
 }
 
-/// Parses one entry of the manifest's list of files. `None` if it is cut short, or a number is out of range.
+/// Parses one entry of the manifest's list of files. `None` if it is cut short, or a number is out of range. The entry ends with
+/// a bitmap of the records that compactions have removed (dead records), which may be empty.
 fn decode_file(input: &mut ByteReader<'_>) -> Option<ListedFile> {
-    let [role, number, bytes, fingerprint, dead_bytes, words] = input.numbers()?;
+    let [role, number, bytes, fingerprint, dead_bytes, bitmap_words] = input.numbers()?;
     if number >= NUMBER_LIMIT {
         return None;
     }
     let role = *FileRole::ALL.get(usize::try_from(role).ok()?)?;
     let id = FileId { number, bytes, fingerprint: fingerprint.try_into().ok()? };
-    if words == 0 {
+    if bitmap_words == 0 {
         return Some(ListedFile { role, id, dead: None });
     }
-    let bits = (0..words).map(|_| input.u64()).collect::<Option<Vec<_>>>()?;
+    let bits = (0..bitmap_words).map(|_| input.u64()).collect::<Option<Vec<_>>>()?;
     let count = bits.iter().map(|word| u64::from(word.count_ones())).sum();
     let dead = DeadRecords { bits, count, bytes: dead_bytes };
     Some(ListedFile { role, id, dead: Some(Arc::new(dead)) })

@@ -27,7 +27,7 @@ pub(crate) struct MappedFile {
     map: Option<Mmap>,
     path: PathBuf,
     /// The mapped file, opened again with `O_DIRECT` at the first direct read. `None` if that failed.
-    direct: OnceLock<Option<File>>,
+    direct_file: OnceLock<Option<File>>,
 }
 
 impl MappedFile {
@@ -39,9 +39,13 @@ impl MappedFile {
         // SAFETY: the bytes must not change, and the file must not shrink. The engine maps only complete files, never writes them
         // again, and shortens none that a reader has locked. The server locks the directory. If another process writes
         // regardless, a checksum fails: the bytes are read as `u8`, which has no invalid values.
-        let map = unsafe { Mmap::map(&file) };
-        let of = |map| Self { map: Some(map), path: path.to_owned(), direct: OnceLock::new() };
-        map.map(of).map_err(|error| match error.kind() {
+        let mapping = unsafe { Mmap::map(&file) };
+        let with_mapping = |mapping| Self {
+            map: Some(mapping),
+            path: path.to_owned(),
+            direct_file: OnceLock::new(),
+        };
+        mapping.map(with_mapping).map_err(|error| match error.kind() {
             io::ErrorKind::OutOfMemory => io::Error::other(format!(
                 "this process has no address space left ({error}): lift the limit with `ulimit -v unlimited`, or \
                  LimitAS=infinity in a systemd unit"
@@ -56,20 +60,20 @@ impl MappedFile {
     }
 
     /// The file, opened with `O_DIRECT` at the first call. `None` if that failed: no direct I/O, or the file was deleted.
-    pub(crate) fn direct(&self) -> Option<&File> {
+    pub(crate) fn direct_file(&self) -> Option<&File> {
         let open = || File::options().read(true).custom_flags(libc::O_DIRECT).open(&self.path).ok();
-        self.direct.get_or_init(open).as_ref()
+        self.direct_file.get_or_init(open).as_ref()
     }
 
     /// Whether the page at `offset` is in the page cache. True if the kernel does not say.
     #[allow(unsafe_code)]
     pub(crate) fn is_cached(&self, offset: usize) -> bool {
         let page = &self.bytes()[offset..][..1];
-        let mut state = 1_u8;
-        // SAFETY: `page` is mapped. `mincore` is asked about one page, so it writes one byte, to `state`. It fails if the address
-        // is not page-aligned.
-        unsafe { libc::mincore(page.as_ptr().cast_mut().cast(), 1, &raw mut state) };
-        state & 1 != 0
+        let mut residency = 1_u8;
+        // SAFETY: `page` is mapped. `mincore` is asked about one page, so it writes one byte, to `residency`. It fails if the
+        // address is not page-aligned.
+        unsafe { libc::mincore(page.as_ptr().cast_mut().cast(), 1, &raw mut residency) };
+        residency & 1 != 0
     }
 
     /// Calls `madvise` for a byte range. Errors are ignored, because the advice is only a hint.
@@ -85,7 +89,7 @@ impl Drop for MappedFile {
     fn drop(&mut self) {
         // Close the `O_DIRECT` descriptor before a background thread unmaps the file. Dropping the last reference to a deleted
         // file frees its blocks, which must not stall this thread.
-        self.direct.take();
+        self.direct_file.take();
         if let Some(map) = self.map.take() {
             UNMAPPER.send(map).ok();
         }

@@ -7,32 +7,34 @@ use urd_wal::disk::{Disk, ReadDisk};
 use crate::blob::{Blob, FileId};
 use crate::damage::Checked;
 use crate::directory::{
-    CHECKPOINT_FILE, EngineError, create_if_missing, file_number, load, parse, remove_if,
+    CHECKPOINT_FILE, EngineError, create_if_missing, file_number, open_manifest_and_files,
+    parse_file_name, remove_if,
 };
 use crate::engine::Engine;
 
 /// Opens the newest checkpoint for writing, and deletes the files that it does not list. Without a checkpoint, creates an empty
 /// manifest file and returns an empty engine.
 pub async fn open<D: Disk>(disk: &D) -> Result<Engine, EngineError> {
-    let io = EngineError::of(disk, "open", CHECKPOINT_FILE);
-    create_if_missing(disk, CHECKPOINT_FILE).await.map_err(&io)?;
+    let io_error = EngineError::of(disk, "open", CHECKPOINT_FILE);
+    create_if_missing(disk, CHECKPOINT_FILE).await.map_err(&io_error)?;
     // A killed process may not have synced the rename of its last manifest. Sync before deleting the older manifest's files.
-    disk.sync_directory().await.map_err(&io)?;
+    disk.sync_directory().await.map_err(&io_error)?;
     let mut engine = read(disk).await?;
-    if engine.plan.checkpoint == 0 {
+    if engine.plan.checkpoint_number == 0 {
         // Data files without a manifest show the caller that the manifest was lost, so keep them until the next checkpoint.
-        for file in disk.list().await.map_err(&io)? {
-            if let Some((role, number)) = parse(&file.name) {
+        for file in disk.list().await.map_err(&io_error)? {
+            if let Some((role, number)) = parse_file_name(&file.name) {
                 let id = FileId { number, bytes: file.bytes, fingerprint: 0 };
-                engine.plan.obsolete.push((role, id));
-                engine.plan.next_file = engine.plan.next_file.max(number + 1);
+                engine.plan.obsolete_files.push((role, id));
+                engine.plan.next_file_number = engine.plan.next_file_number.max(number + 1);
             }
         }
         return Ok(engine);
     }
-    let obsolete = engine.plan.obsolete.iter().map(|(_, file)| *file);
-    let files = engine.blobs().filter_map(Blob::file).chain(obsolete);
+    let obsolete = engine.plan.obsolete_files.iter().map(|(_, file)| *file);
+    let files = engine.blobs().filter_map(Blob::file_id).chain(obsolete);
     let listed: BTreeSet<u64> = files.map(|file| file.number).collect();
+    // Remove the data files that the manifest does not list, and temporary manifests (`checkpoint.*`).
     remove_if(disk, |name| {
         file_number(name).is_some_and(|number| !listed.contains(&number))
             || name.strip_prefix(CHECKPOINT_FILE).is_some_and(|rest| rest.starts_with('.'))
@@ -49,14 +51,19 @@ pub async fn read<D: ReadDisk>(disk: &D) -> Result<Engine, EngineError> {
 /// Builds an engine from the manifest `name` and the files that it lists, and changes no file. Without that manifest, the engine
 /// is empty.
 pub(crate) async fn read_named<D: ReadDisk>(disk: &D, name: &str) -> Result<Engine, EngineError> {
-    let Some((own, manifest, blobs)) = load(disk, name).await? else { return Ok(Engine::new()) };
+    let Some((manifest_blob, manifest, blobs)) = open_manifest_and_files(disk, name).await? else {
+        return Ok(Engine::new());
+    };
     let blobs = blobs.into_iter().collect::<Checked<_>>()?;
-    let next_file = manifest.files.iter().map(|file| file.id.number + 1).max().unwrap_or(0);
-    let mut engine = Engine::of(manifest.assemble(&own, blobs, Err)?, next_file);
-    engine.plan.checkpoint = manifest.number;
+    let next_file_number = manifest.files.iter().map(|file| file.id.number + 1).max().unwrap_or(0);
+    // Passing `Err` as the handler of damage makes any damaged file an error.
+    let mut engine =
+        Engine::from_data(manifest.assemble(&manifest_blob, blobs, Err)?, next_file_number);
+    engine.plan.checkpoint_number = manifest.checkpoint_number;
     // Leave listed but unused files (empty runs) for the next checkpoint to delete: they must stay while a manifest lists them.
-    let used: BTreeSet<u64> = engine.blobs().filter_map(Blob::file).map(|it| it.number).collect();
+    let used: BTreeSet<u64> =
+        engine.blobs().filter_map(Blob::file_id).map(|it| it.number).collect();
     let unused = manifest.files.iter().filter(|file| !used.contains(&file.id.number));
-    engine.plan.obsolete = unused.map(|file| (file.role, file.id)).collect();
+    engine.plan.obsolete_files = unused.map(|file| (file.role, file.id)).collect();
     Ok(engine)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::blob::{Blob, FileId, PAGE_BYTES, Sealer};
+use crate::blob::{Blob, FileChecksummer, FileId, PAGE_BYTES};
 use crate::cpu::yield_cpu;
 use crate::damage::Checked;
 use crate::history::{HistoryPart, Rewrite, Segment};
@@ -56,62 +56,78 @@ pub(crate) struct OutputFile {
     pub(crate) number: u64,
     pub(crate) source: FileSource,
     /// The estimated length of the file in bytes. The file may turn out longer.
-    pub(crate) estimate: u64,
+    pub(crate) estimated_bytes: u64,
     body: Vec<u8>,
-    sealer: Sealer,
+    checksummer: FileChecksummer,
     is_complete: bool,
 }
 
 impl OutputFile {
-    pub(crate) fn new(role: FileRole, number: u64, source: FileSource, estimate: u64) -> Self {
+    /// Plans the data file `number`, whose contents come from `source`. Nothing is read or written yet.
+    pub(crate) fn new(
+        role: FileRole,
+        number: u64,
+        source: FileSource,
+        estimated_bytes: u64,
+    ) -> Self {
         let body = Vec::new();
-        let sealer = Sealer::default();
-        Self { role, number, source, estimate, body, sealer, is_complete: false }
+        let checksummer = FileChecksummer::default();
+        Self { role, number, source, estimated_bytes, body, checksummer, is_complete: false }
     }
 
-    pub(crate) fn of_parts(number: u64, parts: &[HistoryPart]) -> Self {
-        let estimate = parts.iter().map(|part| part.live_bytes().saturating_sub(16)).sum();
-        Self::new(FileRole::History, number, FileSource::Rewrite(Rewrite::new(parts)), estimate)
+    /// Plans the history file `number`, with those records of the segments `parts` that are not compacted.
+    pub(crate) fn from_segments(number: u64, parts: &[HistoryPart]) -> Self {
+        // Do not count the 16-byte footer of each segment.
+        let estimated_bytes =
+            parts.iter().map(|part| part.bytes_without_dead().saturating_sub(16)).sum();
+        Self::new(
+            FileRole::History,
+            number,
+            FileSource::Rewrite(Rewrite::new(parts)),
+            estimated_bytes,
+        )
     }
 
-    /// Produces the next piece of a new data file, with its offset. Each piece but the last is a multiple of `unit` bytes long,
-    /// and may be empty, since a call does only a little work. `None` after the last piece.
-    pub(crate) fn next_piece(&mut self, unit: usize) -> Checked<Option<(u64, Vec<u8>)>> {
+    /// Produces the next piece of a new data file, with its offset. The length of each piece but the last is a multiple of
+    /// `unit_bytes`, and may be 0, since a call does only a little work. `None` after the last piece.
+    pub(crate) fn next_piece(&mut self, unit_bytes: usize) -> Checked<Option<(u64, Vec<u8>)>> {
         if self.is_complete {
             return Ok(None);
         }
-        // Fill the buffer only slightly beyond `unit` bytes: whole units are returned, and the excess must be copied.
-        let missing = unit - self.body.len() + unit.min(STEP_BYTES) / 16;
-        // A step ends with a whole record. An eighth of a piece is enough for most, and a longer one moves the buffer.
-        self.body.reserve(missing + 2 * PAGE_BYTES + unit / 8);
-        let bytes = missing.min(STEP_BYTES);
+        // Fill the buffer only slightly beyond `unit_bytes`: whole units are returned, and the excess must be copied.
+        let missing_bytes = unit_bytes - self.body.len() + unit_bytes.min(STEP_BYTES) / 16;
+        // A step ends with a whole record, so it may exceed `missing_bytes`. Reserve enough for most records: a longer one
+        // reallocates the buffer.
+        self.body.reserve(missing_bytes + 2 * PAGE_BYTES + unit_bytes / 8);
+        let step_bytes = missing_bytes.min(STEP_BYTES);
+        // Let a shard that shares this CPU run between the steps.
         yield_cpu();
         self.is_complete = match &mut self.source {
-            FileSource::Merge(merge) => merge.step(bytes, &mut self.body)?,
-            FileSource::Rewrite(rewrite) => rewrite.step(bytes, &mut self.body)?,
+            FileSource::Merge(merge) => merge.step(step_bytes, &mut self.body)?,
+            FileSource::Rewrite(rewrite) => rewrite.step(step_bytes, &mut self.body)?,
             FileSource::Copy(owner, offset) => {
                 let blob = owner.blob();
                 let begin = *offset;
-                *offset = blob.len().min(begin + bytes);
+                *offset = blob.len().min(begin + step_bytes);
                 blob.read_ahead(begin, *offset);
-                self.body.extend_from_slice(blob.verified(begin..*offset)?);
+                self.body.extend_from_slice(blob.read_reverified(begin..*offset)?);
                 *offset == blob.len()
             }
         };
-        let offset = self.sealer.offset;
+        let offset = self.checksummer.produced_bytes;
         let piece = match self.is_complete {
-            true => self.sealer.finish(std::mem::take(&mut self.body)),
-            false => self.sealer.take(&mut self.body, unit),
+            true => self.checksummer.finish(std::mem::take(&mut self.body)),
+            false => self.checksummer.take_whole_units(&mut self.body, unit_bytes),
         };
         Ok(Some((offset, piece)))
     }
 
     /// The id of the finished file. `None` until its last piece is made.
-    pub(crate) fn file(&self) -> Option<FileId> {
+    pub(crate) fn file_id(&self) -> Option<FileId> {
         if !self.is_complete {
             return None;
         }
-        let Sealer { offset: bytes, fingerprint, .. } = self.sealer;
+        let FileChecksummer { produced_bytes: bytes, fingerprint, .. } = self.checksummer;
         Some(FileId { number: self.number, bytes, fingerprint })
     }
 }

@@ -18,22 +18,22 @@ pub(crate) struct RunningJob {
     pub(crate) number: u64,
     pub(crate) kind: JobKind,
     /// The input runs, if the job is a merge.
-    pub(crate) runs: Vec<Arc<Run>>,
+    pub(crate) input_runs: Vec<Arc<Run>>,
     pub(crate) role: FileRole,
     pub(crate) is_canceled: Arc<AtomicBool>,
     /// Whether `Engine::clear_keys` was called during this job. History or key index files that the job writes are discarded.
-    pub(crate) is_stale: bool,
+    pub(crate) were_keys_cleared: bool,
 }
 
 /// The steps of a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Defragmentation {
-    /// Step 1: write the data in memory to files. Ends with the first checkpoint that began after job number `after`.
-    Flush { after: u64 },
-    /// Defragmentation, step 2: copy the kept data of the old files, those with numbers below `before`, to new files.
-    Copy { before: u64 },
-    /// Step 3: delete the old files. Ends with the first checkpoint that began after job number `after`.
-    Commit { after: u64 },
+    /// Step 1: write the data in memory to files. Ends with the first checkpoint that began after job number `after_job`.
+    Flush { after_job: u64 },
+    /// Defragmentation, step 2: copy the kept data of the old files, those with numbers below `first_new_file`, to new files.
+    Copy { first_new_file: u64 },
+    /// Step 3: delete the old files. Ends with the first checkpoint that began after job number `after_job`.
+    Commit { after_job: u64 },
 }
 
 /// The engine's running background jobs, and the files that the next checkpoints write or delete.
@@ -41,29 +41,29 @@ pub(crate) enum Defragmentation {
 pub(crate) struct JobPlan {
     pub(crate) running: Vec<RunningJob>,
     /// Count of the background jobs begun so far, which is also the newest job's number.
-    pub(crate) jobs: u64,
-    pub(crate) next_file: u64,
+    pub(crate) last_job_number: u64,
+    pub(crate) next_file_number: u64,
     /// The number of the newest durable checkpoint.
-    pub(crate) checkpoint: u64,
+    pub(crate) checkpoint_number: u64,
     /// The manifest's file name, if it is not [`CHECKPOINT_FILE`](crate::CHECKPOINT_FILE).
-    pub(crate) manifest: Option<&'static str>,
-    /// Files that are not used any more. The checkpoint under way deletes the first `deleting` of them.
-    pub(crate) obsolete: Vec<(FileRole, FileId)>,
-    pub(crate) deleting: usize,
+    pub(crate) manifest_name: Option<&'static str>,
+    /// Files that are not used any more. The checkpoint under way deletes the first `deleting_count` of them.
+    pub(crate) obsolete_files: Vec<(FileRole, FileId)>,
+    pub(crate) deleting_count: usize,
     pub(crate) defragmentation: Option<Defragmentation>,
     /// Whether the last search for files to merge or rewrite found none, and no job has finished since. Saves a new search.
-    pub(crate) is_idle: bool,
+    pub(crate) found_no_merge_or_rewrite: bool,
     /// Whether a compaction goes before a due checkpoint. The two alternate, so that neither starves.
     pub(crate) is_compaction_next: bool,
     pub(crate) unwritten_bytes: u64,
     pub(crate) flushing_bytes: u64,
-    pub(crate) files: u64,
+    pub(crate) file_count: u64,
     pub(crate) file_bytes: u64,
 }
 
 impl JobPlan {
     pub(crate) fn obsolete_bytes(&self) -> u64 {
-        self.obsolete.iter().map(|(_, file)| file.bytes).sum()
+        self.obsolete_files.iter().map(|(_, file)| file.bytes).sum()
     }
 
     pub(crate) fn is_running(&self, kind: JobKind) -> bool {
@@ -72,34 +72,40 @@ impl JobPlan {
 
     /// Whether a defragmentation is copying files now, and `blob` is one of the old files that it may have to copy.
     pub(crate) fn is_defragmenting_file(&self, blob: &Blob) -> bool {
-        let Some(Defragmentation::Copy { before }) = self.defragmentation else {
+        let Some(Defragmentation::Copy { first_new_file }) = self.defragmentation else {
             return false;
         };
-        blob.file().is_some_and(|file| file.number < before)
+        blob.file_id().is_some_and(|file| file.number < first_new_file)
     }
 
-    pub(crate) fn retire(&mut self, role: FileRole, blob: &Blob) {
-        if let Some(file) = blob.file() {
-            self.obsolete.push((role, file));
+    /// Lets the next checkpoint delete the file of `blob`. Does nothing for a blob that is only in memory.
+    pub(crate) fn schedule_deletion(&mut self, role: FileRole, blob: &Blob) {
+        if let Some(file) = blob.file_id() {
+            self.obsolete_files.push((role, file));
         }
     }
 
     /// Schedules the history and key index files of `data` for deletion. Such files from jobs still running are discarded, too.
-    pub(crate) fn abandon(&mut self, data: &EngineReader) {
+    pub(crate) fn schedule_deletion_of_key_files(&mut self, data: &EngineReader) {
         for run in &data.keys.runs {
-            self.retire(FileRole::Keys, &run.blob);
+            self.schedule_deletion(FileRole::Keys, &run.blob);
         }
         for part in data.history.parts() {
-            self.retire(FileRole::History, &part.segment.blob);
+            self.schedule_deletion(FileRole::History, &part.segment.blob);
         }
         for job in &mut self.running {
-            job.is_stale = true;
+            job.were_keys_cleared = true;
         }
     }
 
     /// Registers a background job as running, and returns it for the caller to run. Panics if a job that conflicts with it runs.
-    pub(crate) fn begin(&mut self, kind: JobKind, work: JobWork, sizes: EngineSizes) -> EngineJob {
-        let (role, runs) = match &work {
+    pub(crate) fn register_job(
+        &mut self,
+        kind: JobKind,
+        work: JobWork,
+        sizes: EngineSizes,
+    ) -> EngineJob {
+        let (role, input_runs) = match &work {
             JobWork::Output(OutputFile { role, source: FileSource::Merge(merge), .. }) => {
                 (*role, merge.inputs.clone())
             }
@@ -119,24 +125,31 @@ impl JobPlan {
         debug_assert!(
             self.running
                 .iter()
-                .flat_map(|job| &job.runs)
-                .all(|busy| !runs.iter().any(|run| Arc::ptr_eq(run, busy))),
+                .flat_map(|job| &job.input_runs)
+                .all(|busy_run| !input_runs.iter().any(|run| Arc::ptr_eq(run, busy_run))),
             "invariant: a run is in one merge at most"
         );
         debug_assert!(
-            runs.iter().all(|run| run.blob.file().is_some()),
+            input_runs.iter().all(|run| run.blob.file_id().is_some()),
             "invariant: runs in memory are left to the writer and to checkpoints"
         );
-        self.jobs += 1;
-        let number = self.jobs;
+        self.last_job_number += 1;
+        let number = self.last_job_number;
         let is_canceled = Arc::<AtomicBool>::default();
         let job = EngineJob { kind, number, work, sizes, is_canceled: Arc::clone(&is_canceled) };
-        self.running.push(RunningJob { number, kind, runs, role, is_canceled, is_stale: false });
+        self.running.push(RunningJob {
+            number,
+            kind,
+            input_runs,
+            role,
+            is_canceled,
+            were_keys_cleared: false,
+        });
         job
     }
 
-    pub(crate) fn file_number(&mut self) -> u64 {
-        self.next_file += 1;
-        self.next_file - 1
+    pub(crate) fn allocate_file_number(&mut self) -> u64 {
+        self.next_file_number += 1;
+        self.next_file_number - 1
     }
 }

@@ -16,7 +16,7 @@ use crate::run::{IndexEntry, Residence, RunQueue, descend};
 use crate::sizes::EngineSizes;
 
 /// Approximate overhead of a record in the unversioned tables (leases, users and so on), beyond its key and value.
-pub(crate) const RECORD_BYTES: u64 = 12;
+pub(crate) const TABLE_RECORD_OVERHEAD_BYTES: u64 = 12;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EngineStatistics {
@@ -64,7 +64,9 @@ impl Deref for EngineSnapshot {
 
 impl fmt::Debug for EngineReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reader").field("last", &self.history.last()).finish_non_exhaustive()
+        f.debug_struct("Reader")
+            .field("last", &self.history.last_change_id())
+            .finish_non_exhaustive()
     }
 }
 
@@ -81,6 +83,7 @@ impl EngineReader {
 
 /// Reads of the unversioned tables.
 impl EngineReader {
+    /// The value of `key` in the unversioned tables.
     pub fn get(&self, key: &[u8]) -> Checked<Option<&[u8]>> {
         let (entry, _) = self.tables.find(key, ChangeId::MAX)?;
         Ok(entry.filter(|entry| entry.is_live).map(|entry| entry.payload))
@@ -108,12 +111,12 @@ impl EngineReader {
 
     /// Iterates in ascending order over the keys from `from` on, each with its newest index entry up to the change `until`.
     pub fn keys_from(&self, from: &[u8], until: ChangeId) -> Checked<KeyCursor<'_>> {
-        KeyCursor::from(&self.keys, from, until)
+        KeyCursor::ascending_from(&self.keys, from, until)
     }
 
     /// Iterates backwards over the keys before `end` (`None`: all), each with its newest index entry up to the change `until`.
     pub fn keys_before(&self, end: Option<&[u8]>, until: ChangeId) -> Checked<KeyCursor<'_>> {
-        KeyCursor::before(&self.keys, end, until)
+        KeyCursor::descending_before(&self.keys, end, until)
     }
 
     /// All uncompacted versions of the keys from `from` on, sorted by key, each key's newest first. May miss unpublished ones.
@@ -128,22 +131,22 @@ impl EngineReader {
         self.keys.count(from, to)
     }
 
-    /// Counts the keys in `from..to` that existed just after the change `until`. `None` once `budget` index entries are read:
-    /// call it again with the same `count`, which keeps the progress. It adds the key counts that branches store, and reads a
-    /// leaf only if the range begins or ends there, or if it has creations or deletions both before and after `until`.
+    /// Counts the keys in `from..to` that existed just after the change `until`. `None` once `budget_entries` of the index are
+    /// read: call it again with the same `progress`. It adds the key counts that branches store, and reads a leaf only if the
+    /// range begins or ends there, or if it has creations or deletions both before and after `until`.
     pub fn count_at(
         &self,
-        count: &mut CountProgress,
+        progress: &mut CountProgress,
         from: &[u8],
         to: Option<&[u8]>,
         until: ChangeId,
-        budget: &mut usize,
+        budget_entries: &mut usize,
     ) -> Checked<Option<u64>> {
-        self.keys.count_some(count, from, to, until, budget)
+        self.keys.continue_count(progress, from, to, until, budget_entries)
     }
 
     pub fn live_keys(&self) -> u64 {
-        self.keys.live
+        self.keys.live_keys
     }
 
     /// Reads the put or deletion `id`, with its value, from the history. `None` if a compaction has removed it.
@@ -163,19 +166,19 @@ impl EngineReader {
         self.history.changes(from)
     }
 
-    /// Scans about `budget` more bytes of history for overwritten or deleted key versions, and adds them to `replaced`. Returns
-    /// true once the scan is complete.
+    /// Scans about `budget_bytes` more of the history for overwritten or deleted key versions, and adds them to `replaced`.
+    /// Returns true once the scan is complete.
     pub fn collect_replaced(
         &self,
         replaced: &mut ReplacedVersions,
-        budget: &mut usize,
+        budget_bytes: &mut usize,
     ) -> Checked<bool> {
-        replaced.collect(&self.history, budget)
+        replaced.collect(&self.history, budget_bytes)
     }
 
     /// The number of changes that no compaction has removed.
     pub fn kept_changes(&self) -> u64 {
-        self.history.kept
+        self.history.kept_records
     }
 
     /// The revision up to which compactions have removed changes. `None` before the first compaction.
@@ -189,7 +192,7 @@ impl EngineReader {
     /// The tables repeat the keys that have a lease. That share is not recorded, so the tables count only as far as they
     /// exceed the size of all keys.
     pub fn bytes_in_use(&self) -> u64 {
-        self.history.record_bytes + self.table_bytes.saturating_sub(self.history.key_bytes())
+        self.history.kept_record_bytes + self.table_bytes.saturating_sub(self.history.key_bytes())
     }
 
     /// About the size of the files without any garbage. Unlike [`EngineReader::bytes_in_use`], it counts each copy of a key.
@@ -203,26 +206,31 @@ impl EngineReader {
     /// Prefetches the first bytes of the records `ids` into the CPU's cache. If the kernel's read-ahead is turned off, requests
     /// the records from the disk instead.
     pub fn prefetch_changes(&self, ids: impl Iterator<Item = ChangeId> + Clone) -> Checked<()> {
+        // First prefetch each record's slot (its id and offset), which the searches below read.
         for id in ids.clone() {
             self.history.prefetch_slot(id);
         }
-        let is_scattered = self.expects_scattered_reads();
+        let is_read_ahead_off = self.expects_scattered_reads();
         for id in ids {
             let Some((records, index)) = self.history.find(id)? else { continue };
-            let range = records.range(index)?;
-            if is_scattered { records.request(range) } else { records.prefetch_record(range) }
+            let range = records.byte_range(index)?;
+            if is_read_ahead_off {
+                records.prefetch_from_disk(range)
+            } else {
+                records.prefetch_record(range)
+            }
         }
         Ok(())
     }
 
     /// Looks up a few dozen keys in the index as one batch. Pass the result to `Engine::cache_look_ups` to speed up writes of
-    /// these keys.
+    /// these keys. `residence` says whether to expect the index in memory or on the disk.
     pub fn look_up<'a>(
         &self,
         keys: impl Iterator<Item = &'a [u8]>,
-        from: Residence,
+        residence: Residence,
     ) -> Checked<CachedLookUps> {
-        CachedLookUps::new(&self.keys.runs, &self.keys.lineage, keys, from)
+        CachedLookUps::new(&self.keys.runs, &self.keys.identity, keys, residence)
     }
 
     /// Prefetches from the disk the index leaves that have the newest changes of `keys`, without waiting for them.

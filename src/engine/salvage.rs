@@ -28,35 +28,42 @@ pub type Replacements = BTreeMap<ChangeId, Vec<u8>>;
 pub struct StoreSalvage {
     data: Arc<EngineReader>,
     /// The error of the first history or table file that could not be opened. `None` if all of them were opened.
-    lost: Option<Box<Damage>>,
+    first_damage: Option<Box<Damage>>,
 }
 
 impl StoreSalvage {
     /// Opens a damaged store read-only: its manifest, and those history and table files that can still be opened.
     pub async fn open<D: ReadDisk>(disk: &D) -> Result<Self, EngineError> {
-        let Some((own, mut manifest, blobs)) = directory::load(disk, CHECKPOINT_FILE).await? else {
+        let Some((manifest_blob, mut manifest, blobs)) =
+            directory::open_manifest_and_files(disk, CHECKPOINT_FILE).await?
+        else {
             return Err(
                 Damage::at(&disk.path(CHECKPOINT_FILE), 0, "the file is missing or empty").into()
             );
         };
-        let mut lost = None;
-        let mut kept = Vec::new();
+        let mut first_damage = None;
+        let mut opened_blobs = Vec::new();
         for (file, blob) in std::mem::take(&mut manifest.files).into_iter().zip(blobs) {
             match blob {
+                // The key index is not needed: it is built anew from the history.
                 _ if file.role == FileRole::Keys => {}
                 Ok(blob) => {
                     // Skip the page checksums of history files: each record has its own, so intact records stay readable.
-                    kept.push(if file.role == FileRole::History { blob.trusted() } else { blob });
+                    opened_blobs.push(if file.role == FileRole::History {
+                        blob.without_page_checks()
+                    } else {
+                        blob
+                    });
                     manifest.files.push(file);
                 }
-                Err(damage) => lost = lost.or(Some(damage)),
+                Err(damage) => first_damage = first_damage.or(Some(damage)),
             }
         }
-        let data = manifest.assemble(&own, kept, |damage| {
-            lost.get_or_insert(damage);
+        let data = manifest.assemble(&manifest_blob, opened_blobs, |damage| {
+            first_damage.get_or_insert(damage);
             Ok(())
         });
-        Ok(Self { data: Arc::new(data?), lost })
+        Ok(Self { data: Arc::new(data?), first_damage })
     }
 
     /// The history record of change `id`, to repair another member's store. `None` if it is missing or damaged here.
@@ -67,17 +74,17 @@ impl StoreSalvage {
     /// The ids of the damaged history records, which must be fetched from other members. Reads all files but the key index. Fails
     /// on damage that fetched records cannot repair.
     pub fn missing(&self) -> Checked<Vec<ChangeId>> {
-        if let Some(damage) = &self.lost {
+        if let Some(damage) = &self.first_damage {
             return Err(damage.clone());
         }
         for run in &self.data.tables.runs {
-            run.blob.verified(0..run.blob.len())?;
+            run.blob.read_reverified(0..run.blob.len())?;
         }
         let mut missing = Vec::new();
         for part in self.data.history.parts() {
             let records = part.segment.records();
             for index in (0..records.len()).filter(|index| !part.is_dead(*index)) {
-                if records.read_next(index).is_err() {
+                if records.read_sequentially(index).is_err() {
                     missing.push(records.id(index)?);
                 }
             }
@@ -93,14 +100,14 @@ impl StoreSalvage {
         sizes: EngineSizes,
     ) -> Result<StagedStore<D>, EngineError> {
         StagedStore::build(disk, async |engine| {
-            self.copy(disk, Arc::new(replacements), engine.with_sizes(sizes)).await
+            self.replay_into(disk, Arc::new(replacements), engine.with_sizes(sizes)).await
         })
         .await
     }
 
     /// Replays the damaged store's history and tables into the empty `engine`, which builds the key index anew, and then repeats
     /// the store's compaction. Checkpoints on the way bound the memory. `replacements` has copies of the damaged records.
-    async fn copy<D: Disk>(
+    async fn replay_into<D: Disk>(
         &self,
         disk: &D,
         replacements: Arc<Replacements>,
@@ -109,17 +116,18 @@ impl StoreSalvage {
         for part in self.data.history.parts() {
             let part = part.clone();
             let replacements = Arc::clone(&replacements);
-            let copy = move || copy_part(&part, &replacements, &mut engine).map(|()| engine);
+            let copy = move || replay_segment(&part, &replacements, &mut engine).map(|()| engine);
             engine = disk.compute(copy).await?;
             engine.checkpoint_if_full(disk).await?;
         }
-        let mut from = Some(Vec::new());
-        while let Some(key) = from {
+        let mut next_table_key = Some(Vec::new());
+        while let Some(key) = next_table_key {
             let data = Arc::clone(&self.data);
-            let copy = move || copy_tables(&data, &key, &mut engine).map(|next| (next, engine));
-            let (next, filled) = disk.compute(copy).await?;
-            from = next;
-            engine = filled;
+            let copy =
+                move || copy_tables(&data, &key, &mut engine).map(|next_key| (next_key, engine));
+            let (next_key, filled_engine) = disk.compute(copy).await?;
+            next_table_key = next_key;
+            engine = filled_engine;
             engine.checkpoint_if_full(disk).await?;
         }
         engine
@@ -134,15 +142,24 @@ impl StoreSalvage {
 
 /// Replays the changes of a history segment into `engine`, except for the compacted ones. A damaged record is taken from
 /// `replacements`, the copies from other members. Without a valid copy, its damage is the error.
-fn copy_part(part: &HistoryPart, replacements: &Replacements, engine: &mut Engine) -> Checked<()> {
+fn replay_segment(
+    part: &HistoryPart,
+    replacements: &Replacements,
+    engine: &mut Engine,
+) -> Checked<()> {
     let records = part.segment.records();
     for index in (0..records.len()).filter(|index| !part.is_dead(*index)) {
-        let change = records.read_next(index).map(|(change, _)| change).or_else(|damage| {
-            let other = replacements.get(&records.id(index)?).filter(|it| is_same(part, index, it));
-            other.and_then(|it| HistoryChange::decode(records.id(index).ok()?, it)).ok_or(damage)
-        })?;
+        let change =
+            records.read_sequentially(index).map(|(change, _)| change).or_else(|damage| {
+                let replacement = replacements
+                    .get(&records.id(index)?)
+                    .filter(|it| is_copy_of_record(part, index, it));
+                replacement
+                    .and_then(|it| HistoryChange::decode(records.id(index).ok()?, it))
+                    .ok_or(damage)
+            })?;
         let HistoryChange { id, key, is_live, head, value, .. } = change;
-        if engine.history.last() >= Some(id) {
+        if engine.history.last_change_id() >= Some(id) {
             return Err(part.segment.blob.damage(0, "a record is out of order"));
         }
         let (point, _) = engine.look_up_for_write(key)?;
@@ -155,16 +172,23 @@ fn copy_part(part: &HistoryPart, replacements: &Replacements, engine: &mut Engin
     Ok(())
 }
 
-/// Whether a peer's record `other` is a copy of the damaged history record `index`. `other` was fetched by the local record's
-/// change id, so it can be a different record if that id is damaged too.
-fn is_same(part: &HistoryPart, index: usize, other: &[u8]) -> bool {
+/// Whether a peer's record `replacement` is a copy of the damaged history record `index`. `replacement` was fetched by the local
+/// record's change id, so it can be a different record if that id is damaged too.
+fn is_copy_of_record(part: &HistoryPart, index: usize, replacement: &[u8]) -> bool {
     let blob: &Blob = &part.segment.blob;
     let records = part.segment.records();
-    let is_id_sound = part.segment.places_of_id(index).all(|it| blob.verified(it).is_ok());
-    let own = records.range(index).and_then(|range| blob.unverified(range)).unwrap_or_default();
+    let is_id_intact =
+        part.segment.byte_ranges_of_id(index).all(|it| blob.read_reverified(it).is_ok());
+    let damaged =
+        records.byte_range(index).and_then(|range| blob.read_unverified(range)).unwrap_or_default();
     // A record is a 4-byte checksum and its contents. If the change id may be damaged, one of the two must match the peer's copy.
-    let halves = own.split_at_checked(4).zip(other.split_at_checked(4));
-    is_id_sound || halves.is_some_and(|(own, other)| own.0 == other.0 || own.1 == other.1)
+    let checksums_and_contents = damaged.split_at_checked(4).zip(replacement.split_at_checked(4));
+    is_id_intact
+        || checksums_and_contents.is_some_and(
+            |((checksum, contents), (peer_checksum, peer_contents))| {
+                checksum == peer_checksum || contents == peer_contents
+            },
+        )
 }
 
 /// Copies the records of leases, users and other tables, from `key` on, until `engine` needs a checkpoint. Returns the key to

@@ -25,44 +25,60 @@ pub struct JobStatistics {
 }
 
 impl EngineReader {
-    /// Plans the files for all segments and runs that are only in memory. `number` allocates a file number.
-    pub(crate) fn flush(&self, mut number: impl FnMut() -> u64) -> Vec<OutputFile> {
-        let parts: Vec<HistoryPart> =
-            self.history.parts().skip(self.history.files()).cloned().collect();
+    /// Plans the files for all history segments and index runs that are only in memory. The segments fill as many files as they
+    /// need, and the runs of each index are merged into one file. Writes nothing yet.
+    pub(crate) fn plan_flush(
+        &self,
+        mut allocate_file_number: impl FnMut() -> u64,
+    ) -> Vec<OutputFile> {
+        let in_memory: Vec<HistoryPart> =
+            self.history.parts().skip(self.history.segments_in_files()).cloned().collect();
         let mut outputs = Vec::new();
-        let mut rest = &parts[..];
+        let mut rest = &in_memory[..];
         while !rest.is_empty() {
-            let (fitting, later) = rest.split_at(Rewrite::fitting(rest, &self.sizes));
-            outputs.push(OutputFile::of_parts(number(), fitting));
+            let (for_one_file, later) =
+                rest.split_at(Rewrite::count_fitting_one_file(rest, &self.sizes));
+            outputs.push(OutputFile::from_segments(allocate_file_number(), for_one_file));
             RarePath::SplitFlush.mark_if(!later.is_empty());
             rest = later;
         }
         for role in [FileRole::Keys, FileRole::Tables] {
             let (index, _) = self.index(role);
-            if index.files() < index.runs.len() {
-                outputs.push(self.merge(role, index.files()..index.runs.len(), number()));
+            if index.runs_in_files() < index.runs.len() {
+                outputs.push(self.plan_merge(
+                    role,
+                    index.runs_in_files()..index.runs.len(),
+                    allocate_file_number(),
+                ));
             }
         }
         outputs
     }
 
-    /// Plans the file `number` that merges the runs at the positions `runs` in the index of `role`. Writes nothing yet.
-    fn merge(&self, role: FileRole, runs: std::ops::Range<usize>, number: u64) -> OutputFile {
+    /// Plans the file `file_number` that merges the runs at `positions` in the index of `role`. Writes nothing yet.
+    fn plan_merge(
+        &self,
+        role: FileRole,
+        positions: std::ops::Range<usize>,
+        file_number: u64,
+    ) -> OutputFile {
         let (index, compacted_before) = self.index(role);
-        let inputs = index.runs[runs.clone()].to_vec();
-        let bytes = total_bytes(&inputs);
-        let entries = total_entries(&inputs);
+        let inputs = index.runs[positions.clone()].to_vec();
+        let input_bytes = total_bytes(&inputs);
+        let input_entries = total_entries(&inputs);
         // Estimate the merged file's size optimistically: assume that this merge drops every obsolete entry of the whole index.
-        let garbage = total_entries(&index.runs).saturating_sub(self.kept(role));
-        let estimate = bytes / entries.max(1) * entries.saturating_sub(garbage);
+        let obsolete_entries =
+            total_entries(&index.runs).saturating_sub(self.entries_after_full_merge(role));
+        let estimated_bytes =
+            input_bytes / input_entries.max(1) * input_entries.saturating_sub(obsolete_entries);
         // The oldest run gets no Bloom filter: nearly all look-ups that reach it find their key.
-        let merge = Merge::new(inputs, compacted_before, runs.start > 0);
-        OutputFile::new(role, number, FileSource::Merge(Box::new(merge)), estimate)
+        let merge = Merge::new(inputs, compacted_before, positions.start > 0);
+        OutputFile::new(role, file_number, FileSource::Merge(Box::new(merge)), estimated_bytes)
     }
 
     /// The number of entries that the index of `role` would have after a merge of all its runs.
-    fn kept(&self, role: FileRole) -> u64 {
-        if role == FileRole::Keys { self.history.kept } else { self.tables.live }
+    fn entries_after_full_merge(&self, role: FileRole) -> u64 {
+        if role == FileRole::Keys { self.history.kept_records } else { self.tables.live_keys }
     }
 }
 
@@ -75,34 +91,50 @@ impl Engine {
             NextJob::Checkpoint => Some(self.begin_checkpoint()),
             NextJob::Merge { role, runs } => {
                 RarePath::MergeOfFiles.mark();
-                let output = self.data.merge(role, runs, self.plan.file_number());
-                Some(self.plan.begin(JobKind::Merge, JobWork::Output(output), self.data.sizes))
+                let output = self.data.plan_merge(role, runs, self.plan.allocate_file_number());
+                Some(self.plan.register_job(
+                    JobKind::Merge,
+                    JobWork::Output(output),
+                    self.data.sizes,
+                ))
             }
             NextJob::Rewrite { segments } => {
                 RarePath::Rewrite.mark();
-                let parts = &self.data.history.sealed[segments];
-                let output = OutputFile::of_parts(self.plan.file_number(), parts);
-                Some(self.plan.begin(JobKind::Rewrite, JobWork::Output(output), self.data.sizes))
+                let parts = &self.data.history.frozen[segments];
+                let output = OutputFile::from_segments(self.plan.allocate_file_number(), parts);
+                Some(self.plan.register_job(
+                    JobKind::Rewrite,
+                    JobWork::Output(output),
+                    self.data.sizes,
+                ))
             }
             NextJob::CommitDefragmentation => {
                 RarePath::DefragmentationCommit.mark();
-                self.plan.is_idle = true;
-                self.plan.defragmentation = Some(Defragmentation::Commit { after: self.plan.jobs });
+                // All old files are copied. The checkpoint that begins here deletes them, which ends the defragmentation.
+                self.plan.found_no_merge_or_rewrite = true;
+                self.plan.defragmentation =
+                    Some(Defragmentation::Commit { after_job: self.plan.last_job_number });
                 Some(self.begin_checkpoint())
             }
             NextJob::Wait => None,
             NextJob::Idle => {
-                self.plan.is_idle = true;
+                self.plan.found_no_merge_or_rewrite = true;
                 None
             }
         }
     }
 
-    fn begin_compaction(&mut self, until: u64) -> EngineJob {
-        self.seal();
+    /// Begins a job that finds the records which a compaction up to `until_revision` removes.
+    fn begin_compaction(&mut self, until_revision: u64) -> EngineJob {
+        self.seal_buffers();
+        // A due checkpoint goes next: checkpoints and compactions alternate, so that neither starves.
         self.plan.is_compaction_next = false;
-        let compaction = Compaction::new(&mut self.data.history, until, &self.data.sizes);
-        self.plan.begin(JobKind::Compaction, JobWork::Compaction(compaction), self.data.sizes)
+        let compaction = Compaction::new(&mut self.data.history, until_revision, &self.data.sizes);
+        self.plan.register_job(
+            JobKind::Compaction,
+            JobWork::Compaction(compaction),
+            self.data.sizes,
+        )
     }
 
     /// Begins a checkpoint of all changes so far.
@@ -116,87 +148,94 @@ impl Engine {
             "invariant: a checkpoint begins after the last checkpoint or compaction has finished"
         );
         debug_assert_eq!(self.plan.flushing_bytes, 0, "invariant: the last checkpoint has ended");
-        self.seal();
-        self.check_files();
-        self.data.keys.check_count();
-        self.data.tables.check_count();
-        self.data.history.check_count();
+        self.seal_buffers();
+        self.debug_check_files();
+        self.data.keys.debug_check_count();
+        self.data.tables.debug_check_count();
+        self.data.history.debug_check_count();
+        // The segments and runs that the checkpoint writes must not be merged in memory while it runs.
         self.data.history.freeze();
         self.key_merges.freeze(&self.data.keys);
         self.table_merges.freeze(&self.data.tables);
         let plan = &mut self.plan;
-        let outputs = self.data.flush(|| plan.file_number());
+        let outputs = self.data.plan_flush(|| plan.allocate_file_number());
         plan.flushing_bytes = std::mem::take(&mut plan.unwritten_bytes);
-        plan.deleting = plan.obsolete.len();
+        // This checkpoint deletes the files that are obsolete now. Those that become obsolete later wait for the next one.
+        plan.deleting_count = plan.obsolete_files.len();
+        // A waiting compaction goes next: checkpoints and compactions alternate, so that neither starves.
         plan.is_compaction_next = true;
         let mut manifest = Manifest::of(&self.data);
-        let obsolete = plan.obsolete.clone();
-        manifest.number = plan.checkpoint + 1;
-        let name = plan.manifest.unwrap_or(CHECKPOINT_FILE);
+        let obsolete = plan.obsolete_files.clone();
+        manifest.checkpoint_number = plan.checkpoint_number + 1;
+        let name = plan.manifest_name.unwrap_or(CHECKPOINT_FILE);
         let work = JobWork::Checkpoint { outputs, manifest, name, obsolete };
-        plan.begin(JobKind::Checkpoint, work, self.data.sizes)
+        plan.register_job(JobKind::Checkpoint, work, self.data.sizes)
     }
 
     /// Installs the result of a job. Readers see it after the next [`Engine::publish`].
     ///
     /// # Errors
     /// After [`EngineError::Full`] and [`EngineError::Canceled`] the engine goes on. After any other error it must not be used.
-    pub fn finish(&mut self, done: JobResult) -> Result<JobStatistics, EngineError> {
-        let JobResult { kind, number, files, compacted, result } = done;
+    pub fn finish(&mut self, job_result: JobResult) -> Result<JobStatistics, EngineError> {
+        let JobResult { kind, number, files, compaction, result } = job_result;
         let position = self.plan.running.iter().position(|job| job.number == number);
         let job = self.plan.running.remove(position.expect("invariant: the job is of this engine"));
         assert_eq!(job.kind, kind, "invariant: job {number} ends as what it began");
-        let mut finished = JobStatistics::default();
-        self.plan.is_idle = false;
+        let mut statistics = JobStatistics::default();
+        // The job's result may make another merge or rewrite worthwhile.
+        self.plan.found_no_merge_or_rewrite = false;
         for (output, blob) in files {
-            // Schedule the file for deletion if its job has failed, or if `clear_keys` has dropped its data meanwhile (stale).
-            if result.is_err() || job.is_stale && output.role != FileRole::Tables {
-                self.plan.retire(output.role, &blob);
+            // Schedule the file for deletion if its job has failed, or if `clear_keys` has dropped its data meanwhile.
+            if result.is_err() || job.were_keys_cleared && output.role != FileRole::Tables {
+                self.plan.schedule_deletion(output.role, &blob);
             } else {
-                self.install(&output, blob)?;
+                self.install_file(&output, blob)?;
             }
         }
-        if let Some(compacted) = compacted
-            && !job.is_stale
+        if let Some(compaction) = compaction
+            && !job.were_keys_cleared
         {
-            finished.removed = compacted.changes;
+            statistics.removed = compaction.removed_records;
             // Drop the cached key look-ups. Merges may now remove a key's deletion, and a look-up from before that deletion would
             // then show the key as live.
-            self.data.keys.found = None;
-            for part in compacted.install(&mut self.data.history) {
-                self.plan.retire(FileRole::History, &part.segment.blob);
+            self.data.keys.cached_look_ups = None;
+            for part in compaction.install(&mut self.data.history) {
+                self.plan.schedule_deletion(FileRole::History, &part.segment.blob);
             }
         }
         if kind == JobKind::Checkpoint {
             self.end_checkpoint(number, result.is_ok());
         }
-        self.count_files();
-        self.check_files();
-        result.map(|()| finished)
+        self.update_file_totals();
+        self.debug_check_files();
+        result.map(|()| statistics)
     }
 
     /// Asserts, in debug builds, that data in files precede data in memory, and that no file number is used again.
-    fn check_files(&self) {
+    fn debug_check_files(&self) {
         let EngineReader { keys, tables, history, .. } = &self.data;
         debug_assert!(
-            history.parts().is_sorted_by_key(|part| part.segment.blob.file().is_none()),
+            history.parts().is_sorted_by_key(|part| part.segment.blob.file_id().is_none()),
             "invariant: the segments in files come first"
         );
         debug_assert!(
             [keys, tables]
                 .iter()
-                .all(|index| index.runs.is_sorted_by_key(|run| run.blob.file().is_none())),
+                .all(|index| index.runs.is_sorted_by_key(|run| run.blob.file_id().is_none())),
             "invariant: the runs in files come first"
         );
         debug_assert!(
-            self.data.blobs().filter_map(Blob::file).all(|file| file.number < self.plan.next_file),
+            self.data
+                .blobs()
+                .filter_map(Blob::file_id)
+                .all(|file| file.number < self.plan.next_file_number),
             "invariant: a new file overwrites none that is in use"
         );
     }
 
     /// Puts `blob`, the file that a job has written for `output`, in the place of the segments or runs that it was made from.
     /// Schedules their files for deletion by the next checkpoint, and the new one too if it is an empty run.
-    fn install(&mut self, output: &OutputFile, blob: Blob) -> Checked<()> {
+    fn install_file(&mut self, output: &OutputFile, blob: Blob) -> Checked<()> {
         let data = &mut self.data;
         let plan = &mut self.plan;
         let role = output.role;
@@ -205,21 +244,21 @@ impl Engine {
         }
         match &output.source {
             FileSource::Rewrite(Rewrite { inputs, .. }) => {
-                data.history.replace(inputs, Segment::open(blob)?);
+                data.history.replace_segments(inputs, Segment::open(blob)?);
                 for part in inputs {
-                    plan.retire(role, &part.segment.blob);
+                    plan.schedule_deletion(role, &part.segment.blob);
                 }
             }
             FileSource::Merge(merge) => {
                 let run = Run::open(blob)?;
                 if run.is_empty() {
                     RarePath::EmptyMerge.mark();
-                    plan.retire(role, &run.blob);
+                    plan.schedule_deletion(role, &run.blob);
                 }
                 let index = if role == FileRole::Keys { &mut data.keys } else { &mut data.tables };
-                index.replace(&merge.inputs, run);
+                index.replace_runs(&merge.inputs, run);
                 for run in &merge.inputs {
-                    plan.retire(role, &run.blob);
+                    plan.schedule_deletion(role, &run.blob);
                 }
             }
             FileSource::Copy(..) => unreachable!("invariant: only exports copy files"),
@@ -227,31 +266,34 @@ impl Engine {
         Ok(())
     }
 
-    /// Records the end of the checkpoint with the job number `number`. If it has failed, its data count as unwritten again. If it
-    /// is durable, forgets the files that it has deleted, and advances a defragmentation that has waited for it.
-    fn end_checkpoint(&mut self, number: u64, is_durable: bool) {
-        self.key_merges.thaw();
-        self.table_merges.thaw();
+    /// Records the end of the checkpoint `job_number`. If it has failed, its data count as unwritten again. If it is durable,
+    /// forgets the files that it has deleted, and advances a defragmentation that has waited for it.
+    fn end_checkpoint(&mut self, job_number: u64, is_durable: bool) {
+        // The runs that were reserved for the checkpoint may be merged in memory again.
+        self.key_merges.unfreeze();
+        self.table_merges.unfreeze();
         let plan = &mut self.plan;
-        let flushing = std::mem::take(&mut plan.flushing_bytes);
+        let flushing_bytes = std::mem::take(&mut plan.flushing_bytes);
         if !is_durable {
-            plan.unwritten_bytes += flushing;
+            plan.unwritten_bytes += flushing_bytes;
             return;
         }
-        plan.checkpoint += 1;
-        plan.obsolete.drain(..plan.deleting);
+        plan.checkpoint_number += 1;
+        plan.obsolete_files.drain(..plan.deleting_count);
+        // A defragmentation has three steps: flush the memory, copy the old files, and commit, which deletes them. The first and
+        // the last end with a checkpoint that began after the step did.
         plan.defragmentation = match plan.defragmentation {
-            Some(Defragmentation::Flush { after }) if number > after => {
-                Some(Defragmentation::Copy { before: plan.next_file })
+            Some(Defragmentation::Flush { after_job }) if job_number > after_job => {
+                Some(Defragmentation::Copy { first_new_file: plan.next_file_number })
             }
-            Some(Defragmentation::Commit { after }) if number > after => None,
+            Some(Defragmentation::Commit { after_job }) if job_number > after_job => None,
             other => other,
         };
     }
 
     /// Lets the next jobs free all space that dead changes and removed records take. `false` cancels the defragmentation.
     pub fn set_defragmenting(&mut self, enabled: bool) {
-        let first_step = Defragmentation::Flush { after: self.plan.jobs };
+        let first_step = Defragmentation::Flush { after_job: self.plan.last_job_number };
         self.plan.defragmentation = if enabled { Some(first_step) } else { None };
     }
 
@@ -268,11 +310,11 @@ impl Engine {
         !self.plan.running.is_empty()
     }
 
-    /// Cancels the running jobs that `is_canceled` selects. Those that still have data to write end with
+    /// Cancels the running jobs that `should_cancel` selects. Those that still have data to write end with
     /// [`EngineError::Canceled`].
-    pub fn cancel(&self, is_canceled: impl Fn(JobKind) -> bool) {
+    pub fn cancel(&self, should_cancel: impl Fn(JobKind) -> bool) {
         for job in &self.plan.running {
-            if is_canceled(job.kind) {
+            if should_cancel(job.kind) {
                 job.is_canceled.store(true, Relaxed);
             }
         }
@@ -284,24 +326,29 @@ impl Engine {
     }
 
     /// Writes a checkpoint if many changes are in memory. For bulk loads into a directory that is not used before it is complete.
+    /// After a checkpoint, also runs the merges and rewrites that are due.
     pub async fn checkpoint_if_full<D: Disk>(&mut self, disk: &D) -> Result<(), EngineError> {
-        let checkpoint = self.is_full();
-        self.run_all_jobs(disk, AllowedJobs { checkpoint, compacted: None, merges: checkpoint })
-            .await
+        let is_memory_full = self.is_full();
+        self.run_all_jobs(
+            disk,
+            AllowedJobs { checkpoint: is_memory_full, compacted: None, merges: is_memory_full },
+        )
+        .await
     }
 
     /// Runs jobs one after the other until none is left, for callers without background tasks, such as offline tools.
     pub async fn run_all_jobs<D: Disk>(
         &mut self,
         disk: &D,
-        mut wanted: AllowedJobs,
+        mut allowed: AllowedJobs,
     ) -> Result<(), EngineError> {
-        while let Some(job) = self.next_job(wanted) {
+        while let Some(job) = self.next_job(allowed) {
             if job.kind() == JobKind::Checkpoint {
-                wanted.checkpoint = false;
+                // Run only one checkpoint: as long as one is allowed, `next_job` begins another.
+                allowed.checkpoint = false;
             }
-            let done = job.run(disk).await;
-            self.finish(done)?;
+            let job_result = job.run(disk).await;
+            self.finish(job_result)?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::io;
 
 use urd_base::coverage::RarePath;
 
-use crate::blob::{PAGE_BYTES, Sealer, trailer};
+use crate::blob::{FileChecksummer, PAGE_BYTES, parse_trailer};
 use crate::damage::Damage;
 use crate::directory::CHECKPOINT_FILE;
 use crate::manifest::{ListedFile, Manifest};
@@ -24,18 +24,21 @@ impl StoredFile {
         Self { name: CHECKPOINT_FILE.to_owned(), fingerprint: 0 }
     }
 
-    /// Verifies all bytes of the file, and that it is the listed one. `path` names it in the description of its damage. `last` is
-    /// the file's last page. `read` appends the file's next bytes to a buffer, and returns 0 at the end.
+    /// Verifies all bytes of the file, and that it is the listed one. `path` names it in the description of its damage.
+    /// `last_page` is the file's last page. `read` appends the file's next bytes to a buffer, and returns 0 at the end.
     pub fn verify(
         &self,
         path: &str,
-        last: &[u8],
+        last_page: &[u8],
         read: impl FnMut(&mut Vec<u8>) -> io::Result<usize>,
     ) -> Result<(), String> {
-        let found = verify_file(path, last, read);
-        RarePath::ScrubFindsDamage.mark_if(found.is_err());
-        match found.map_err(|damage| damage.to_string())? {
-            found if self.name == CHECKPOINT_FILE || found == self.fingerprint => Ok(()),
+        let fingerprint = verify_file(path, last_page, read);
+        RarePath::ScrubFindsDamage.mark_if(fingerprint.is_err());
+        // The fingerprint is a checksum of all page checksums. No file lists the manifest, so any fingerprint of it is accepted.
+        match fingerprint.map_err(|damage| damage.to_string())? {
+            fingerprint if self.name == CHECKPOINT_FILE || fingerprint == self.fingerprint => {
+                Ok(())
+            }
             _ => Err(format!("{path}: it is not the file that the checkpoint lists")),
         }
     }
@@ -57,37 +60,40 @@ impl EngineReader {
     }
 }
 
-/// Verifies all bytes of an index, history or manifest file, and returns the checksum of its page checksums.
+/// Verifies all bytes of an index, history or manifest file, and returns the checksum of its page checksums. Computes the file's
+/// end (page checksums, padding and trailer) from its data, and compares it with the stored one. `read` appends the file's next
+/// bytes to a buffer, and returns 0 at the end.
 pub(crate) fn verify_file(
     file: &str,
-    last: &[u8],
+    last_page: &[u8],
     mut read: impl FnMut(&mut Vec<u8>) -> io::Result<usize>,
 ) -> Result<u32, Box<Damage>> {
     let damage = |offset: usize, what: &str| Damage::at(file, offset, what);
-    let (body_bytes, _) =
-        trailer(last).ok_or_else(|| damage(0, "it does not end with a valid trailer"))?;
-    let mut sealer = Sealer::default();
-    let mut rest = Vec::new();
-    let whole = body_bytes / PAGE_BYTES * PAGE_BYTES;
+    let (body_bytes, _) = parse_trailer(last_page)
+        .ok_or_else(|| damage(0, "it does not end with a valid trailer"))?;
+    let mut checksummer = FileChecksummer::default();
+    let mut unprocessed = Vec::new();
+    let whole_pages_end = body_bytes / PAGE_BYTES * PAGE_BYTES;
     loop {
-        let offset = sealer.offset as usize;
-        if read(&mut rest).map_err(|error| damage(offset, &error.to_string()))? == 0 {
+        let offset = checksummer.produced_bytes as usize;
+        if read(&mut unprocessed).map_err(|error| damage(offset, &error.to_string()))? == 0 {
             break;
         }
-        let pages = rest.len().min(whole - offset) / PAGE_BYTES * PAGE_BYTES;
-        sealer.add(&rest[..pages]);
-        rest.drain(..pages);
+        let page_bytes = unprocessed.len().min(whole_pages_end - offset) / PAGE_BYTES * PAGE_BYTES;
+        checksummer.add_pages(&unprocessed[..page_bytes]);
+        unprocessed.drain(..page_bytes);
     }
-    let tail_bytes = body_bytes - whole;
-    if sealer.offset != whole as u64 || rest.len() < tail_bytes {
+    let tail_bytes = body_bytes - whole_pages_end;
+    if checksummer.produced_bytes != whole_pages_end as u64 || unprocessed.len() < tail_bytes {
         return Err(damage(0, "it is shorter than its trailer says"));
     }
-    let expected = sealer.finish(rest[..tail_bytes].to_vec());
-    if expected == rest {
-        return Ok(sealer.fingerprint);
+    let expected = checksummer.finish(unprocessed[..tail_bytes].to_vec());
+    if expected == unprocessed {
+        return Ok(checksummer.fingerprint);
     }
     // The file's end has a checksum of 4 bytes for each page, so the first byte that differs identifies the damaged page.
-    let same = expected.iter().zip(&rest).take_while(|(one, other)| one == other).count();
-    let page = (same - tail_bytes) / 4;
+    let equal_bytes =
+        expected.iter().zip(&unprocessed).take_while(|(one, other)| one == other).count();
+    let page = (equal_bytes - tail_bytes) / 4;
     Err(damage(body_bytes.min(page * PAGE_BYTES), "the checksum of the page is wrong"))
 }

@@ -13,7 +13,7 @@ use crate::engine::Engine;
 use crate::open::{open, read_named};
 use crate::reader::EngineReader;
 
-pub(crate) const INCOMING_FILE: &str = "checkpoint.staged";
+pub(crate) const STAGED_MANIFEST: &str = "checkpoint.staged";
 /// The bits of a file number from this one up are its generation. A staged store gets a new generation, so that its file names
 /// cannot collide with those of the running store.
 const GENERATION_SHIFT: u32 = 40;
@@ -21,18 +21,25 @@ const GENERATION_SHIFT: u32 = 40;
 pub(crate) struct Staging<D: Disk> {
     pub(crate) disk: D,
     /// The first file number of the new store that is being built. It is above those of the current store, so no names collide.
-    pub(crate) first: u64,
+    pub(crate) first_file_number: u64,
 }
 
 /// A complete, durable copy of a store, staged beside the current checkpoint and ready to replace it.
 pub struct StagedStore<D: Disk>(pub(crate) Staging<D>);
 
 impl<D: Disk> Staging<D> {
+    /// Prepares for building a new store in the directory of the current one. Its file numbers get the next generation (their
+    /// bits from `GENERATION_SHIFT` up), so that they cannot collide with those of the running engine. Removes the manifest of an
+    /// earlier staging.
     pub(crate) async fn begin(disk: D) -> Result<Self, EngineError> {
         let listed = directory::list(&disk).await?;
-        let newest = listed.iter().filter_map(|file| file_number(&file.name)).max().unwrap_or(0);
-        directory::remove(&disk, INCOMING_FILE).await?;
-        Ok(Self { disk, first: ((newest >> GENERATION_SHIFT) + 1) << GENERATION_SHIFT })
+        let highest_number =
+            listed.iter().filter_map(|file| file_number(&file.name)).max().unwrap_or(0);
+        directory::remove(&disk, STAGED_MANIFEST).await?;
+        Ok(Self {
+            disk,
+            first_file_number: ((highest_number >> GENERATION_SHIFT) + 1) << GENERATION_SHIFT,
+        })
     }
 
     /// Stages a new store: `fill` puts the data into an empty engine, and a checkpoint then makes them durable.
@@ -40,19 +47,19 @@ impl<D: Disk> Staging<D> {
         &self,
         fill: impl AsyncFnOnce(Engine) -> Result<Engine, EngineError>,
     ) -> Result<(), EngineError> {
-        let mut engine = Engine::of(EngineReader::default(), self.first);
-        engine.plan.manifest = Some(INCOMING_FILE);
+        let mut engine = Engine::from_data(EngineReader::default(), self.first_file_number);
+        engine.plan.manifest_name = Some(STAGED_MANIFEST);
         let mut engine = fill(engine).await?;
         debug_assert_eq!(
-            engine.plan.manifest,
-            Some(INCOMING_FILE),
+            engine.plan.manifest_name,
+            Some(STAGED_MANIFEST),
             "invariant: a staged engine does not replace the checkpoint"
         );
         engine
             .run_all_jobs(&self.disk, AllowedJobs { checkpoint: true, ..AllowedJobs::default() })
             .await?;
         debug_assert!(
-            engine.blobs().all(|blob| blob.file().is_some()),
+            engine.blobs().all(|blob| blob.file_id().is_some()),
             "invariant: all staged data are in files"
         );
         Ok(())
@@ -61,10 +68,11 @@ impl<D: Disk> Staging<D> {
     /// Removes the staged files. Errors do not matter, because the next start removes what is left.
     pub(crate) async fn discard(self) {
         RarePath::DiscardedStaging.mark();
-        let is_own = |name: &str| {
-            name.starts_with(INCOMING_FILE) || file_number(name).is_some_and(|it| it >= self.first)
+        let is_staged = |name: &str| {
+            name.starts_with(STAGED_MANIFEST)
+                || file_number(name).is_some_and(|it| it >= self.first_file_number)
         };
-        directory::remove_if(&self.disk, is_own).await.ok();
+        directory::remove_if(&self.disk, is_staged).await.ok();
     }
 }
 
@@ -89,7 +97,7 @@ impl<D: Disk> StagedStore<D> {
 
     /// Opens the staged store for reading, so that the caller can check it before it replaces the current checkpoint.
     pub async fn open_staged(&self) -> Result<Engine, EngineError> {
-        read_named(&self.0.disk, INCOMING_FILE).await
+        read_named(&self.0.disk, STAGED_MANIFEST).await
     }
 
     /// Durably replaces the current checkpoint with the staged store, and opens it. The old engine must have no background job
@@ -98,7 +106,7 @@ impl<D: Disk> StagedStore<D> {
     /// # Errors
     /// After an error the process must end, because either the old or the new checkpoint may be on disk.
     pub async fn install(self) -> Result<Engine, EngineError> {
-        directory::commit(&self.0.disk, INCOMING_FILE, CHECKPOINT_FILE).await?;
+        directory::commit_manifest(&self.0.disk, STAGED_MANIFEST, CHECKPOINT_FILE).await?;
         open(&self.0.disk).await
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use urd_base::coverage::RarePath;
 
-use super::segment::{SLOT_BYTES, cost};
+use super::segment::{SLOT_BYTES, bytes_in_history_and_index};
 use super::{DeadRecords, History, HistoryPart, RecordLocation};
 use crate::change::ChangeId;
 use crate::cpu::yield_cpu;
@@ -16,167 +16,188 @@ use crate::damage::Checked;
 use crate::sizes::EngineSizes;
 
 /// While old key versions are marked as dead, the one that is this many further on is prefetched into the CPU's cache.
-const SLOTS_AHEAD: usize = 8;
+const PREFETCH_DISTANCE: usize = 8;
 /// Number of changes after which a compaction yields the CPU.
-const STEP: usize = 4096;
+const CHANGES_PER_YIELD: usize = 4096;
 
 pub(crate) struct Compaction {
     /// The history to compact. None of its segments is changed by later writes.
     history: History,
-    target: u64,
+    /// The revision up to which the caller has requested the compaction.
+    target_revision: u64,
     /// The job ends after about this many changes, at the end of a revision.
     changes_max: usize,
 }
 
 pub(crate) struct CompactionResult {
     /// For each segment, its new bitmap of dead records. `None` if the compaction has not changed the segment.
-    dead: Vec<Option<DeadRecords>>,
-    pub(crate) changes: u64,
-    cost: u64,
-    /// The part of `cost` that is in the history.
-    record_bytes: u64,
+    dead_by_segment: Vec<Option<DeadRecords>>,
+    pub(crate) removed_records: u64,
+    /// The size of the removed records in the history and the index.
+    removed_bytes: u64,
+    /// The part of `removed_bytes` that is in the history.
+    removed_record_bytes: u64,
     compacted_before: u64,
 }
 
 impl Compaction {
-    pub(crate) fn new(history: &mut History, target: u64, sizes: &EngineSizes) -> Self {
-        assert!(target >= history.compacted_before, "invariant: a revision is compacted once");
-        history.seal(sizes);
+    /// Prepares a compaction up to `target_revision`. The job reads a copy of `history`, whose segments are frozen first: later
+    /// writes do not join them, so the job's result still fits them.
+    pub(crate) fn new(history: &mut History, target_revision: u64, sizes: &EngineSizes) -> Self {
+        assert!(
+            target_revision >= history.compacted_before,
+            "invariant: a revision is compacted once"
+        );
+        history.seal_buffer(sizes);
         history.freeze();
-        Self { history: history.share(), target, changes_max: sizes.compaction_changes }
+        Self {
+            history: history.clone_for_readers(),
+            target_revision,
+            changes_max: sizes.compaction_changes,
+        }
     }
 
     /// Finds the records that the compaction removes (makes dead): the versions that changes up to the target revision have
     /// replaced, and the deletions before that revision. The history changes only when the result is installed.
     pub(crate) fn run(&self) -> Checked<CompactionResult> {
         let history = &self.history;
-        let target = self.end()?;
-        RarePath::CompactionCutShort.mark_if(target < self.target);
-        let dead = vec![None; history.sealed.len()];
-        let mut compacted = CompactionResult {
-            dead,
-            changes: 0,
-            cost: 0,
-            record_bytes: 0,
-            compacted_before: target + 1,
+        let end_revision = self.end_revision()?;
+        RarePath::CompactionCutShort.mark_if(end_revision < self.target_revision);
+        let dead_by_segment = vec![None; history.frozen.len()];
+        let mut result = CompactionResult {
+            dead_by_segment,
+            removed_records: 0,
+            removed_bytes: 0,
+            removed_record_bytes: 0,
+            compacted_before: end_revision + 1,
         };
         // Begin at the previously compacted revision: its deletions were kept for watchers that start there, and can go now.
-        let (first, mut begin) =
+        let (first_segment, mut first_index) =
             history.locate(ChangeId::first_of(history.compacted_before.saturating_sub(1)))?;
         let mut replaced = Vec::new();
-        'changes: for (number, part) in history.sealed.iter().enumerate().skip(first) {
+        'changes: for (segment_number, part) in
+            history.frozen.iter().enumerate().skip(first_segment)
+        {
             let records = part.segment.records();
-            for index in std::mem::take(&mut begin)..records.len() {
-                if records.id(index)?.revision > target {
+            // `take` leaves 0, so all segments after the first are read from their beginning.
+            for index in std::mem::take(&mut first_index)..records.len() {
+                if records.id(index)?.revision > end_revision {
                     break 'changes;
                 }
-                if index % STEP == STEP - 1 {
+                if index % CHANGES_PER_YIELD == CHANGES_PER_YIELD - 1 {
                     yield_cpu();
                 }
                 if part.is_dead(index) {
                     continue;
                 }
-                let (change, _) = records.read_next(index)?;
-                if !change.is_live && change.id.revision < target {
-                    compacted.mark(history, number, index, change.key.len())?;
+                let (change, _) = records.read_sequentially(index)?;
+                if !change.is_live && change.id.revision < end_revision {
+                    result.mark_dead(history, segment_number, index, change.key.len())?;
                 }
+                // Changes at the previously compacted revision have had their replaced versions removed already.
                 if let Some(previous) = change.previous
                     && change.id.revision >= history.compacted_before
                 {
                     replaced.push((previous, change.key.len()));
                 }
+                // Bound the memory of the list.
                 if replaced.len() == self.changes_max {
                     RarePath::CompactionInParts.mark();
-                    compacted.mark_all(history, &mut replaced)?;
+                    result.mark_all_dead(history, &mut replaced)?;
                 }
             }
         }
-        compacted.mark_all(history, &mut replaced)?;
-        Ok(compacted)
+        result.mark_all_dead(history, &mut replaced)?;
+        Ok(result)
     }
 
     /// The revision up to which this job compacts: the requested one, or an earlier one after about `changes_max` changes.
-    fn end(&self) -> Checked<u64> {
-        let (first, index) =
+    fn end_revision(&self) -> Checked<u64> {
+        let (first_segment, index) =
             self.history.locate(ChangeId::first_of(self.history.compacted_before))?;
+        // Find the record that is `changes_max` records after the first uncompacted one. It may be in a later segment.
         let mut index = index + self.changes_max;
-        for part in &self.history.sealed[first..] {
+        for part in &self.history.frozen[first_segment..] {
             let records = part.segment.records();
             if index < records.len() {
-                return Ok(records.id(index)?.revision.min(self.target));
+                return Ok(records.id(index)?.revision.min(self.target_revision));
             }
             index -= records.len();
         }
-        Ok(self.target)
+        Ok(self.target_revision)
     }
 }
 
 impl CompactionResult {
     /// Marks `versions` as dead, and empties the list. Each comes with the length of its key. They are sorted by revision first,
     /// which saves cache misses and disk seeks.
-    fn mark_all(
+    fn mark_all_dead(
         &mut self,
         history: &History,
         versions: &mut Vec<(ChangeId, usize)>,
     ) -> Checked<()> {
         versions.sort_unstable_by_key(|(id, _)| id.revision);
         for (position, &(id, key_bytes)) in versions.iter().enumerate() {
-            if let Some((ahead, _)) = versions.get(position + SLOTS_AHEAD) {
-                history.prefetch_slot(*ahead);
+            if let Some((upcoming, _)) = versions.get(position + PREFETCH_DISTANCE) {
+                history.prefetch_slot(*upcoming);
             }
-            if position % STEP == STEP - 1 {
+            if position % CHANGES_PER_YIELD == CHANGES_PER_YIELD - 1 {
                 yield_cpu();
             }
-            let RecordLocation { number, index, .. } = history.replaced_version(id)?;
-            self.mark(history, number, index, key_bytes)?;
+            let RecordLocation { segment_number, record_index, .. } =
+                history.replaced_version(id)?;
+            self.mark_dead(history, segment_number, record_index, key_bytes)?;
         }
         versions.clear();
         Ok(())
     }
 
-    /// Marks record `index` of segment `number` as dead (compacted) in a copy of the segment's bitmap, and adds its size to the
-    /// totals that this compaction frees.
-    fn mark(
+    /// Marks record `index` of segment `segment_number` as dead (compacted) in a copy of the segment's bitmap, and adds its size
+    /// to the totals that this compaction frees.
+    fn mark_dead(
         &mut self,
         history: &History,
-        number: usize,
+        segment_number: usize,
         index: usize,
         key_bytes: usize,
     ) -> Checked<()> {
-        let part = &history.sealed[number];
+        let part = &history.frozen[segment_number];
         let records = part.segment.records();
-        let dead = self.dead[number].get_or_insert_with(|| {
-            let none = || DeadRecords {
+        let dead = self.dead_by_segment[segment_number].get_or_insert_with(|| {
+            let empty_bitmap = || DeadRecords {
                 bits: vec![0; records.len().div_ceil(64)],
                 ..DeadRecords::default()
             };
-            part.dead.as_deref().cloned().unwrap_or_else(none)
+            part.dead.as_deref().cloned().unwrap_or_else(empty_bitmap)
         });
         assert!(!dead.has(index), "invariant: a version has one successor");
-        let bytes = records.range(index)?.len();
+        let record_bytes = records.byte_range(index)?.len();
         dead.bits[index / 64] |= 1 << (index % 64);
         dead.count += 1;
-        dead.bytes += (bytes + SLOT_BYTES) as u64;
-        self.changes += 1;
-        self.cost += cost(bytes, key_bytes);
-        self.record_bytes += (bytes + SLOT_BYTES) as u64;
+        dead.bytes += (record_bytes + SLOT_BYTES) as u64;
+        self.removed_records += 1;
+        self.removed_bytes += bytes_in_history_and_index(record_bytes, key_bytes);
+        self.removed_record_bytes += (record_bytes + SLOT_BYTES) as u64;
         Ok(())
     }
 
     /// Applies the compaction's result to `history`, whose first segments must be those that the job has read. Returns the
     /// segments that are removed because all their records are dead.
     pub(crate) fn install(self, history: &mut History) -> Vec<HistoryPart> {
-        let parts = Arc::make_mut(&mut history.sealed);
-        assert!(self.dead.len() <= parts.len(), "invariant: no segment goes during a compaction");
-        for (part, dead) in parts.iter_mut().zip(self.dead) {
+        let parts = Arc::make_mut(&mut history.frozen);
+        assert!(
+            self.dead_by_segment.len() <= parts.len(),
+            "invariant: no segment goes during a compaction"
+        );
+        for (part, dead) in parts.iter_mut().zip(self.dead_by_segment) {
             if let Some(dead) = dead {
                 part.dead = Some(Arc::new(dead));
             }
         }
-        history.kept -= self.changes;
-        history.kept_bytes -= self.cost;
-        history.record_bytes -= self.record_bytes;
+        history.kept_records -= self.removed_records;
+        history.kept_bytes -= self.removed_bytes;
+        history.kept_record_bytes -= self.removed_record_bytes;
         history.compacted_before = self.compacted_before;
-        parts.extract_if(.., |part| part.kept() == 0).collect()
+        parts.extract_if(.., |part| part.kept_records() == 0).collect()
     }
 }

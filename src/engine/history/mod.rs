@@ -11,14 +11,14 @@ use std::sync::Arc;
 
 pub(crate) use self::compaction::{Compaction, CompactionResult};
 pub use self::replaced::ReplacedVersions;
-pub(crate) use self::rewrite::{Rewrite, worth_rewriting};
+pub(crate) use self::rewrite::{Rewrite, range_worth_rewriting};
 pub use self::segment::HistoryChange;
-use self::segment::{ENTRY_BYTES, FOOTER_BYTES};
-use self::segment::{PendingRecords, SPAN_MAX};
-pub(crate) use self::segment::{Records, SLOT_BYTES, Segment, cost};
+use self::segment::{FOOTER_BYTES, INDEX_ENTRY_OVERHEAD_BYTES};
+use self::segment::{REVISION_SPAN_MAX, RecordBuffer};
+pub(crate) use self::segment::{Records, SLOT_BYTES, Segment, bytes_in_history_and_index};
 use crate::blob::Blob;
 use crate::change::ChangeId;
-use crate::damage::{Checked, of_heap};
+use crate::damage::{Checked, unwrap_heap_read};
 use crate::sizes::EngineSizes;
 
 /// The records of a segment that compactions have removed (dead records). They take space until the segment is rewritten.
@@ -38,17 +38,18 @@ impl DeadRecords {
     }
 }
 
+/// A history segment, with the bitmap of its records that compactions have removed.
 #[derive(Clone)]
 pub(crate) struct HistoryPart {
     /// A copy of the segment's first change id, so that a binary search over the segments follows no pointer.
-    first: ChangeId,
+    first_id: ChangeId,
     pub(crate) segment: Arc<Segment>,
     pub(crate) dead: Option<Arc<DeadRecords>>,
 }
 
 impl HistoryPart {
     pub(crate) fn new(segment: Segment) -> Self {
-        Self { first: segment.first, segment: Arc::new(segment), dead: None }
+        Self { first_id: segment.first_id, segment: Arc::new(segment), dead: None }
     }
 
     #[inline]
@@ -60,12 +61,12 @@ impl HistoryPart {
         self.dead.as_ref().map_or(0, |dead| dead.bytes)
     }
 
-    pub(crate) fn live_bytes(&self) -> u64 {
+    pub(crate) fn bytes_without_dead(&self) -> u64 {
         self.segment.blob.len() as u64 - self.dead_bytes()
     }
 
     /// The number of records that no compaction has removed.
-    pub(crate) fn kept(&self) -> u64 {
+    pub(crate) fn kept_records(&self) -> u64 {
         self.segment.records().len() as u64 - self.dead.as_ref().map_or(0, |dead| dead.count)
     }
 }
@@ -73,210 +74,245 @@ impl HistoryPart {
 /// Where a record is in the history.
 struct RecordLocation<'a> {
     /// The number of the record's segment.
-    number: usize,
+    segment_number: usize,
     /// That segment. `None` for the write buffer.
     part: Option<&'a HistoryPart>,
     records: Records<'a>,
     /// The record's position in `records`.
-    index: usize,
+    record_index: usize,
 }
 
 impl RecordLocation<'_> {
     #[inline]
     fn is_dead(&self) -> bool {
-        self.part.is_some_and(|part| part.is_dead(self.index))
+        self.part.is_some_and(|part| part.is_dead(self.record_index))
     }
 }
 
 #[derive(Default)]
 pub(crate) struct History {
     /// The older segments, which new writes no longer change. Snapshots share this list, which changes rarely.
-    pub(crate) sealed: Arc<Vec<HistoryPart>>,
+    pub(crate) frozen: Arc<Vec<HistoryPart>>,
     /// The newest segments. They are small, and are joined as more come.
-    young: Vec<HistoryPart>,
-    pending: PendingRecords,
+    joinable: Vec<HistoryPart>,
+    buffer: RecordBuffer,
     /// The number of records that no compaction has removed. `kept_bytes` is their size in the history and the index.
-    pub(crate) kept: u64,
+    pub(crate) kept_records: u64,
     pub(crate) kept_bytes: u64,
     /// The size of those records in the history alone, with their slots.
-    pub(crate) record_bytes: u64,
+    pub(crate) kept_record_bytes: u64,
     /// One more than the revision up to which the history is compacted. 0 before the first compaction.
     pub(crate) compacted_before: u64,
 }
 
 impl History {
     /// The history of a checkpoint, from its segments `parts`. Computes the counters that the checkpoint's manifest does not
-    /// store.
-    pub(crate) fn of(parts: Vec<HistoryPart>, kept_bytes: u64, compacted_before: u64) -> Self {
-        let kept = parts.iter().map(HistoryPart::kept).sum();
-        let records = |part: &HistoryPart| part.live_bytes().saturating_sub(FOOTER_BYTES as u64);
-        let record_bytes = parts.iter().map(records).sum();
-        let sealed = Arc::new(parts);
-        Self { sealed, kept, kept_bytes, record_bytes, compacted_before, ..Self::default() }
+    /// store. `kept_bytes` is the size of the uncompacted records in the history and the index together.
+    pub(crate) fn from_segments(
+        parts: Vec<HistoryPart>,
+        kept_bytes: u64,
+        compacted_before: u64,
+    ) -> Self {
+        let kept_records = parts.iter().map(HistoryPart::kept_records).sum();
+        let bytes_of_kept_records =
+            |part: &HistoryPart| part.bytes_without_dead().saturating_sub(FOOTER_BYTES as u64);
+        let kept_record_bytes = parts.iter().map(bytes_of_kept_records).sum();
+        let frozen = Arc::new(parts);
+        Self {
+            frozen,
+            kept_records,
+            kept_bytes,
+            kept_record_bytes,
+            compacted_before,
+            ..Self::default()
+        }
     }
 
     /// The lengths of the keys of all records that no compaction has removed.
     pub(crate) fn key_bytes(&self) -> u64 {
-        self.kept_bytes.saturating_sub(self.record_bytes + self.kept * ENTRY_BYTES)
+        self.kept_bytes
+            .saturating_sub(self.kept_record_bytes + self.kept_records * INDEX_ENTRY_OVERHEAD_BYTES)
     }
 
-    /// A copy of the history for readers, which shares the segments' memory. Call [`History::seal`] first.
-    pub(crate) fn share(&self) -> Self {
-        assert!(self.pending.data.is_empty(), "invariant: pending records are sealed first");
-        let sealed = Arc::clone(&self.sealed);
-        let young = self.young.clone();
-        Self { sealed, young, pending: PendingRecords::default(), ..*self }
+    /// A copy of the history for readers, which shares the segments' memory. Call [`History::seal_buffer`] first.
+    pub(crate) fn clone_for_readers(&self) -> Self {
+        assert!(self.buffer.data.is_empty(), "invariant: pending records are sealed first");
+        let frozen = Arc::clone(&self.frozen);
+        let joinable = self.joinable.clone();
+        Self { frozen, joinable, buffer: RecordBuffer::default(), ..*self }
     }
 
-    /// Asserts, in debug builds, that the counter `kept` agrees with the segments. Call [`History::seal`] first.
-    pub(crate) fn check_count(&self) {
+    /// Asserts, in debug builds, that the counter `kept_records` agrees with the segments. Call [`History::seal_buffer`] first.
+    pub(crate) fn debug_check_count(&self) {
         debug_assert_eq!(
-            self.parts().map(HistoryPart::kept).sum::<u64>(),
-            self.kept,
+            self.parts().map(HistoryPart::kept_records).sum::<u64>(),
+            self.kept_records,
             "invariant: the segments have the records that are counted"
         );
     }
 
     pub(crate) fn parts(&self) -> impl DoubleEndedIterator<Item = &HistoryPart> {
-        self.sealed.iter().chain(&self.young)
+        self.frozen.iter().chain(&self.joinable)
     }
 
     /// The number of segments that are in files.
-    pub(crate) fn files(&self) -> usize {
-        self.sealed.partition_point(|part| part.segment.blob.file().is_some())
+    pub(crate) fn segments_in_files(&self) -> usize {
+        self.frozen.partition_point(|part| part.segment.blob.file_id().is_some())
     }
 
-    pub(crate) fn last(&self) -> Option<ChangeId> {
-        if !self.pending.data.is_empty() {
-            return Some(self.pending.slots.last);
+    /// The id of the newest change, which may be in the write buffer. `None` if the history is empty.
+    pub(crate) fn last_change_id(&self) -> Option<ChangeId> {
+        if !self.buffer.data.is_empty() {
+            return Some(self.buffer.slot_table.last_id);
         }
-        self.parts().next_back().map(|part| part.segment.last)
+        self.parts().next_back().map(|part| part.segment.last_id)
     }
 
     /// Appends a put or a deletion to the history, and returns the bytes that its record takes in memory.
     #[inline]
     pub(crate) fn push(&mut self, change: &HistoryChange<'_>, sizes: &EngineSizes) -> u64 {
         let id = change.id;
-        assert!(self.last() < Some(id), "invariant: {id:?} is after {:?}", self.last());
+        assert!(
+            self.last_change_id() < Some(id),
+            "invariant: {id:?} is after {:?}",
+            self.last_change_id()
+        );
         assert!(id.revision >= self.compacted_before, "invariant: {id:?} is after the compaction");
-        let is_far = id.revision - self.pending.slots.first.revision > SPAN_MAX;
-        if is_far || self.pending.data.len() >= sizes.memory_segment_bytes {
-            self.seal(sizes);
+        // A segment stores revisions as 32-bit distances from its first one, so a revision beyond that needs a new segment.
+        let exceeds_revision_span =
+            id.revision - self.buffer.slot_table.first_id.revision > REVISION_SPAN_MAX;
+        if exceeds_revision_span || self.buffer.data.len() >= sizes.memory_segment_bytes {
+            self.seal_buffer(sizes);
         }
-        let bytes = self.pending.push(change);
-        self.kept += 1;
-        self.kept_bytes += cost(bytes, change.key.len());
-        self.record_bytes += (bytes + SLOT_BYTES) as u64;
-        (bytes + SLOT_BYTES) as u64
+        let record_bytes = self.buffer.push(change);
+        self.kept_records += 1;
+        self.kept_bytes += bytes_in_history_and_index(record_bytes, change.key.len());
+        self.kept_record_bytes += (record_bytes + SLOT_BYTES) as u64;
+        (record_bytes + SLOT_BYTES) as u64
     }
 
     /// Moves the buffered records into a new segment in memory. Joins it with the newest segments that are at most about twice as
-    /// large, so that many small writes leave few segments.
-    pub(crate) fn seal(&mut self, sizes: &EngineSizes) {
-        if self.pending.data.is_empty() {
+    /// large, so that many small writes leave few segments. A segment that has reached its full size is frozen: it is not joined
+    /// again.
+    pub(crate) fn seal_buffer(&mut self, sizes: &EngineSizes) {
+        if self.buffer.data.is_empty() {
             return;
         }
-        let full_bytes = sizes.memory_segment_bytes;
-        let mut bytes = self.pending.data.len();
-        let mut first = self.young.len();
-        while let Some(part) = first.checked_sub(1).map(|before| &self.young[before])
-            && bytes < full_bytes
-            && part.segment.blob.len() <= 2 * bytes + 256
-            && self.pending.slots.last.revision - part.first.revision <= SPAN_MAX
+        let full_segment_bytes = sizes.memory_segment_bytes;
+        let mut new_segment_bytes = self.buffer.data.len();
+        let mut first_joined = self.joinable.len();
+        while let Some(part) = first_joined.checked_sub(1).map(|previous| &self.joinable[previous])
+            && new_segment_bytes < full_segment_bytes
+            && part.segment.blob.len() <= 2 * new_segment_bytes + 256
+            && self.buffer.slot_table.last_id.revision - part.first_id.revision <= REVISION_SPAN_MAX
         {
-            bytes += part.segment.blob.len();
-            first -= 1;
+            new_segment_bytes += part.segment.blob.len();
+            first_joined -= 1;
         }
-        let last = self.pending.slots.last;
+        let last_id = self.buffer.slot_table.last_id;
         // With nothing to join, a buffer that is more than half full becomes the segment without a copy.
-        let body = if first == self.young.len() && 2 * bytes > self.pending.data.capacity() {
-            self.pending.take(full_bytes + full_bytes / 8)
+        let body = if first_joined == self.joinable.len()
+            && 2 * new_segment_bytes > self.buffer.data.capacity()
+        {
+            self.buffer.take_as_segment(full_segment_bytes + full_segment_bytes / 8)
         } else {
-            let joined = self.young[first..].iter().map(|part| part.segment.records());
-            of_heap(segment::join(&joined.chain([self.pending.records()]).collect::<Vec<_>>()))
+            let joined = self.joinable[first_joined..].iter().map(|part| part.segment.records());
+            unwrap_heap_read(segment::join(
+                &joined.chain([self.buffer.records()]).collect::<Vec<_>>(),
+            ))
         };
-        let segment = of_heap(Segment::open(Blob::in_memory(body)));
-        debug_assert_eq!(segment.last, last, "invariant: a new segment ends with the last change");
-        self.young.truncate(first);
-        self.young.push(HistoryPart::new(segment));
-        self.pending.data.clear();
-        self.pending.data.shrink_to(2 * full_bytes);
-        self.pending.slots.slots.clear();
-        if bytes >= full_bytes {
+        let segment = unwrap_heap_read(Segment::open(Blob::in_memory(body)));
+        debug_assert_eq!(
+            segment.last_id, last_id,
+            "invariant: a new segment ends with the last change"
+        );
+        self.joinable.truncate(first_joined);
+        self.joinable.push(HistoryPart::new(segment));
+        self.buffer.data.clear();
+        self.buffer.data.shrink_to(2 * full_segment_bytes);
+        self.buffer.slot_table.slots.clear();
+        if new_segment_bytes >= full_segment_bytes {
             self.freeze();
         }
     }
 
     /// Stops merging the existing in-memory segments with newer ones, so that they stay the same while a background job runs.
     pub(crate) fn freeze(&mut self) {
-        if !self.young.is_empty() {
-            Arc::make_mut(&mut self.sealed).append(&mut self.young);
+        if !self.joinable.is_empty() {
+            Arc::make_mut(&mut self.frozen).append(&mut self.joinable);
         }
     }
 
     /// Replaces the adjacent segments `inputs` by `new`, which must have all their records that are not compacted.
-    pub(crate) fn replace(&mut self, inputs: &[HistoryPart], new: Segment) {
-        let first = self.sealed.partition_point(|part| part.first < inputs[0].first);
+    pub(crate) fn replace_segments(&mut self, inputs: &[HistoryPart], new: Segment) {
+        let first_position = self.frozen.partition_point(|part| part.first_id < inputs[0].first_id);
         let new = HistoryPart::new(new);
-        let kept: u64 = inputs.iter().map(HistoryPart::kept).sum();
-        assert_eq!(new.kept(), kept, "invariant: no record is lost");
-        let old = Arc::make_mut(&mut self.sealed).splice(first..first + inputs.len(), [new]);
-        let is_same = |(old, input): (HistoryPart, &HistoryPart)| {
-            Arc::ptr_eq(&old.segment, &input.segment) && old.kept() == input.kept()
+        let kept_records: u64 = inputs.iter().map(HistoryPart::kept_records).sum();
+        assert_eq!(new.kept_records(), kept_records, "invariant: no record is lost");
+        let old = Arc::make_mut(&mut self.frozen)
+            .splice(first_position..first_position + inputs.len(), [new]);
+        let is_unchanged = |(old, input): (HistoryPart, &HistoryPart)| {
+            Arc::ptr_eq(&old.segment, &input.segment) && old.kept_records() == input.kept_records()
         };
-        assert!(old.zip(inputs).all(is_same), "invariant: one job at a time changes a segment");
+        assert!(
+            old.zip(inputs).all(is_unchanged),
+            "invariant: one job at a time changes a segment"
+        );
     }
 
     /// Looks up segment `number`: (records, segment, last change id). The write buffer comes last, with `None` as its segment.
     #[inline]
-    fn get(&self, number: usize) -> Option<(Records<'_>, Option<&HistoryPart>, ChangeId)> {
-        let young = number.wrapping_sub(self.sealed.len());
-        match self.sealed.get(number).or_else(|| self.young.get(young)) {
-            Some(part) => Some((part.segment.records(), Some(part), part.segment.last)),
-            None if young == self.young.len() && !self.pending.data.is_empty() => {
-                Some((self.pending.records(), None, self.pending.slots.last))
+    fn segment_at(&self, number: usize) -> Option<(Records<'_>, Option<&HistoryPart>, ChangeId)> {
+        // The numbers count the frozen segments, then the joinable ones. For a frozen segment, this wraps and is not used.
+        let joinable_index = number.wrapping_sub(self.frozen.len());
+        match self.frozen.get(number).or_else(|| self.joinable.get(joinable_index)) {
+            Some(part) => Some((part.segment.records(), Some(part), part.segment.last_id)),
+            None if joinable_index == self.joinable.len() && !self.buffer.data.is_empty() => {
+                Some((self.buffer.records(), None, self.buffer.slot_table.last_id))
             }
             None => None,
         }
     }
 
-    /// The number of the segment that would have change `id`: the last one that begins at or before `id`, or else 0.
+    /// The number of the segment that would have change `id`: the last one that begins at or before `id`, or else 0. The write
+    /// buffer counts as the last segment.
     #[inline]
-    fn segment_of(&self, id: ChangeId) -> usize {
-        let begun = |parts: &[HistoryPart]| parts.partition_point(|part| part.first <= id);
-        let mut count = begun(&self.sealed) + begun(&self.young);
-        if !self.pending.data.is_empty() && self.pending.slots.first <= id {
-            count += 1;
+    fn segment_number_of(&self, id: ChangeId) -> usize {
+        let count_begun = |parts: &[HistoryPart]| parts.partition_point(|part| part.first_id <= id);
+        let mut begun_segments = count_begun(&self.frozen) + count_begun(&self.joinable);
+        if !self.buffer.data.is_empty() && self.buffer.slot_table.first_id <= id {
+            begun_segments += 1;
         }
-        count.saturating_sub(1)
+        begun_segments.saturating_sub(1)
     }
 
     /// Speeds up a later search for change `id`: prefetches its likely place in a segment's table of ids into the CPU's cache.
     #[inline]
     pub(crate) fn prefetch_slot(&self, id: ChangeId) {
-        if let Some((records, _, last)) = self.get(self.segment_of(id)) {
-            records.prefetch_slot(id, last);
+        if let Some((records, _, last_id)) = self.segment_at(self.segment_number_of(id)) {
+            records.prefetch_slot(id, last_id);
         }
     }
 
     /// Finds the first record at or after `id`: (segment number, index in the segment). The index may be the segment's end.
     #[inline]
     fn locate(&self, id: ChangeId) -> Checked<(usize, usize)> {
-        let number = self.segment_of(id);
-        let index =
-            self.get(number).map_or(Ok(0), |(records, _, last)| records.before(id, last))?;
-        Ok((number, index))
+        let segment_number = self.segment_number_of(id);
+        let index = self
+            .segment_at(segment_number)
+            .map_or(Ok(0), |(records, _, last_id)| records.count_before(id, last_id))?;
+        Ok((segment_number, index))
     }
 
     /// The location of the record `id`, even of a dead one. `None` if no segment has it.
     #[inline(always)]
     fn location_of(&self, id: ChangeId) -> Checked<Option<RecordLocation<'_>>> {
-        let (number, index) = self.locate(id)?;
-        let Some((records, part, _)) = self.get(number) else { return Ok(None) };
-        if index >= records.len() || records.id(index)? != id {
+        let (segment_number, record_index) = self.locate(id)?;
+        let Some((records, part, _)) = self.segment_at(segment_number) else { return Ok(None) };
+        if record_index >= records.len() || records.id(record_index)? != id {
             return Ok(None);
         }
-        Ok(Some(RecordLocation { number, part, records, index }))
+        Ok(Some(RecordLocation { segment_number, part, records, record_index }))
     }
 
     /// The location of the version `id`, which a change that is not compacted names as its previous one.
@@ -292,60 +328,62 @@ impl History {
     #[inline]
     pub(crate) fn find(&self, id: ChangeId) -> Checked<Option<(Records<'_>, usize)>> {
         Ok(match self.location_of(id)? {
-            Some(found) if !found.is_dead() => Some((found.records, found.index)),
+            Some(location) if !location.is_dead() => {
+                Some((location.records, location.record_index))
+            }
             _ => None,
         })
     }
 
     /// The bytes of a record, even a compacted one that is still in its segment. `None` if it is missing or damaged.
     pub(crate) fn record(&self, id: ChangeId) -> Option<&[u8]> {
-        let RecordLocation { records, index, .. } = self.location_of(id).ok().flatten()?;
-        let (_, record) = records.read(index).ok()?;
+        let RecordLocation { records, record_index, .. } = self.location_of(id).ok().flatten()?;
+        let (_, record) = records.read(record_index).ok()?;
         Some(record)
     }
 
     pub(crate) fn changes(&self, from: ChangeId) -> Checked<HistoryCursor<'_>> {
-        let (number, index) = self.locate(from)?;
-        Ok(HistoryCursor { history: self, number, index })
+        let (segment_number, record_index) = self.locate(from)?;
+        Ok(HistoryCursor { history: self, segment_number, record_index })
     }
 }
 
 /// Iterates over the changes that no compaction has removed, in the order of their ids.
 pub struct HistoryCursor<'a> {
     history: &'a History,
-    number: usize,
-    index: usize,
+    segment_number: usize,
+    record_index: usize,
 }
 
 impl<'a> HistoryCursor<'a> {
     /// Skips compacted records, and returns the records of the segment that has the next change. `None` at the history's end.
     #[inline]
-    fn find(&mut self) -> Option<Records<'a>> {
+    fn skip_dead_records(&mut self) -> Option<Records<'a>> {
         loop {
-            let (records, part, _) = self.history.get(self.number)?;
-            while self.index < records.len() {
-                if !part.is_some_and(|part| part.is_dead(self.index)) {
+            let (records, part, _) = self.history.segment_at(self.segment_number)?;
+            while self.record_index < records.len() {
+                if !part.is_some_and(|part| part.is_dead(self.record_index)) {
                     return Some(records);
                 }
-                self.index += 1;
+                self.record_index += 1;
             }
-            self.number += 1;
-            self.index = 0;
+            self.segment_number += 1;
+            self.record_index = 0;
         }
     }
 
     /// The id of the next change, without reading its record. `None` at the end of the history.
     #[inline]
     pub fn peek(&mut self) -> Checked<Option<ChangeId>> {
-        self.find().map(|records| records.id(self.index)).transpose()
+        self.skip_dead_records().map(|records| records.id(self.record_index)).transpose()
     }
 
     /// The next change. `None` at the end of the history.
     #[inline]
     pub fn try_next(&mut self) -> Checked<Option<HistoryChange<'a>>> {
-        let Some(records) = self.find() else { return Ok(None) };
-        let (change, _) = records.read_next(self.index)?;
-        self.index += 1;
+        let Some(records) = self.skip_dead_records() else { return Ok(None) };
+        let (change, _) = records.read_sequentially(self.record_index)?;
+        self.record_index += 1;
         Ok(Some(change))
     }
 }

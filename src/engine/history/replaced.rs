@@ -5,9 +5,9 @@ use crate::change::ChangeId;
 use crate::damage::Checked;
 
 /// Number of old key versions that are looked up in the history together, so that their CPU cache misses overlap.
-const BATCH: usize = 32;
+const VERSIONS_PER_BATCH: usize = 32;
 /// Bytes that reading a change takes from the caller's budget, in addition to the length of its value.
-const CHANGE_BYTES: usize = 128;
+const CHANGE_OVERHEAD_BYTES: usize = 128;
 
 /// The set of key versions up to revision `versions_until` that were overwritten or deleted up to revision `changes_until`. It
 /// takes a bit for each record of the history, and is valid for one snapshot only.
@@ -16,57 +16,59 @@ pub struct ReplacedVersions {
     versions_until: u64,
     changes_until: u64,
     /// The change at which `collect` resumes its scan of the history. `None` once the scan is complete.
-    next: Option<ChangeId>,
+    resume_at: Option<ChangeId>,
     /// For each history segment, a bitmap of the records that later changes have replaced. Empty until one of its bits is set.
-    segments: Vec<Vec<u64>>,
+    bitmaps: Vec<Vec<u64>>,
 }
 
 impl ReplacedVersions {
     /// An empty set of replaced key versions, which `collect` fills. `changes_until` must not be before the compacted revision.
     pub fn new(versions_until: u64, changes_until: u64) -> Self {
-        let next = Some(ChangeId::default());
-        Self { versions_until, changes_until, next, segments: Vec::new() }
+        let resume_at = Some(ChangeId::default());
+        Self { versions_until, changes_until, resume_at, bitmaps: Vec::new() }
     }
 
-    /// Scans `history` for overwritten or deleted key versions until `budget` bytes are spent. Returns true at the scan's end.
-    pub(crate) fn collect(&mut self, history: &History, budget: &mut usize) -> Checked<bool> {
-        let Some(next) = self.next else { return Ok(true) };
+    /// Scans `history` for overwritten or deleted key versions until `budget_bytes` are spent. Returns true at the scan's end.
+    pub(crate) fn collect(&mut self, history: &History, budget_bytes: &mut usize) -> Checked<bool> {
+        let Some(resume_at) = self.resume_at else { return Ok(true) };
         // Skip the compacted revisions: the versions that their changes replaced are already removed.
         let mut changes =
-            history.changes(next.max(ChangeId::first_of(history.compacted_before)))?;
+            history.changes(resume_at.max(ChangeId::first_of(history.compacted_before)))?;
         let mut paused_at = None;
-        let mut versions = Vec::with_capacity(BATCH);
+        let mut batch = Vec::with_capacity(VERSIONS_PER_BATCH);
         while let Some(id) = changes.peek()?.filter(|id| id.revision <= self.changes_until) {
-            if *budget == 0 {
+            if *budget_bytes == 0 {
                 paused_at = Some(id);
                 break;
             }
             let change = changes.try_next()?.expect("invariant: it was peeked");
-            *budget = budget.saturating_sub(CHANGE_BYTES + change.value.len());
+            *budget_bytes = budget_bytes.saturating_sub(CHANGE_OVERHEAD_BYTES + change.value.len());
             if let Some(id) = change.previous.filter(|id| id.revision <= self.versions_until) {
+                // The replaced versions are looked up in batches, after this prefetch, so that their CPU cache misses overlap.
                 history.prefetch_slot(id);
-                versions.push(id);
+                batch.push(id);
             }
-            if versions.len() == BATCH {
-                for id in versions.drain(..) {
+            if batch.len() == VERSIONS_PER_BATCH {
+                for id in batch.drain(..) {
                     self.add(history, id)?;
                 }
             }
         }
-        for id in versions {
+        for id in batch {
             self.add(history, id)?;
         }
-        self.next = paused_at;
+        self.resume_at = paused_at;
         Ok(paused_at.is_none())
     }
 
     /// Adds the key version `id` to the set, by setting its bit in the bitmap of its history segment.
     fn add(&mut self, history: &History, id: ChangeId) -> Checked<()> {
-        let RecordLocation { number, records, index, .. } = history.replaced_version(id)?;
-        self.segments.resize_with(self.segments.len().max(number + 1), Vec::new);
-        let bits = &mut self.segments[number];
+        let RecordLocation { segment_number, records, record_index, .. } =
+            history.replaced_version(id)?;
+        self.bitmaps.resize_with(self.bitmaps.len().max(segment_number + 1), Vec::new);
+        let bits = &mut self.bitmaps[segment_number];
         bits.resize(records.len().div_ceil(64), 0);
-        bits[index / 64] |= 1 << (index % 64);
+        bits[record_index / 64] |= 1 << (record_index % 64);
         Ok(())
     }
 
@@ -74,11 +76,14 @@ impl ReplacedVersions {
     /// first.
     #[inline]
     pub fn skip(&self, changes: &mut HistoryCursor<'_>) -> bool {
-        assert!(self.next.is_none(), "invariant: all versions are collected");
-        let word = self.segments.get(changes.number).and_then(|bits| bits.get(changes.index / 64));
-        let is_replaced = word.is_some_and(|word| word >> (changes.index % 64) & 1 != 0);
+        assert!(self.resume_at.is_none(), "invariant: all versions are collected");
+        let word = self
+            .bitmaps
+            .get(changes.segment_number)
+            .and_then(|bits| bits.get(changes.record_index / 64));
+        let is_replaced = word.is_some_and(|word| word >> (changes.record_index % 64) & 1 != 0);
         if is_replaced {
-            changes.index += 1;
+            changes.record_index += 1;
         }
         is_replaced
     }

@@ -3,60 +3,69 @@
 use std::ops::Range;
 
 use super::HistoryPart;
-use super::segment::{SPAN_MAX, Slots};
+use super::segment::{REVISION_SPAN_MAX, SlotTable};
 use crate::damage::Checked;
 use crate::sizes::EngineSizes;
 
 pub(crate) struct Rewrite {
     pub(crate) inputs: Vec<HistoryPart>,
     /// The position in `inputs` of the segment that is being copied.
-    input: usize,
+    input_index: usize,
     /// The index in that segment of the next record to copy.
-    record: usize,
+    next_record_index: usize,
     /// The end offset of the last record copied from the current input segment. Read-ahead continues from there.
-    read: usize,
-    slots: Slots,
+    read_ahead_offset: usize,
+    slot_table: SlotTable,
 }
 
 impl Rewrite {
     pub(crate) fn new(inputs: &[HistoryPart]) -> Self {
-        Self { inputs: inputs.to_vec(), input: 0, record: 0, read: 0, slots: Slots::default() }
+        Self {
+            inputs: inputs.to_vec(),
+            input_index: 0,
+            next_record_index: 0,
+            read_ahead_offset: 0,
+            slot_table: SlotTable::default(),
+        }
     }
 
-    /// How many leading segments of `parts` fit into one history file. At least one, unless `parts` is empty.
-    pub(crate) fn fitting(parts: &[HistoryPart], sizes: &EngineSizes) -> usize {
-        let mut bytes = 0;
-        let fit = parts.iter().take_while(|part| {
-            bytes += part.live_bytes();
-            bytes <= sizes.file_segment_bytes
-                && part.segment.last.revision - parts[0].first.revision <= SPAN_MAX
+    /// How many leading segments of `parts` fit into one history file. At least one, unless `parts` is empty. A file is limited
+    /// in its size, and in the distance between its first and last revision.
+    pub(crate) fn count_fitting_one_file(parts: &[HistoryPart], sizes: &EngineSizes) -> usize {
+        let mut total_bytes = 0;
+        let fitting = parts.iter().take_while(|part| {
+            total_bytes += part.bytes_without_dead();
+            total_bytes <= sizes.file_segment_bytes
+                && part.segment.last_id.revision - parts[0].first_id.revision <= REVISION_SPAN_MAX
         });
-        fit.count().max(1).min(parts.len())
+        fitting.count().max(1).min(parts.len())
     }
 
     /// Appends about `bytes` more bytes of the rewritten history segment to `out`. True once that segment is complete.
     pub(crate) fn step(&mut self, bytes: usize, out: &mut Vec<u8>) -> Checked<bool> {
-        let end = out.len().saturating_add(bytes);
-        while let Some(part) = self.inputs.get(self.input) {
+        let out_bytes_max = out.len().saturating_add(bytes);
+        while let Some(part) = self.inputs.get(self.input_index) {
             let records = part.segment.records();
-            for index in (self.record..records.len()).filter(|index| !part.is_dead(*index)) {
-                if out.len() >= end {
-                    self.record = index;
+            for index in
+                (self.next_record_index..records.len()).filter(|index| !part.is_dead(*index))
+            {
+                if out.len() >= out_bytes_max {
+                    self.next_record_index = index;
                     return Ok(false);
                 }
                 // Read ahead even across dead records, which are not copied: a sequential read is faster than a seek.
-                let until = records.range(index)?.end;
-                part.segment.blob.read_ahead(self.read, until);
-                self.read = until;
+                let record_end = records.byte_range(index)?.end;
+                part.segment.blob.read_ahead(self.read_ahead_offset, record_end);
+                self.read_ahead_offset = record_end;
                 let (change, record) = records.read(index)?;
                 out.extend_from_slice(record);
-                self.slots.push(change.id, record.len());
+                self.slot_table.push(change.id, record.len());
             }
-            self.input += 1;
-            self.record = 0;
-            self.read = 0;
+            self.input_index += 1;
+            self.next_record_index = 0;
+            self.read_ahead_offset = 0;
         }
-        self.slots.finish(out);
+        self.slot_table.finish(out);
         Ok(true)
     }
 }
@@ -64,28 +73,33 @@ impl Rewrite {
 /// Finds the first range of history segments that is worth rewriting as one: segments with many dead records (`is_sparse`) and
 /// their small neighbours, or at least four small ones of a similar size. So each rewrite either frees space or doubles a
 /// segment's size, which bounds write amplification.
-pub(crate) fn worth_rewriting(
+pub(crate) fn range_worth_rewriting(
     parts: &[HistoryPart],
     sizes: &EngineSizes,
     is_sparse: impl Fn(&HistoryPart) -> bool,
 ) -> Option<Range<usize>> {
-    let is_small = |part: &HistoryPart| part.live_bytes() <= sizes.file_segment_bytes / 8;
+    let is_small = |part: &HistoryPart| part.bytes_without_dead() <= sizes.file_segment_bytes / 8;
     for first in 0..parts.len() {
-        let rest = &parts[first..first + Rewrite::fitting(&parts[first..], sizes)];
-        let count = rest.iter().take_while(|part| is_sparse(part) || is_small(part)).count();
-        let mut sum = 0;
-        let mut largest = 0;
+        let fitting =
+            &parts[first..first + Rewrite::count_fitting_one_file(&parts[first..], sizes)];
+        let candidates =
+            fitting.iter().take_while(|part| is_sparse(part) || is_small(part)).count();
+        let mut total_bytes = 0;
+        let mut largest_bytes = 0;
         let begins_sparse = is_sparse(&parts[first]);
-        let mut most = 0;
-        for (before, part) in rest[..count].iter().enumerate() {
-            sum += part.live_bytes();
-            largest = largest.max(part.live_bytes());
-            if begins_sparse && is_sparse(part) || before >= 3 && largest * 2 <= sum {
-                most = before + 1;
+        let mut chosen_count = 0;
+        for (position, part) in fitting[..candidates].iter().enumerate() {
+            total_bytes += part.bytes_without_dead();
+            largest_bytes = largest_bytes.max(part.bytes_without_dead());
+            // The range may end here if it begins and ends with a sparse segment, or if it has at least four segments and none
+            // has more than half of its bytes.
+            if begins_sparse && is_sparse(part) || position >= 3 && largest_bytes * 2 <= total_bytes
+            {
+                chosen_count = position + 1;
             }
         }
-        if most > 0 {
-            return Some(first..first + most);
+        if chosen_count > 0 {
+            return Some(first..first + chosen_count);
         }
     }
     None

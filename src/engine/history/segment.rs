@@ -14,9 +14,9 @@ use crate::map::prefetch_lines;
 pub(crate) const SLOT_BYTES: usize = 12;
 pub(super) const FOOTER_BYTES: usize = 16;
 /// Limit of a segment's last revision minus its first: revisions are stored as 32-bit offsets from the first.
-pub(crate) const SPAN_MAX: u64 = u32::MAX as u64;
+pub(crate) const REVISION_SPAN_MAX: u64 = u32::MAX as u64;
 /// Approximate size of an index entry without its key.
-pub(super) const ENTRY_BYTES: u64 = 20;
+pub(super) const INDEX_ENTRY_OVERHEAD_BYTES: u64 = 20;
 
 const IS_LIVE: u64 = 1;
 const HAS_PREVIOUS: u64 = 2;
@@ -36,10 +36,12 @@ pub struct HistoryChange<'a> {
 }
 
 impl<'a> HistoryChange<'a> {
-    /// Appends the change's record to `out`: a checksum, lengths and flags, the previous version's id, and then the data. The
-    /// change's own id is not in the record, but in the segment's table of records.
+    /// Appends the change's record to `out`: a checksum, the length of `head` (the version's metadata) above two bits of flags,
+    /// the key's length, the previous version's id, and then the data. The change's own id is not in the record, but in the
+    /// segment's table of records.
     fn encode(&self, out: &mut Vec<u8>) {
         let begin = out.len();
+        // A placeholder for the checksum, which is filled in below.
         out.extend_from_slice(&[0; 4]);
         let flags = u64::from(self.is_live) + u64::from(self.previous.is_some()) * HAS_PREVIOUS;
         put_varint(out, (self.head.len() as u64) << 2 | flags);
@@ -55,23 +57,33 @@ impl<'a> HistoryChange<'a> {
         checksum.copy_from_slice(&record_checksum(self.id, rest).to_le_bytes());
     }
 
-    /// Parses the record of the change `id`. `None` if its checksum is wrong or it is malformed.
+    /// Parses the record of the change `id`. `None` if its checksum is wrong or it is malformed. `head` is the version's
+    /// metadata. `input.0` is the unread rest of the record: the checksum covers all that follows it, and the value is all that
+    /// follows `head`.
     #[inline]
     pub(crate) fn decode(id: ChangeId, record: &'a [u8]) -> Option<Self> {
         let mut input = ByteReader(record);
         if input.u32()? != record_checksum(id, input.0) {
             return None;
         }
-        let tag = input.varint()?;
+        let head_bytes_and_flags = input.varint()?;
         let key_bytes = input.varint()?;
         let mut previous = None;
-        if tag & HAS_PREVIOUS != 0 {
+        if head_bytes_and_flags & HAS_PREVIOUS != 0 {
+            // The previous version's revision is stored as its distance from this one.
             let revision = id.revision.checked_sub(input.varint()?)?;
             previous = Some(ChangeId { revision, sub: input.varint()?.try_into().ok()? });
         }
         let key = input.bytes(key_bytes)?;
-        let head = input.bytes(tag >> 2)?;
-        Some(Self { id, key, is_live: tag & IS_LIVE != 0, previous, head, value: input.0 })
+        let head = input.bytes(head_bytes_and_flags >> 2)?;
+        Some(Self {
+            id,
+            key,
+            is_live: head_bytes_and_flags & IS_LIVE != 0,
+            previous,
+            head,
+            value: input.0,
+        })
     }
 }
 
@@ -84,14 +96,14 @@ fn record_checksum(id: ChangeId, bytes: &[u8]) -> u32 {
 }
 
 /// The bytes that a change takes in the history and in the index.
-pub(crate) fn cost(record_bytes: usize, key_bytes: usize) -> u64 {
-    (record_bytes + SLOT_BYTES + key_bytes) as u64 + ENTRY_BYTES
+pub(crate) fn bytes_in_history_and_index(record_bytes: usize, key_bytes: usize) -> u64 {
+    (record_bytes + SLOT_BYTES + key_bytes) as u64 + INDEX_ENTRY_OVERHEAD_BYTES
 }
 
 /// Read access to the records of a segment, or of the write buffer.
 #[derive(Clone, Copy)]
 pub(crate) struct Records<'a> {
-    base: u64,
+    first_revision: u64,
     data: &'a [u8],
     slots: &'a [[u8; SLOT_BYTES]],
     /// The file that has the records. `None` if they are in the heap.
@@ -114,7 +126,7 @@ impl<'a> Records<'a> {
         if let Some(file) = self.file {
             let offset = self.data.len() + index * SLOT_BYTES;
             // This read only verifies the page's checksum: unlike a record, a slot has none.
-            file.get(offset..offset + SLOT_BYTES)?;
+            file.read(offset..offset + SLOT_BYTES)?;
         }
         let (numbers, _) = self.slots[index].as_chunks();
         Ok([0, 1, 2].map(|number| u32::from_le_bytes(numbers[number])))
@@ -122,13 +134,13 @@ impl<'a> Records<'a> {
 
     #[inline(always)]
     pub(crate) fn id(&self, index: usize) -> Checked<ChangeId> {
-        let [revision, sub, _] = self.slot(index)?;
-        Ok(ChangeId { revision: self.base + u64::from(revision), sub })
+        let [revision_distance, sub, _] = self.slot(index)?;
+        Ok(ChangeId { revision: self.first_revision + u64::from(revision_distance), sub })
     }
 
     /// The byte range of record `index` in the segment.
     #[inline]
-    pub(crate) fn range(&self, index: usize) -> Checked<Range<usize>> {
+    pub(crate) fn byte_range(&self, index: usize) -> Checked<Range<usize>> {
         let begin = if index == 0 { 0 } else { self.slot(index - 1)?[2] };
         Ok(begin as usize..self.slot(index)?[2] as usize)
     }
@@ -137,7 +149,7 @@ impl<'a> Records<'a> {
     #[inline]
     pub(crate) fn read(&self, index: usize) -> Checked<(HistoryChange<'a>, &'a [u8])> {
         let id = self.id(index)?;
-        let range = self.range(index)?;
+        let range = self.byte_range(index)?;
         let record = self.data.get(range.clone()).unwrap_or_default();
         let change = HistoryChange::decode(id, record).map(|change| (change, record));
         change.ok_or_else(|| self.damage(range.start, "the checksum of the record is wrong"))
@@ -145,14 +157,15 @@ impl<'a> Records<'a> {
 
     /// Returns record `index` as (decoded change, verified bytes), and starts read-ahead of the following records.
     #[inline]
-    pub(crate) fn read_next(&self, index: usize) -> Checked<(HistoryChange<'a>, &'a [u8])> {
+    pub(crate) fn read_sequentially(&self, index: usize) -> Checked<(HistoryChange<'a>, &'a [u8])> {
         if let Some(file) = self.file {
-            let record = self.range(index)?;
-            let slot = self.data.len() + index * SLOT_BYTES;
-            file.read_ahead(record.start, record.end);
-            // The table of ids and offsets follows all records, so read it ahead separately, in batches of 8192 entries.
+            let record_range = self.byte_range(index)?;
+            let slot_offset = self.data.len() + index * SLOT_BYTES;
+            file.read_ahead(record_range.start, record_range.end);
+            // The table of ids and offsets follows all records, so read it ahead separately, two batches of 8192 entries at a
+            // time.
             if index.is_multiple_of(8192) {
-                file.request(slot..slot + 2 * 8192 * SLOT_BYTES);
+                file.prefetch_from_disk(slot_offset..slot_offset + 2 * 8192 * SLOT_BYTES);
             }
         }
         self.read(index)
@@ -164,56 +177,70 @@ impl<'a> Records<'a> {
         prefetch_lines(self.data.get(range).unwrap_or_default(), 8);
     }
 
-    /// Prefetches into the CPU's cache the part of the segment's table of record offsets where change `id` probably is.
+    /// Prefetches into the CPU's cache the part of the segment's table of record offsets where change `id` probably is. `last_id`
+    /// is the id of the segment's last change.
     #[inline]
-    pub(crate) fn prefetch_slot(&self, id: ChangeId, last: ChangeId) {
-        let guess = id.revision.saturating_sub(self.base) as f64 * self.density(last);
-        let slots = self.slots.get((guess as usize).saturating_sub(1)..).unwrap_or_default();
+    pub(crate) fn prefetch_slot(&self, id: ChangeId, last_id: ChangeId) {
+        let estimated_index = id.revision.saturating_sub(self.first_revision) as f64
+            * self.records_per_revision(last_id);
+        let slots =
+            self.slots.get((estimated_index as usize).saturating_sub(1)..).unwrap_or_default();
         prefetch_lines(slots.as_flattened(), 2);
     }
 
-    /// The segment's average number of records per revision. `last` is the id of its last change.
+    /// The segment's average number of records per revision. `last_id` is the id of its last change.
     #[inline]
-    fn density(&self, last: ChangeId) -> f64 {
-        self.len() as f64 / (last.revision - self.base + 1) as f64
+    fn records_per_revision(&self, last_id: ChangeId) -> f64 {
+        self.len() as f64 / (last_id.revision - self.first_revision + 1) as f64
     }
 
-    pub(crate) fn request(&self, range: Range<usize>) {
+    /// Asks the kernel to read the bytes `range` of the segment into the page cache. Does nothing for records in the heap.
+    pub(crate) fn prefetch_from_disk(&self, range: Range<usize>) {
         if let Some(file) = self.file {
-            file.request(range);
+            file.prefetch_from_disk(range);
         }
     }
 
     /// Counts the segment's records before change `id`. The first probes interpolate, since revisions are mostly spread evenly.
+    /// Later ones bisect. `last_id` is the id of the segment's last change.
     #[inline]
-    pub(crate) fn before(&self, id: ChangeId, last: ChangeId) -> Checked<usize> {
-        if id > last {
+    pub(crate) fn count_before(&self, id: ChangeId, last_id: ChangeId) -> Checked<usize> {
+        if id > last_id {
             return Ok(self.len());
         }
-        if id.revision < self.base {
+        if id.revision < self.first_revision {
             return Ok(0);
         }
-        let density = self.density(last);
+        let records_per_revision = self.records_per_revision(last_id);
         let mut low = 0;
         let mut high = self.len();
-        let mut guess = (id.revision - self.base) as f64 * density;
+        let mut estimated_index = (id.revision - self.first_revision) as f64 * records_per_revision;
         let mut probes = 0;
         while low < high {
-            let middle =
-                if probes < 8 { (guess as usize).clamp(low, high - 1) } else { (low + high) / 2 };
-            let found = self.id(middle)?;
-            if found == id {
+            let middle = if probes < 8 {
+                (estimated_index as usize).clamp(low, high - 1)
+            } else {
+                (low + high) / 2
+            };
+            let probed_id = self.id(middle)?;
+            if probed_id == id {
                 return Ok(middle);
             }
-            if found < id {
+            if probed_id < id {
                 low = middle + 1;
             } else {
                 high = middle;
             }
-            let revisions = id.revision.wrapping_sub(found.revision).cast_signed() as f64;
-            let subs =
-                if revisions == 0.0 { f64::from(id.sub) - f64::from(found.sub) } else { 0.0 };
-            guess = middle as f64 + 0.5 + revisions * density + subs;
+            // Estimate the next probe from the signed distance to `id`: in revisions, or within one revision in sub revisions.
+            let revision_distance =
+                id.revision.wrapping_sub(probed_id.revision).cast_signed() as f64;
+            let sub_distance = if revision_distance == 0.0 {
+                f64::from(id.sub) - f64::from(probed_id.sub)
+            } else {
+                0.0
+            };
+            estimated_index =
+                middle as f64 + 0.5 + revision_distance * records_per_revision + sub_distance;
             probes += 1;
         }
         Ok(low)
@@ -222,75 +249,80 @@ impl<'a> Records<'a> {
 
 pub(crate) struct Segment {
     pub(crate) blob: Blob,
-    count: usize,
-    pub(crate) first: ChangeId,
-    pub(crate) last: ChangeId,
+    record_count: usize,
+    pub(crate) first_id: ChangeId,
+    pub(crate) last_id: ChangeId,
 }
 
 impl Segment {
     /// Opens a history segment: reads its footer (record count and first revision), and the ids of its first and last change.
     pub(crate) fn open(blob: Blob) -> Checked<Self> {
-        let numbers = blob.footer(FOOTER_BYTES)?.numbers().filter(|&[count, base]| {
+        let footer = blob.footer(FOOTER_BYTES)?.numbers().filter(|&[count, first_revision]| {
             (1..=((blob.len() - FOOTER_BYTES) / SLOT_BYTES) as u64).contains(&count)
-                && base < NUMBER_LIMIT
+                && first_revision < NUMBER_LIMIT
         });
         let invalid = |blob: &Blob| blob.damage(blob.len(), "the segment's footer is invalid");
-        let [count, base] = numbers.ok_or_else(|| invalid(&blob))?;
-        let first = ChangeId::first_of(base);
-        let mut segment = Self { blob, count: count as usize, first, last: first };
+        let [count, first_revision] = footer.ok_or_else(|| invalid(&blob))?;
+        // The ids are provisional: the real ones can only be read through a `Segment`.
+        let first = ChangeId::first_of(first_revision);
+        let mut segment =
+            Self { blob, record_count: count as usize, first_id: first, last_id: first };
         let records = segment.records();
         let first = records.id(0)?;
         let last = records.id(records.len() - 1)?;
-        if first.revision != base || last < first {
+        if first.revision != first_revision || last < first {
             return Err(invalid(&segment.blob));
         }
-        segment.first = first;
-        segment.last = last;
+        segment.first_id = first;
+        segment.last_id = last;
         Ok(segment)
     }
 
     /// The byte ranges that encode the change id of record `index`: its slot in the table of records, and the segment's footer.
-    pub(crate) fn places_of_id(&self, index: usize) -> impl Iterator<Item = Range<usize>> {
-        let footer = self.blob.len() - FOOTER_BYTES;
-        let slot = footer - (self.count - index) * SLOT_BYTES;
-        [slot..slot + SLOT_BYTES, footer..self.blob.len()].into_iter()
+    pub(crate) fn byte_ranges_of_id(&self, index: usize) -> impl Iterator<Item = Range<usize>> {
+        let footer_offset = self.blob.len() - FOOTER_BYTES;
+        let slot_offset = footer_offset - (self.record_count - index) * SLOT_BYTES;
+        [slot_offset..slot_offset + SLOT_BYTES, footer_offset..self.blob.len()].into_iter()
     }
 
     /// Splits the segment into its records and the table of their ids and offsets. Checksums are verified when these are read.
     #[inline]
     pub(crate) fn records(&self) -> Records<'_> {
-        let end = self.blob.len() - FOOTER_BYTES;
-        let body = self.blob.unverified(0..end).expect("invariant: it is within the body");
-        let (data, slots) = body.split_at(end - self.count * SLOT_BYTES);
-        let file = self.blob.file().map(|_| &self.blob);
-        Records { base: self.first.revision, data, slots: slots.as_chunks().0, file }
+        let footer_offset = self.blob.len() - FOOTER_BYTES;
+        let body =
+            self.blob.read_unverified(0..footer_offset).expect("invariant: it is within the body");
+        let (data, slots) = body.split_at(footer_offset - self.record_count * SLOT_BYTES);
+        let file = self.blob.file_id().map(|_| &self.blob);
+        Records { first_revision: self.first_id.revision, data, slots: slots.as_chunks().0, file }
     }
 }
 
 /// The directory of a segment under construction: the id and the end offset of each record.
 #[derive(Default)]
-pub(crate) struct Slots {
+pub(crate) struct SlotTable {
     pub(crate) slots: Vec<[u8; SLOT_BYTES]>,
-    pub(crate) first: ChangeId,
-    pub(crate) last: ChangeId,
+    pub(crate) first_id: ChangeId,
+    pub(crate) last_id: ChangeId,
     /// The end offset of the last record.
-    end: usize,
+    records_end: usize,
 }
 
-impl Slots {
-    /// Adds the table entry of the next record, which is `record_bytes` long. The first entry begins a new segment.
+impl SlotTable {
+    /// Adds the table entry of the next record, which is `record_bytes` long. The first entry begins a new segment. An entry has
+    /// the revision's distance from the segment's first, the sub revision, and the record's end offset.
     #[inline]
     pub(crate) fn push(&mut self, id: ChangeId, record_bytes: usize) {
         if self.slots.is_empty() {
-            self.first = id;
-            self.end = 0;
+            self.first_id = id;
+            self.records_end = 0;
         } else {
-            assert!(id > self.last, "invariant: {id:?} is after {:?}", self.last);
+            assert!(id > self.last_id, "invariant: {id:?} is after {:?}", self.last_id);
         }
-        self.last = id;
-        self.end += record_bytes;
-        let fit = |number: u64| u32::try_from(number).expect("invariant: a segment is bounded");
-        let numbers = [fit(id.revision - self.first.revision), id.sub, fit(self.end as u64)];
+        self.last_id = id;
+        self.records_end += record_bytes;
+        let to_u32 = |number: u64| u32::try_from(number).expect("invariant: a segment is bounded");
+        let numbers =
+            [to_u32(id.revision - self.first_id.revision), id.sub, to_u32(self.records_end as u64)];
         let mut slot = [0; SLOT_BYTES];
         slot.copy_from_slice(numbers.map(u32::to_le_bytes).as_flattened());
         self.slots.push(slot);
@@ -300,53 +332,54 @@ impl Slots {
     pub(crate) fn finish(&mut self, out: &mut Vec<u8>) {
         out.reserve_exact(self.slots.len() * SLOT_BYTES + FOOTER_BYTES);
         out.extend_from_slice(self.slots.as_flattened());
-        put_numbers(out, &[self.slots.len() as u64, self.first.revision]);
+        put_numbers(out, &[self.slots.len() as u64, self.first_id.revision]);
         self.slots.clear();
     }
 }
 
 /// The history's write buffer: records that are not in a segment yet.
 #[derive(Default)]
-pub(crate) struct PendingRecords {
+pub(crate) struct RecordBuffer {
     pub(crate) data: Vec<u8>,
-    pub(crate) slots: Slots,
+    pub(crate) slot_table: SlotTable,
 }
 
-impl PendingRecords {
+impl RecordBuffer {
     /// Encodes a change into the history's write buffer, and returns the encoded length in bytes.
     #[inline]
     pub(crate) fn push(&mut self, change: &HistoryChange<'_>) -> usize {
         let begin = self.data.len();
         change.encode(&mut self.data);
-        self.slots.push(change.id, self.data.len() - begin);
+        self.slot_table.push(change.id, self.data.len() - begin);
         self.data.len() - begin
     }
 
     /// Turns the buffered records into a segment's bytes without copying them, and allocates a new buffer of `capacity`.
-    pub(crate) fn take(&mut self, capacity: usize) -> Vec<u8> {
+    pub(crate) fn take_as_segment(&mut self, capacity: usize) -> Vec<u8> {
         let mut body = std::mem::replace(&mut self.data, Vec::with_capacity(capacity));
-        self.slots.finish(&mut body);
+        self.slot_table.finish(&mut body);
         body
     }
 
     pub(crate) fn records(&self) -> Records<'_> {
-        let Slots { slots, first, .. } = &self.slots;
-        Records { base: first.revision, data: &self.data, slots, file: None }
+        let SlotTable { slots, first_id, .. } = &self.slot_table;
+        Records { first_revision: first_id.revision, data: &self.data, slots, file: None }
     }
 }
 
 /// Concatenates `parts`, which are in the heap, into the bytes of one segment.
 pub(crate) fn join(parts: &[Records<'_>]) -> Checked<Vec<u8>> {
-    let count = parts.iter().map(Records::len).sum();
-    let bytes: usize = parts.iter().map(|part| part.data.len()).sum();
-    let mut out = Vec::with_capacity(bytes + count * SLOT_BYTES + FOOTER_BYTES);
-    let mut slots = Slots { slots: Vec::with_capacity(count), ..Slots::default() };
+    let record_count = parts.iter().map(Records::len).sum();
+    let record_bytes: usize = parts.iter().map(|part| part.data.len()).sum();
+    let mut out = Vec::with_capacity(record_bytes + record_count * SLOT_BYTES + FOOTER_BYTES);
+    let mut slot_table =
+        SlotTable { slots: Vec::with_capacity(record_count), ..SlotTable::default() };
     for part in parts {
         out.extend_from_slice(part.data);
         for index in 0..part.len() {
-            slots.push(part.id(index)?, part.range(index)?.len());
+            slot_table.push(part.id(index)?, part.byte_range(index)?.len());
         }
     }
-    slots.finish(&mut out);
+    slot_table.finish(&mut out);
     Ok(out)
 }

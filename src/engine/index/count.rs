@@ -2,58 +2,85 @@
 
 use super::Index;
 use crate::change::ChangeId;
-use crate::damage::{Checked, of_heap};
-use crate::run::{IndexEntry, KeyBounds, Run, WeightSum};
+use crate::damage::{Checked, unwrap_heap_read};
+use crate::run::{IndexEntry, KeyBounds, LiveKeyCounter, Run};
 
 /// The progress of a resumable count of keys. All its steps must read the same snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CountProgress {
-    /// Number of index runs whose keys are completely counted. The next call of `count_some` skips them.
-    runs: usize,
-    /// The offset in a partly counted index run at which the next call of `count_some` continues.
-    done: u64,
-    sum: i64,
+    /// Number of index runs whose keys are completely counted. The next call of `continue_count` skips them.
+    counted_runs: usize,
+    /// The offset in a partly counted index run at which the next call of `continue_count` continues.
+    resume_offset: u64,
+    live_keys: i64,
 }
 
 impl Index {
-    /// Continues a count of the live keys in `from..to`. Returns `None` if it pauses after reading `budget` index entries.
-    pub(crate) fn count_some(
+    /// Continues a count of the keys in `from..to` that exist just after the change `until`: creations minus deletions, in all
+    /// runs and in the write buffer. If it pauses after reading `budget_entries`, it updates `progress` and returns `None`.
+    pub(crate) fn continue_count(
         &self,
-        count: &mut CountProgress,
+        progress: &mut CountProgress,
         from: &[u8],
         to: Option<&[u8]>,
         until: ChangeId,
-        budget: &mut usize,
+        budget_entries: &mut usize,
     ) -> Checked<Option<u64>> {
         if to.is_some_and(|to| to <= from) {
             return Ok(Some(0));
         }
         let from = if from.is_empty() { None } else { Some(from) };
         let bounds = KeyBounds { from, to };
-        let mut sum = WeightSum { until, budget, done: count.done, sum: count.sum };
-        for (number, run) in self.runs.iter().enumerate().skip(count.runs) {
-            if !sum.add_run(run, bounds)? {
-                *count = CountProgress { runs: number, done: sum.done, sum: sum.sum };
+        let mut counter = LiveKeyCounter {
+            until,
+            budget_entries,
+            resume_offset: progress.resume_offset,
+            live_keys: progress.live_keys,
+        };
+        for (run_index, run) in self.runs.iter().enumerate().skip(progress.counted_runs) {
+            if !counter.add_run(run, bounds)? {
+                *progress = CountProgress {
+                    counted_runs: run_index,
+                    resume_offset: counter.resume_offset,
+                    live_keys: counter.live_keys,
+                };
                 return Ok(None);
             }
-            sum.done = 0;
+            counter.resume_offset = 0;
         }
-        of_heap(sum.add_leaf(&self.pending(), bounds));
-        Ok(Some(sum.sum.try_into().expect("invariant: a key is deleted only while it is live")))
+        unwrap_heap_read(counter.add_leaf(&self.buffer_as_leaf(), bounds));
+        Ok(Some(
+            counter
+                .live_keys
+                .try_into()
+                .expect("invariant: a key is deleted only while it is live"),
+        ))
     }
 
     /// The number of keys in `from..to` that exist after the newest change. A `to` of `None` means no upper bound.
     pub(crate) fn count(&self, from: &[u8], to: Option<&[u8]>) -> Checked<u64> {
-        let mut budget = usize::MAX;
-        let count =
-            self.count_some(&mut CountProgress::default(), from, to, ChangeId::MAX, &mut budget)?;
+        let mut budget_entries = usize::MAX;
+        let count = self.continue_count(
+            &mut CountProgress::default(),
+            from,
+            to,
+            ChangeId::MAX,
+            &mut budget_entries,
+        )?;
         Ok(count.expect("invariant: the budget is unbounded"))
     }
 
     /// The last key `k` of `run` for which `from..k` has no live key in the whole index. `None` if `run` has no such key.
-    pub(super) fn last_dead<'a>(&self, run: &'a Run, from: &[u8]) -> Checked<Option<&'a [u8]>> {
-        let is_dead = |entry: IndexEntry<'_>| Ok(self.count(from, Some(entry.key))? == 0);
-        let last = run.last_where(|node| node.partition_point(0..node.len(), is_dead))?;
+    pub(super) fn end_of_deleted_keys<'a>(
+        &self,
+        run: &'a Run,
+        from: &[u8],
+    ) -> Checked<Option<&'a [u8]>> {
+        let has_no_live_key_before =
+            |entry: IndexEntry<'_>| Ok(self.count(from, Some(entry.key))? == 0);
+        let last = run.last_entry_before(|node| {
+            node.partition_point(0..node.len(), has_no_live_key_before)
+        })?;
         Ok(last.map(|entry| entry.key))
     }
 }

@@ -13,18 +13,18 @@ use crate::run::{IndexEntry, Residence, Run, descend, newest_entries};
 
 /// The newest index entries of some keys, looked up in advance. A later write of such a key searches only the changes since then.
 pub struct CachedLookUps {
-    pub(super) lineage: Arc<()>,
+    pub(super) index_identity: Arc<()>,
     /// These cached look-ups may lack the changes from this revision on, so the index must still be searched for those.
-    pub(super) since: u64,
+    pub(super) since_revision: u64,
     hashes: Vec<KeyHash>,
-    keys: Vec<Key>,
+    keys: Vec<CachedKey>,
     /// The looked-up keys, concatenated, each followed by the payload of its index entry.
-    bytes: Vec<u8>,
+    keys_and_payloads: Vec<u8>,
 }
 
-struct Key {
-    key: Range<usize>,
-    end: usize,
+struct CachedKey {
+    key_range: Range<usize>,
+    payload_end: usize,
     /// The key's newest change: (its id, whether the key exists after it, whether it existed before). `None` for an unknown key.
     entry: Option<(ChangeId, bool, bool)>,
 }
@@ -33,14 +33,14 @@ struct Key {
 #[derive(Default)]
 pub(super) struct CachedEntry<'a> {
     /// Runs with changes from this revision on may have a newer entry.
-    pub(super) since: u64,
+    pub(super) since_revision: u64,
     /// The key's newest entry at the look-up. `None` if it had no entry.
     pub(super) entry: Option<IndexEntry<'a>>,
 }
 
 impl fmt::Debug for CachedLookUps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Found").field("since", &self.since).finish_non_exhaustive()
+        f.debug_struct("Found").field("since", &self.since_revision).finish_non_exhaustive()
     }
 }
 
@@ -48,41 +48,50 @@ impl CachedLookUps {
     /// The cached result of looking up `key`. `None` if it was not looked up.
     #[inline]
     pub(super) fn get(&self, key: &[u8], hash: KeyHash) -> Option<CachedEntry<'_>> {
-        let found = &self.keys[self.hashes.iter().position(|other| *other == hash)?];
-        let own = &self.bytes[found.key.clone()];
-        if own != key {
+        let cached = &self.keys[self.hashes.iter().position(|other| *other == hash)?];
+        let cached_key = &self.keys_and_payloads[cached.key_range.clone()];
+        // Another key may have the same hash.
+        if cached_key != key {
             return None;
         }
-        let payload = &self.bytes[found.key.end..found.end];
-        let entry =
-            |(id, is_live, was_live)| IndexEntry { key: own, id, is_live, was_live, payload };
-        Some(CachedEntry { since: self.since, entry: found.entry.map(entry) })
+        let payload = &self.keys_and_payloads[cached.key_range.end..cached.payload_end];
+        let entry = |(id, is_live, was_live)| IndexEntry {
+            key: cached_key,
+            id,
+            is_live,
+            was_live,
+            payload,
+        };
+        Some(CachedEntry { since_revision: self.since_revision, entry: cached.entry.map(entry) })
     }
 
-    /// Looks up a few dozen keys in an index's `runs`, to speed up later writes of them. `lineage` identifies that index.
+    /// Looks up a few dozen keys in an index's `runs`, to speed up later writes of them. `index_identity` identifies that index.
+    /// `residence` says whether to expect the runs in memory or on the disk.
     pub(crate) fn new<'a>(
         runs: &[Arc<Run>],
-        lineage: &Arc<()>,
+        index_identity: &Arc<()>,
         keys: impl Iterator<Item = &'a [u8]>,
-        from: Residence,
+        residence: Residence,
     ) -> Checked<Self> {
-        let descents = descend(runs, keys, from)?;
-        let mut bytes = Vec::with_capacity(descents.iter().map(|it| it.key.len() + 16).sum());
+        let descents = descend(runs, keys, residence)?;
+        let mut keys_and_payloads =
+            Vec::with_capacity(descents.iter().map(|it| it.key.len() + 16).sum());
         let mut keys = Vec::with_capacity(descents.len());
-        newest_entries(&descents, from, |key, entry| {
-            let begin = bytes.len();
-            bytes.extend_from_slice(key);
-            let key = begin..bytes.len();
-            bytes.extend_from_slice(entry.map_or(&[], |entry| entry.payload));
+        newest_entries(&descents, residence, |key, entry| {
+            let begin = keys_and_payloads.len();
+            keys_and_payloads.extend_from_slice(key);
+            let key_range = begin..keys_and_payloads.len();
+            keys_and_payloads.extend_from_slice(entry.map_or(&[], |entry| entry.payload));
             let entry = entry.map(|it| (it.id, it.is_live, it.was_live));
-            keys.push(Key { key, end: bytes.len(), entry });
+            keys.push(CachedKey { key_range, payload_end: keys_and_payloads.len(), entry });
         })?;
         Ok(Self {
-            lineage: Arc::clone(lineage),
-            since: runs.last().map_or(0, |run| run.footer.newest),
+            index_identity: Arc::clone(index_identity),
+            // A later write still searches the runs that have changes from this revision on.
+            since_revision: runs.last().map_or(0, |run| run.footer.newest_revision),
             hashes: descents.iter().map(|it| it.hash).collect(),
             keys,
-            bytes,
+            keys_and_payloads,
         })
     }
 }

@@ -6,7 +6,7 @@ use crate::damage::Checked;
 use crate::run::{Direction, IndexEntry, Run, RunCursor, RunQueue};
 
 /// After this many deleted keys in a row, `next_live` skips further ones by binary search, which is then faster than iterating.
-const DEAD_BEFORE_COUNT: usize = 512;
+const DELETED_KEYS_BEFORE_JUMP: usize = 512;
 
 /// Iterates over the keys of all index runs in order, each with its newest entry as of the change `until`. Keys that were deleted
 /// or not yet created then are yielded too, so that the work of each `try_next` is bounded.
@@ -15,7 +15,7 @@ pub struct KeyCursor<'a> {
     until: ChangeId,
     direction: Direction,
     /// The cursors of the runs. Each is at the newest entry of a key.
-    runs: RunQueue<'a>,
+    queue: RunQueue<'a>,
     /// The index run in which this iterator found the key that it yielded last.
     last_run: Option<&'a Run>,
 }
@@ -23,25 +23,31 @@ pub struct KeyCursor<'a> {
 impl<'a> KeyCursor<'a> {
     /// A cursor over the write buffer, and over the runs that can have changes up to `until`. It yields nothing before a seek.
     fn new(index: &'a Index, until: ChangeId, direction: Direction) -> Self {
-        let runs = index.runs.iter().filter(|run| run.footer.oldest <= until.revision);
+        let runs = index.runs.iter().filter(|run| run.footer.oldest_revision <= until.revision);
         let mut cursors = Vec::with_capacity(index.runs.len() + 1);
         cursors.extend(runs.map(|run| RunCursor::new(run)));
-        cursors.push(RunCursor::of_leaf(index.pending()));
-        Self { index, until, direction, runs: RunQueue::new(cursors), last_run: None }
+        cursors.push(RunCursor::of_leaf(index.buffer_as_leaf()));
+        Self { index, until, direction, queue: RunQueue::new(cursors), last_run: None }
     }
 
-    pub(crate) fn from(index: &'a Index, from: &[u8], until: ChangeId) -> Checked<Self> {
+    /// Iterates over the keys from `from` on in ascending order, each with its newest entry up to the change `until`.
+    pub(crate) fn ascending_from(index: &'a Index, from: &[u8], until: ChangeId) -> Checked<Self> {
         let mut keys = Self::new(index, until, Direction::Ascending);
-        keys.runs.seek(from)?;
+        keys.queue.seek(from)?;
         Ok(keys)
     }
 
-    /// Iterates over the keys below `end` in descending order, or over all keys if `end` is `None`.
-    pub(crate) fn before(index: &'a Index, end: Option<&[u8]>, until: ChangeId) -> Checked<Self> {
+    /// Iterates over the keys below `end` in descending order, or over all keys if `end` is `None`. Each key comes with its
+    /// newest entry up to the change `until`.
+    pub(crate) fn descending_before(
+        index: &'a Index,
+        end: Option<&[u8]>,
+        until: ChangeId,
+    ) -> Checked<Self> {
         let mut keys = Self::new(index, until, Direction::Descending);
-        for number in 0..keys.runs.cursors.len() {
-            keys.runs.cursors[number].seek_before(end)?;
-            keys.runs.enqueue(number, Direction::Descending);
+        for cursor_index in 0..keys.queue.cursors.len() {
+            keys.queue.cursors[cursor_index].seek_before(end)?;
+            keys.queue.enqueue(cursor_index, Direction::Descending);
         }
         Ok(keys)
     }
@@ -49,7 +55,7 @@ impl<'a> KeyCursor<'a> {
     /// The key that the next call of `try_next` yields. `None` after the last key.
     #[inline]
     pub fn peek(&self) -> Option<&'a [u8]> {
-        self.runs.peek()
+        self.queue.peek()
     }
 
     /// The next key before `end` that exists now. Long stretches of deleted keys are skipped by a binary search.
@@ -58,20 +64,20 @@ impl<'a> KeyCursor<'a> {
             self.until == ChangeId::MAX && self.direction == Direction::Ascending,
             "invariant: only an ascending walk of the newest keys skips deleted ones"
         );
-        let mut dead = 0;
+        let mut deleted_keys = 0;
         while self.peek().is_some_and(|key| end.is_none_or(|end| key < end)) {
             let Some((key, entry)) = self.try_next()? else { break };
             if let Some(live) = entry.filter(|entry| entry.is_live) {
                 return Ok(Some(live));
             }
-            dead += 1;
+            deleted_keys += 1;
             // After many deleted keys, jump to the last key of the current run before which no live key is left.
-            if dead % DEAD_BEFORE_COUNT == 0
+            if deleted_keys % DELETED_KEYS_BEFORE_JUMP == 0
                 && let Some(run) = self.last_run
-                && let Some(last) = self.index.last_dead(run, key)?
-                && last > key
+                && let Some(jump_target) = self.index.end_of_deleted_keys(run, key)?
+                && jump_target > key
             {
-                self.runs.seek(last)?;
+                self.queue.seek(jump_target)?;
             }
         }
         Ok(None)
@@ -80,31 +86,33 @@ impl<'a> KeyCursor<'a> {
     /// The next key, with its newest entry up to `until` if it has one. `None` after the last key.
     #[inline]
     pub fn try_next(&mut self) -> Checked<Option<(&'a [u8], Option<IndexEntry<'a>>)>> {
-        let Some((key, mut number)) = self.runs.order.pop() else { return Ok(None) };
-        self.last_run = self.runs.cursors[number].run;
+        let Some((key, mut cursor_index)) = self.queue.sorted.pop() else { return Ok(None) };
+        self.last_run = self.queue.cursors[cursor_index].run;
         // Several runs may have the key, and come newest first. Take the first entry up to `until`, and move all past the key.
-        let mut visible = None;
+        let mut visible_entry = None;
         loop {
-            let cursor = &mut self.runs.cursors[number];
+            let cursor = &mut self.queue.cursors[cursor_index];
             let mut is_at_key = true;
-            if visible.is_none() {
+            if visible_entry.is_none() {
                 if cursor.entry.is_some_and(|entry| entry.id > self.until) {
-                    cursor.advance(key, self.until)?;
+                    cursor.skip_newer_than(key, self.until)?;
                     is_at_key = cursor.entry.is_some_and(|entry| entry.key == key);
                 }
                 if is_at_key {
-                    visible = cursor.entry;
+                    visible_entry = cursor.entry;
                 }
             }
             match self.direction {
-                Direction::Ascending if is_at_key => cursor.skip(key)?,
+                Direction::Ascending if is_at_key => cursor.skip_key(key)?,
                 Direction::Ascending => {}
                 Direction::Descending => cursor.seek_before(Some(key))?,
             }
-            let same = self.runs.order.pop_if(|(other, _)| *other == key);
-            self.runs.enqueue(number, self.direction);
-            let Some((_, next)) = same else { return Ok(Some((key, visible))) };
-            number = next;
+            let other_run_at_key = self.queue.sorted.pop_if(|(other, _)| *other == key);
+            self.queue.enqueue(cursor_index, self.direction);
+            let Some((_, next_cursor_index)) = other_run_at_key else {
+                return Ok(Some((key, visible_entry)));
+            };
+            cursor_index = next_cursor_index;
         }
     }
 }
@@ -117,12 +125,12 @@ pub struct TableCursor<'a> {
 
 impl<'a> TableCursor<'a> {
     pub(crate) fn new(index: &'a Index, from: &[u8], end: Option<Vec<u8>>) -> Checked<Self> {
-        Ok(Self { keys: KeyCursor::from(index, from, ChangeId::MAX)?, end })
+        Ok(Self { keys: KeyCursor::ascending_from(index, from, ChangeId::MAX)?, end })
     }
 
     /// Continues with the first record at or after `key`.
     pub fn seek(&mut self, key: &[u8]) -> Checked<()> {
-        self.keys.runs.seek(key)
+        self.keys.queue.seek(key)
     }
 
     /// The next record's key and value. `None` after the last record.

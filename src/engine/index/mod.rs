@@ -13,9 +13,9 @@ pub use self::count::CountProgress;
 use self::found::CachedEntry;
 pub use self::found::CachedLookUps;
 pub use self::keys::{KeyCursor, TableCursor};
-pub(crate) use self::writer::{MemoryMerges, tier};
+pub(crate) use self::writer::{MemoryMerges, run_count_to_merge};
 use crate::change::ChangeId;
-use crate::damage::{Checked, of_heap};
+use crate::damage::{Checked, unwrap_heap_read};
 use crate::run::filter::KeyHash;
 use crate::run::{IndexEntry, Run, RunCursor, RunNode, RunQueue, find_newest};
 
@@ -25,55 +25,65 @@ pub(crate) const ALL_COMPACTED: u64 = u64::MAX;
 #[derive(Default)]
 pub(crate) struct Index {
     pub(crate) runs: Vec<Arc<Run>>,
-    /// The offsets in `cells` of the buffered entries, sorted by key, the newest change first.
-    slots: Vec<[u8; 4]>,
-    cells: Vec<u8>,
+    /// The offsets in `buffer_cells` of the buffered entries, sorted by key, the newest change first.
+    buffer_slots: Vec<[u8; 4]>,
+    buffer_cells: Vec<u8>,
     /// The number of live keys.
-    pub(crate) live: u64,
+    pub(crate) live_keys: u64,
     /// Identifies this index and its snapshots by pointer equality, so that key look-ups made in another index are not reused.
-    pub(crate) lineage: Arc<()>,
-    pub(crate) found: Option<CachedLookUps>,
+    pub(crate) identity: Arc<()>,
+    pub(crate) cached_look_ups: Option<CachedLookUps>,
 }
 
 impl Index {
-    /// Caches `found`, key look-ups that were done in advance. Discards them if they are from another index, or older than the
+    /// Caches `look_ups`, key look-ups that were done in advance. Discards them if they are from another index, or older than the
     /// revision `compacted_before`: a key may have been deleted since, and a merge may have dropped its tombstone.
-    pub(crate) fn cache_look_ups(&mut self, found: CachedLookUps, compacted_before: u64) {
-        let is_valid =
-            Arc::ptr_eq(&found.lineage, &self.lineage) && compacted_before <= found.since;
-        self.found = if is_valid { Some(found) } else { None };
+    pub(crate) fn cache_look_ups(&mut self, look_ups: CachedLookUps, compacted_before: u64) {
+        let is_valid = Arc::ptr_eq(&look_ups.index_identity, &self.identity)
+            && compacted_before <= look_ups.since_revision;
+        self.cached_look_ups = if is_valid { Some(look_ups) } else { None };
     }
 
     /// An index of `runs`. `None` if the runs delete more keys than they create.
-    pub(crate) fn of(runs: Vec<Arc<Run>>) -> Option<Self> {
-        let live = runs.iter().map(|run| run.footer.weight).sum::<i64>().try_into().ok()?;
-        Some(Self { runs, live, ..Self::default() })
+    pub(crate) fn from_runs(runs: Vec<Arc<Run>>) -> Option<Self> {
+        let live_keys =
+            runs.iter().map(|run| run.footer.live_key_delta).sum::<i64>().try_into().ok()?;
+        Some(Self { runs, live_keys, ..Self::default() })
     }
 
-    /// A copy for readers that shares the runs. Call [`Index::seal`] first.
-    pub(crate) fn share(&self) -> Self {
-        assert!(self.slots.is_empty(), "invariant: pending entries are sealed first");
+    /// A copy for readers that shares the runs. Call [`Index::seal_buffer`] first.
+    pub(crate) fn clone_for_readers(&self) -> Self {
+        assert!(self.buffer_slots.is_empty(), "invariant: pending entries are sealed first");
         let runs = self.runs.clone();
-        let lineage = Arc::clone(&self.lineage);
-        Self { runs, slots: Vec::new(), cells: Vec::new(), live: self.live, lineage, found: None }
+        let identity = Arc::clone(&self.identity);
+        Self {
+            runs,
+            buffer_slots: Vec::new(),
+            buffer_cells: Vec::new(),
+            live_keys: self.live_keys,
+            identity,
+            cached_look_ups: None,
+        }
     }
 
-    /// Asserts, in debug builds, that the counter of live keys agrees with the runs. Call [`Index::seal`] first.
-    pub(crate) fn check_count(&self) {
+    /// Asserts, in debug builds, that the counter of live keys agrees with the runs. Call [`Index::seal_buffer`] first.
+    pub(crate) fn debug_check_count(&self) {
         debug_assert_eq!(
-            self.runs.iter().fold(0, |sum: u64, run| sum.wrapping_add_signed(run.footer.weight)),
-            self.live,
+            self.runs
+                .iter()
+                .fold(0, |sum: u64, run| sum.wrapping_add_signed(run.footer.live_key_delta)),
+            self.live_keys,
             "invariant: the weights of the runs add up to the live keys"
         );
     }
 
-    fn pending(&self) -> RunNode<'_> {
-        RunNode::of(&self.slots, &self.cells)
+    fn buffer_as_leaf(&self) -> RunNode<'_> {
+        RunNode::leaf_over(&self.buffer_slots, &self.buffer_cells)
     }
 
     /// The number of the index's sorted runs that are in files, and not only in memory.
-    pub(crate) fn files(&self) -> usize {
-        self.runs.partition_point(|run| run.blob.file().is_some())
+    pub(crate) fn runs_in_files(&self) -> usize {
+        self.runs.partition_point(|run| run.blob.file_id().is_some())
     }
 
     /// Reads the entries of all runs from the key `from` on: sorted by key, each key's newest entry first.
@@ -85,8 +95,8 @@ impl Index {
 
     /// The number of entries in the write buffer that sort before `(key, id)`.
     #[inline]
-    pub(crate) fn position_of(&self, key: &[u8], id: ChangeId) -> usize {
-        of_heap(self.pending().before(key, id))
+    pub(crate) fn buffer_position_of(&self, key: &[u8], id: ChangeId) -> usize {
+        unwrap_heap_read(self.buffer_as_leaf().count_before(key, id))
     }
 
     /// Returns (the newest entry of `key` at or before the change `until`, if any; the key's position in the write buffer).
@@ -96,8 +106,8 @@ impl Index {
         key: &[u8],
         until: ChangeId,
     ) -> Checked<(Option<IndexEntry<'_>>, usize)> {
-        let position = self.position_of(key, until);
-        let entry = match of_heap(self.pending().get(position)) {
+        let position = self.buffer_position_of(key, until);
+        let entry = match unwrap_heap_read(self.buffer_as_leaf().get(position)) {
             Some(entry) if entry.key == key => Some(entry),
             _ => self.find_in_runs(key, until)?,
         };
@@ -108,19 +118,24 @@ impl Index {
     #[inline]
     fn find_in_runs(&self, key: &[u8], until: ChangeId) -> Checked<Option<IndexEntry<'_>>> {
         let hash = KeyHash::of(key);
-        let cached = match &self.found {
-            Some(found) if until == ChangeId::MAX => found.get(key, hash).unwrap_or_default(),
+        let cached = match &self.cached_look_ups {
+            Some(look_ups) if until == ChangeId::MAX => look_ups.get(key, hash).unwrap_or_default(),
             _ => CachedEntry::default(),
         };
-        let runs = self.runs.iter().rev().take_while(|run| run.footer.newest >= cached.since);
+        // Without a cached look-up, `since_revision` is 0, and all runs are searched.
+        let runs = self
+            .runs
+            .iter()
+            .rev()
+            .take_while(|run| run.footer.newest_revision >= cached.since_revision);
         Ok(find_newest(runs, key, hash, until)?.or(cached.entry))
     }
 
     /// Prefetches the Bloom filter blocks of `key` in all runs into the CPU's cache. Does nothing while look-ups made in advance
-    /// are cached (`found`): with those, only the newest, small runs are searched.
+    /// are cached: with those, only the newest, small runs are searched.
     #[inline]
     pub(crate) fn prefetch_filter_blocks(&self, key: &[u8]) {
-        if self.found.is_none() {
+        if self.cached_look_ups.is_none() {
             let hash = KeyHash::of(key);
             for run in self.runs.iter().rev() {
                 run.prefetch_filter_block(hash);

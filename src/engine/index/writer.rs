@@ -10,50 +10,50 @@ use urd_base::coverage::RarePath;
 use super::Index;
 use crate::blob::Blob;
 use crate::change::ChangeId;
-use crate::damage::of_heap;
+use crate::damage::unwrap_heap_read;
 use crate::run::{IndexEntry, Merge, Run};
 use crate::sizes::EngineSizes;
 
 /// The write buffer becomes a run at this size, even with fewer than [`EngineSizes::buffer_entries`] entries.
-const PENDING_BYTES_MAX: usize = 1 << 20;
+const BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Bytes that each incremental merge of index runs reads per byte added to the index.
-const PACE: usize = 4;
+const MERGE_BYTES_PER_NEW_BYTE: usize = 4;
 /// Minimum number of sorted runs of the index that are merged into one.
-const FAN_IN: usize = 4;
+const MERGED_RUNS_MIN: usize = 4;
 
 /// How many of the newest runs to merge, or 0. `sizes` lists the oldest run first. Takes as many runs as possible, at least
-/// `FAN_IN`, such that the oldest has at most 3/8 of the others' total size. So a merge about quadruples a run's size.
-pub(crate) fn tier(sizes: impl DoubleEndedIterator<Item = u64>) -> usize {
-    let mut newer = 0;
-    let mut most = 0;
-    for (before, size) in sizes.rev().enumerate() {
-        if before + 1 >= FAN_IN && size * 8 <= newer * 3 {
-            most = before + 1;
+/// `MERGED_RUNS_MIN`, such that the oldest has at most 3/8 of the others' total size. So a merge about quadruples a run's size.
+pub(crate) fn run_count_to_merge(sizes: impl DoubleEndedIterator<Item = u64>) -> usize {
+    let mut newer_bytes = 0;
+    let mut count = 0;
+    for (newer_runs, run_bytes) in sizes.rev().enumerate() {
+        if newer_runs + 1 >= MERGED_RUNS_MIN && run_bytes * 8 <= newer_bytes * 3 {
+            count = newer_runs + 1;
         }
-        newer += size;
+        newer_bytes += run_bytes;
     }
-    most
+    count
 }
 
 /// The state of the incremental merges of an index's in-memory runs.
 #[derive(Default)]
 pub(crate) struct MemoryMerges {
     /// The unfinished merges, oldest first, each with its output so far.
-    merges: Vec<(Merge, Vec<u8>)>,
+    unfinished: Vec<(Merge, Vec<u8>)>,
     /// The newest index run that a checkpoint in progress writes to disk. Only newer runs may be merged in memory meanwhile.
-    frozen: Option<Arc<Run>>,
+    last_frozen_run: Option<Arc<Run>>,
 }
 
 impl MemoryMerges {
     /// Reserves the current runs of `index` for a checkpoint: drops their unfinished merges, and starts no new ones.
     pub(crate) fn freeze(&mut self, index: &Index) {
-        debug_assert!(index.slots.is_empty(), "invariant: a checkpoint leaves out no entry");
-        RarePath::MergeDropped.mark_if(!self.merges.is_empty());
-        *self = Self { merges: Vec::new(), frozen: index.runs.last().cloned() };
+        debug_assert!(index.buffer_slots.is_empty(), "invariant: a checkpoint leaves out no entry");
+        RarePath::MergeDropped.mark_if(!self.unfinished.is_empty());
+        *self = Self { unfinished: Vec::new(), last_frozen_run: index.runs.last().cloned() };
     }
 
-    pub(crate) fn thaw(&mut self) {
-        self.frozen = None;
+    pub(crate) fn unfreeze(&mut self) {
+        self.last_frozen_run = None;
     }
 }
 
@@ -63,77 +63,101 @@ impl Index {
     pub(crate) fn insert(&mut self, position: usize, entry: &IndexEntry<'_>) {
         debug_assert_eq!(
             position,
-            self.position_of(entry.key, ChangeId::MAX),
+            self.buffer_position_of(entry.key, ChangeId::MAX),
             "invariant: the position is of this key, and nothing was sealed since the look-up"
         );
-        let offset = u32::try_from(self.cells.len()).expect("invariant: few entries are pending");
-        self.slots.insert(position, offset.to_le_bytes());
-        entry.encode(&mut self.cells);
-        let live = self.live.checked_add_signed(entry.weight());
-        self.live = live.expect("invariant: a key is deleted only while it is live");
+        let offset =
+            u32::try_from(self.buffer_cells.len()).expect("invariant: few entries are pending");
+        // The encoded entries (cells) are appended as they come. Only their offsets (slots) are kept sorted.
+        self.buffer_slots.insert(position, offset.to_le_bytes());
+        entry.encode(&mut self.buffer_cells);
+        let live_keys = self.live_keys.checked_add_signed(entry.live_key_delta());
+        self.live_keys = live_keys.expect("invariant: a key is deleted only while it is live");
     }
 
     #[inline]
     pub(crate) fn is_buffer_full(&self, sizes: &EngineSizes) -> bool {
-        self.slots.len() >= sizes.buffer_entries || self.cells.len() >= PENDING_BYTES_MAX
+        self.buffer_slots.len() >= sizes.buffer_entries
+            || self.buffer_cells.len() >= BUFFER_BYTES_MAX
     }
 
     /// Turns the index's write buffer into a sorted run, and advances the unfinished merges of runs. Of a key's changes before
     /// the revision `compacted_before`, a merge keeps at most the newest.
-    pub(crate) fn seal(
+    pub(crate) fn seal_buffer(
         &mut self,
         merges: &mut MemoryMerges,
         compacted_before: u64,
         sizes: &EngineSizes,
     ) {
-        if self.slots.is_empty() {
+        if self.buffer_slots.is_empty() {
             return;
         }
-        let budget = (self.cells.len() * PACE).max(sizes.merge_step_bytes);
-        merges.merges.retain_mut(|(merge, out)| {
-            let is_complete = of_heap(merge.step(budget, out));
+        let step_bytes =
+            (self.buffer_cells.len() * MERGE_BYTES_PER_NEW_BYTE).max(sizes.merge_step_bytes);
+        merges.unfinished.retain_mut(|(merge, out)| {
+            let is_complete = unwrap_heap_read(merge.step(step_bytes, out));
             if is_complete {
                 RarePath::MergeInSteps.mark();
-                self.replace(&merge.inputs, in_memory(std::mem::take(out)));
+                self.replace_runs(&merge.inputs, open_run_in_memory(std::mem::take(out)));
             }
             !is_complete
         });
-        // Only the runs from `free` on may be merged: earlier ones are in files, or are taken by a merge or a checkpoint.
-        let busy = merges.merges.last().and_then(|(merge, _)| merge.inputs.last());
-        let busy = busy.or(merges.frozen.as_ref()).and_then(|last| self.position(last));
-        let free = busy.map_or(0, |last| last + 1).max(self.files());
-        let pending = (self.cells.len() + 4 * self.slots.len() + 128) as u64;
-        let run_bytes = self.runs[free..].iter().map(|run| run.blob.size());
-        let first = self.runs.len() - tier(run_bytes.chain([pending])).saturating_sub(1);
-        let bytes: u64 = self.runs[first..].iter().map(|run| run.blob.size()).sum();
-        // Merge the buffer with the runs from `first` on at once if they are small. Otherwise begin a merge in steps below.
-        let now = if bytes <= sizes.merge_at_once_bytes { first } else { self.runs.len() };
-        let run =
-            in_memory(of_heap(Merge::at_once(&self.runs[now..], self.pending(), compacted_before)));
-        self.runs.truncate(now);
+        // Only the runs from `first_unclaimed` on may be merged: earlier ones are in files, or are taken by a merge or a
+        // checkpoint.
+        let last_claimed = merges.unfinished.last().and_then(|(merge, _)| merge.inputs.last());
+        let last_claimed = last_claimed
+            .or(merges.last_frozen_run.as_ref())
+            .and_then(|last| self.position_of_run(last));
+        let first_unclaimed = last_claimed.map_or(0, |last| last + 1).max(self.runs_in_files());
+        // Estimate the size of the buffer as a run, and let it count as the newest run in the choice of the runs to merge.
+        let buffer_run_bytes = (self.buffer_cells.len() + 4 * self.buffer_slots.len() + 128) as u64;
+        let run_bytes = self.runs[first_unclaimed..].iter().map(|run| run.blob.stored_bytes());
+        let first_to_merge = self.runs.len()
+            - run_count_to_merge(run_bytes.chain([buffer_run_bytes])).saturating_sub(1);
+        let bytes_to_merge: u64 =
+            self.runs[first_to_merge..].iter().map(|run| run.blob.stored_bytes()).sum();
+        // Merge the buffer with the runs from `first_to_merge` on at once if they are small. Otherwise begin a merge in steps
+        // below.
+        let first_merged_now = if bytes_to_merge <= sizes.merge_at_once_bytes {
+            first_to_merge
+        } else {
+            self.runs.len()
+        };
+        let run = open_run_in_memory(unwrap_heap_read(Merge::at_once(
+            &self.runs[first_merged_now..],
+            self.buffer_as_leaf(),
+            compacted_before,
+        )));
+        self.runs.truncate(first_merged_now);
         if !run.is_empty() {
             self.runs.push(Arc::new(run));
         }
-        self.slots.clear();
-        self.cells.clear();
-        self.cells.shrink_to(2 * PENDING_BYTES_MAX);
-        if now > first {
-            let merge = Merge::new(self.runs[first..].to_vec(), compacted_before, true);
-            merges.merges.push((merge, Vec::with_capacity((bytes + pending) as usize)));
+        self.buffer_slots.clear();
+        self.buffer_cells.clear();
+        self.buffer_cells.shrink_to(2 * BUFFER_BYTES_MAX);
+        if first_merged_now > first_to_merge {
+            let merge = Merge::new(self.runs[first_to_merge..].to_vec(), compacted_before, true);
+            merges
+                .unfinished
+                .push((merge, Vec::with_capacity((bytes_to_merge + buffer_run_bytes) as usize)));
         }
     }
 
-    pub(crate) fn position(&self, run: &Arc<Run>) -> Option<usize> {
+    pub(crate) fn position_of_run(&self, run: &Arc<Run>) -> Option<usize> {
         self.runs.iter().position(|other| Arc::ptr_eq(other, run))
     }
 
     /// Puts the result of a merge in the place of its inputs.
-    pub(crate) fn replace(&mut self, inputs: &[Arc<Run>], run: Run) {
-        let first = self.position(&inputs[0]).expect("invariant: a run is in one merge at most");
-        let weight: i64 = inputs.iter().map(|run| run.footer.weight).sum();
-        assert_eq!(run.footer.weight, weight, "invariant: a merge keeps the number of keys");
+    pub(crate) fn replace_runs(&mut self, inputs: &[Arc<Run>], run: Run) {
+        let first_position =
+            self.position_of_run(&inputs[0]).expect("invariant: a run is in one merge at most");
+        let live_key_delta: i64 = inputs.iter().map(|run| run.footer.live_key_delta).sum();
+        assert_eq!(
+            run.footer.live_key_delta, live_key_delta,
+            "invariant: a merge keeps the number of keys"
+        );
         let new = if run.is_empty() { None } else { Some(Arc::new(run)) };
-        let old = self.runs.splice(first..first + inputs.len(), new);
+        let old = self.runs.splice(first_position..first_position + inputs.len(), new);
         assert!(
             old.zip(inputs).all(|(old, input)| Arc::ptr_eq(&old, input)),
             "invariant: the inputs of a merge are adjacent"
@@ -141,9 +165,10 @@ impl Index {
     }
 }
 
-fn in_memory(mut body: Vec<u8>) -> Run {
+/// Opens the run that a merge has built in `body`. Frees the spare capacity if it exceeds the run's size.
+fn open_run_in_memory(mut body: Vec<u8>) -> Run {
     if body.capacity() > 2 * body.len() {
         body.shrink_to_fit();
     }
-    of_heap(Run::open(Blob::in_memory(body)))
+    unwrap_heap_read(Run::open(Blob::in_memory(body)))
 }

@@ -4,14 +4,14 @@ use urd_base::coverage::RarePath;
 use urd_base::numbers::{ByteReader, put_numbers};
 
 use super::filter::{self, KeyHash};
-use super::node::{BRANCH_BYTES, NodeBuilder, common_bytes};
-use super::{Child, Footer, IndexEntry};
+use super::node::{BRANCH_BYTES, NodeBuilder, common_prefix_length};
+use super::{ChildPointer, Footer, IndexEntry};
 use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
 use crate::map::prefetch_lines;
 
 /// A leaf is ended early and padded if at most this many bytes of its page are left.
-const PADDING_MAX: usize = 256;
+const PADDING_BYTES_MAX: usize = 256;
 
 /// Where a leaf that begins at `offset` should end. Most leaves are one page, so a look-up reads one page from the disk.
 #[inline]
@@ -23,12 +23,12 @@ pub(super) fn leaf_end(offset: usize) -> usize {
 struct Level {
     node: NodeBuilder,
     /// The subtree's summary for the parent node: keys created minus keys deleted, and the revision range of those changes.
-    sums: Child,
+    totals: ChildPointer,
 }
 
 impl Default for Level {
     fn default() -> Self {
-        Self { node: NodeBuilder::default(), sums: Child::EMPTY }
+        Self { node: NodeBuilder::default(), totals: ChildPointer::EMPTY }
     }
 }
 
@@ -36,56 +36,65 @@ pub(super) struct RunBuilder {
     /// The unfinished node of each level, the leaf first.
     levels: Vec<Level>,
     /// The last key of the previous leaf. `None` while the first leaf is built.
-    last_key: Option<Vec<u8>>,
+    previous_leaf_last_key: Option<Vec<u8>>,
     filter: Vec<u8>,
     /// Hashes of the current leaf's keys. They are added to the Bloom filter only when the leaf is complete, which gives the CPU
     /// time to prefetch the filter's cache lines.
-    hashes: Vec<KeyHash>,
+    pending_hashes: Vec<KeyHash>,
     footer: Footer,
 }
 
 impl RunBuilder {
     /// Begins a run with a Bloom filter of `filter_bytes` (0: none). `compacted_before` is only recorded in the run's footer.
     pub(super) fn new(filter_bytes: usize, compacted_before: u64) -> Self {
-        let oldest = u64::MAX;
+        // Each added entry lowers this to its revision.
+        let oldest_revision = u64::MAX;
         let filter = vec![0; filter_bytes];
         let footer = Footer {
-            oldest,
+            oldest_revision,
             compacted_before,
             filter_bytes: filter_bytes as u64,
             ..Footer::default()
         };
-        Self { levels: vec![Level::default()], last_key: None, filter, hashes: Vec::new(), footer }
+        Self {
+            levels: vec![Level::default()],
+            previous_leaf_last_key: None,
+            filter,
+            pending_hashes: Vec::new(),
+            footer,
+        }
     }
 
     /// Adds the next entry, and appends complete nodes to `out`. `cell` is the encoded entry, if the caller already has it.
     #[inline(always)]
     pub(super) fn push(&mut self, entry: &IndexEntry<'_>, cell: Option<&[u8]>, out: &mut Vec<u8>) {
-        let Level { node, sums } = &mut self.levels[0];
+        let Level { node, totals } = &mut self.levels[0];
         let footer = &mut self.footer;
         let revision = entry.id.revision;
-        let before = node.bytes();
+        let node_bytes_before = node.bytes();
         node.push(entry, cell);
-        footer.entries += 1;
-        footer.oldest = footer.oldest.min(revision);
-        footer.newest = footer.newest.max(revision);
-        if entry.weight() != 0 {
-            footer.weighted += 1;
-            footer.weight += entry.weight();
-            sums.through += entry.weight();
-            sums.oldest = sums.oldest.min(revision);
-            sums.newest = sums.newest.max(revision);
+        footer.entry_count += 1;
+        footer.oldest_revision = footer.oldest_revision.min(revision);
+        footer.newest_revision = footer.newest_revision.max(revision);
+        // Update the totals by which keys are counted without reading the leaf. Only creations and deletions change them.
+        if entry.live_key_delta() != 0 {
+            footer.creations_and_deletions += 1;
+            footer.live_key_delta += entry.live_key_delta();
+            totals.prefix_sum += entry.live_key_delta();
+            totals.oldest_revision = totals.oldest_revision.min(revision);
+            totals.newest_revision = totals.newest_revision.max(revision);
         }
         if !self.filter.is_empty() {
+            // `end_node` adds the hash to the Bloom filter. Until then, the CPU can prefetch the filter's block.
             let hash = KeyHash::of(entry.key);
-            prefetch_lines(&self.filter[hash.block(self.filter.len())..], 1);
-            self.hashes.push(hash);
+            prefetch_lines(&self.filter[hash.block_offset(self.filter.len())..], 1);
+            self.pending_hashes.push(hash);
         }
-        let space = leaf_end(footer.end as usize) - footer.end as usize;
+        let leaf_target_bytes = leaf_end(footer.nodes_end as usize) - footer.nodes_end as usize;
         // Estimate the next entry's size from the entry just added, to end the leaf before it overflows its page.
-        let next = (node.bytes() - before + 16).min(PADDING_MAX);
-        if node.bytes() + next > space {
-            node.pad(space.max(node.bytes()));
+        let next_entry_bytes = (node.bytes() - node_bytes_before + 16).min(PADDING_BYTES_MAX);
+        if node.bytes() + next_entry_bytes > leaf_target_bytes {
+            node.pad(leaf_target_bytes.max(node.bytes()));
             self.end_node(0, out);
         }
     }
@@ -97,34 +106,42 @@ impl RunBuilder {
         if self.levels.len() == level + 1 {
             self.levels.push(Level::default());
         }
-        let [own, parent, ..] = &mut self.levels[level..] else { unreachable!("it was added") };
-        let mut first = own.node.entry(0);
-        let sums = std::mem::replace(&mut own.sums, Child::EMPTY);
+        let [current, parent, ..] = &mut self.levels[level..] else { unreachable!("it was added") };
+        let mut first_entry = current.node.entry(0);
+        let totals = std::mem::replace(&mut current.totals, ChildPointer::EMPTY);
         if level == 0 {
-            for hash in self.hashes.drain(..) {
+            for hash in self.pending_hashes.drain(..) {
                 hash.add_to(&mut self.filter);
             }
             // The parent node needs only the shortest prefix of this leaf's first key that sorts after the previous leaf's last
             // key. If both keys are equal, it needs the whole key and the change id.
-            let common = self.last_key.as_ref().map(|last| common_bytes(last, first.key));
-            if common != Some(first.key.len()) {
-                first.key = &first.key[..common.map_or(0, |common| common + 1)];
-                first.id = ChangeId::MAX;
+            let common_prefix_bytes = self
+                .previous_leaf_last_key
+                .as_ref()
+                .map(|last| common_prefix_length(last, first_entry.key));
+            if common_prefix_bytes != Some(first_entry.key.len()) {
+                first_entry.key =
+                    &first_entry.key[..common_prefix_bytes.map_or(0, |bytes| bytes + 1)];
+                first_entry.id = ChangeId::MAX;
             }
-            let last = own.node.entry(own.node.len() - 1);
-            last.key.clone_into(self.last_key.get_or_insert_default());
+            let last = current.node.entry(current.node.len() - 1);
+            last.key.clone_into(self.previous_leaf_last_key.get_or_insert_default());
         }
-        let total = &mut parent.sums;
-        total.through += sums.through;
-        total.oldest = total.oldest.min(sums.oldest);
-        total.newest = total.newest.max(sums.newest);
+        let parent_totals = &mut parent.totals;
+        parent_totals.prefix_sum += totals.prefix_sum;
+        parent_totals.oldest_revision = parent_totals.oldest_revision.min(totals.oldest_revision);
+        parent_totals.newest_revision = parent_totals.newest_revision.max(totals.newest_revision);
         let mut payload = Vec::with_capacity(32);
-        let through = total.through.cast_unsigned();
-        put_numbers(&mut payload, &[self.footer.end, through, sums.oldest, sums.newest]);
-        let separator = IndexEntry { is_live: false, was_live: false, payload: &payload, ..first };
+        let prefix_sum = parent_totals.prefix_sum.cast_unsigned();
+        put_numbers(
+            &mut payload,
+            &[self.footer.nodes_end, prefix_sum, totals.oldest_revision, totals.newest_revision],
+        );
+        let separator =
+            IndexEntry { is_live: false, was_live: false, payload: &payload, ..first_entry };
         parent.node.push(&separator, None);
-        self.footer.end += own.node.bytes() as u64;
-        own.node.finish(level > 0, out);
+        self.footer.nodes_end += current.node.bytes() as u64;
+        current.node.finish(level > 0, out);
         if parent.node.bytes() >= BRANCH_BYTES && parent.node.len() >= 2 {
             RarePath::FullBranch.mark();
             self.end_node(level + 1, out);
@@ -133,12 +150,14 @@ impl RunBuilder {
 
     /// Completes the run: appends the unfinished B-tree nodes, the Bloom filter and the footer to `out`.
     pub(super) fn finish(&mut self, out: &mut Vec<u8>) {
+        // End the unfinished nodes from the leaf upwards, until the root is found. A run without entries has no nodes.
         let mut level = 0;
-        while self.footer.entries > 0 {
+        while self.footer.entry_count > 0 {
             let node = &self.levels[level].node;
             // A top branch with a single child is not written: that child is the root.
             if level > 0 && level + 1 == self.levels.len() && node.len() == 1 {
-                self.footer.root =
+                // A branch entry's payload begins with the offset of its child.
+                self.footer.root_offset =
                     ByteReader(node.entry(0).payload).u64().expect("it was encoded here");
                 self.footer.height = level as u64 - 1;
                 RarePath::TallRun.mark_if(self.footer.height >= 3);
@@ -149,8 +168,9 @@ impl RunBuilder {
             }
             level += 1;
         }
-        let end = self.footer.end as usize;
-        out.resize(out.len() + end.next_multiple_of(filter::BLOCK_BYTES) - end, 0);
+        let nodes_end = self.footer.nodes_end as usize;
+        // Pad with zeros, so that the Bloom filter begins at a multiple of its block size.
+        out.resize(out.len() + nodes_end.next_multiple_of(filter::BLOCK_BYTES) - nodes_end, 0);
         out.append(&mut self.filter);
         self.footer.encode(out);
     }

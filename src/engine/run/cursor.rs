@@ -15,13 +15,13 @@ pub(crate) struct RunCursor<'a> {
     /// The run that the cursor reads. `None` if it reads a single leaf outside any run, such as the index's write buffer.
     pub(crate) run: Option<&'a Run>,
     /// Whether the cursor reads ahead, and verifies even the pages that were verified before.
-    is_copying: bool,
+    is_full_scan: bool,
     leaf: RunNode<'a>,
-    index: usize,
+    entry_index: usize,
     /// The byte offset of `leaf` in the run. A seek does not set it.
-    pub(super) offset: usize,
+    pub(super) leaf_offset: usize,
     /// The byte offset, in the run, of the node that follows the cursor's current leaf.
-    next: usize,
+    next_node_offset: usize,
     /// The index entry at the cursor. `None` before the first seek, and at the end of the run.
     pub(crate) entry: Option<IndexEntry<'a>>,
     /// The encoded bytes of `entry`.
@@ -34,61 +34,64 @@ impl<'a> RunCursor<'a> {
         Self { run: Some(run), ..Self::of_leaf(RunNode::default()) }
     }
 
+    /// A cursor over a single leaf outside any run, such as the index's write buffer. It is at no entry before a seek or a load.
     #[inline]
     pub(crate) fn of_leaf(leaf: RunNode<'a>) -> Self {
         Self {
             run: None,
-            is_copying: false,
+            is_full_scan: false,
             leaf,
-            index: 0,
-            offset: 0,
-            next: 0,
+            entry_index: 0,
+            leaf_offset: 0,
+            next_node_offset: 0,
             entry: None,
             cell: &[],
         }
     }
 
-    /// A cursor for a merge or a check, which read all of a run. It begins at entry `index` of the first leaf at or after the
-    /// byte `offset`.
-    pub(super) fn copying(run: &'a Run, offset: usize, index: usize) -> Checked<Self> {
-        let mut cursor = Self { is_copying: true, next: offset, ..Self::new(run) };
+    /// A cursor for a merge or a check, which read all of a run: it reads ahead, and verifies every page again. It begins at
+    /// entry `index` of the first leaf at or after the byte `offset`.
+    pub(super) fn for_full_scan(run: &'a Run, offset: usize, index: usize) -> Checked<Self> {
+        let mut cursor = Self { is_full_scan: true, next_node_offset: offset, ..Self::new(run) };
         cursor.next_leaf()?;
-        cursor.index = index;
-        cursor.load()?;
+        cursor.entry_index = index;
+        cursor.load_entry()?;
         Ok(cursor)
     }
 
-    /// The `offset` and `index` with which [`RunCursor::copying`] continues at this cursor's entry.
-    pub(super) fn place(&self) -> (usize, usize) {
+    /// The `offset` and `index` with which [`RunCursor::for_full_scan`] continues at this cursor's entry.
+    pub(super) fn resume_position(&self) -> (usize, usize) {
         match self.entry {
-            Some(_) => (self.offset, self.index),
-            None => (self.next, 0),
+            Some(_) => (self.leaf_offset, self.entry_index),
+            None => (self.next_node_offset, 0),
         }
     }
 
-    /// Moves to the first entry that is not before `(key, id)`.
+    /// Moves to the first entry that is not before `(key, id)`. Entries are sorted by key, each key's newest change first.
     #[inline]
     pub(crate) fn seek(&mut self, key: &[u8], id: ChangeId) -> Checked<()> {
         if let Some(run) = self.run {
-            let (leaf, next) = run.node(run.leaf_of(key, id)?)?;
+            let (leaf, next_node_offset) = run.node(run.leaf_offset_of(key, id)?)?;
             self.leaf = leaf;
-            self.next = next;
+            self.next_node_offset = next_node_offset;
         }
-        self.index = self.leaf.before(key, id)?;
-        self.load()
+        self.entry_index = self.leaf.count_before(key, id)?;
+        self.load_entry()
     }
 
     /// Moves to the newest index entry of the greatest key below `key`. If `key` is `None`, of the run's greatest key.
     pub(crate) fn seek_before(&mut self, key: Option<&[u8]>) -> Checked<()> {
-        let before =
-            |node: &RunNode<'_>| key.map_or(Ok(node.len()), |it| node.before(it, ChangeId::MAX));
+        let count_before = |node: &RunNode<'_>| {
+            key.map_or(Ok(node.len()), |it| node.count_before(it, ChangeId::MAX))
+        };
         self.entry = match self.run {
-            Some(run) => run.last_where(before)?,
-            None => before(&self.leaf)?
+            Some(run) => run.last_entry_before(count_before)?,
+            None => count_before(&self.leaf)?
                 .checked_sub(1)
                 .map(|index| self.leaf.entry(index))
                 .transpose()?,
         };
+        // That is the oldest entry of its key, so seek the key's newest.
         if let Some(last) = self.entry {
             self.seek(last.key, ChangeId::MAX)?;
         }
@@ -96,67 +99,71 @@ impl<'a> RunCursor<'a> {
     }
 
     #[inline(always)]
-    pub(crate) fn step(&mut self) -> Checked<()> {
-        self.index += 1;
-        self.load()
+    pub(crate) fn next_entry(&mut self) -> Checked<()> {
+        self.entry_index += 1;
+        self.load_entry()
     }
 
     /// Decodes the entry at the cursor's position, which moves to the next leaf if it is past the current one.
     #[inline(always)]
-    pub(super) fn load(&mut self) -> Checked<()> {
-        if self.index >= self.leaf.len() && !self.next_leaf()? {
+    pub(super) fn load_entry(&mut self) -> Checked<()> {
+        if self.entry_index >= self.leaf.len() && !self.next_leaf()? {
             self.entry = None;
             return Ok(());
         }
-        let (entry, cell) = self.leaf.cell(self.index)?;
+        let (entry, cell) = self.leaf.cell(self.entry_index)?;
         self.entry = Some(entry);
         self.cell = cell;
         Ok(())
     }
 
-    /// Moves to the beginning of the next leaf. Returns false at the end of the run.
+    /// Moves to the beginning of the next leaf. Returns false at the end of the run. Skips the branch nodes, which are stored
+    /// between the leaves.
     fn next_leaf(&mut self) -> Checked<bool> {
         let Some(run) = self.run else { return Ok(false) };
-        while self.next < run.end() {
-            self.offset = self.next;
-            let (node, next) = match self.is_copying {
-                true => run.try_node(self.offset, Blob::verified)?,
-                false => run.node(self.offset)?,
+        while self.next_node_offset < run.nodes_end() {
+            self.leaf_offset = self.next_node_offset;
+            let (node, next_node_offset) = match self.is_full_scan {
+                true => run.read_node_with(self.leaf_offset, Blob::read_reverified)?,
+                false => run.node(self.leaf_offset)?,
             };
-            if self.is_copying {
-                run.blob.read_ahead(self.offset, next);
+            if self.is_full_scan {
+                run.blob.read_ahead(self.leaf_offset, next_node_offset);
             }
-            self.next = next;
+            self.next_node_offset = next_node_offset;
             if !node.is_branch() {
                 self.leaf = node;
-                self.index = 0;
+                self.entry_index = 0;
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    /// Skips the entries of `key` that are newer than the change `id`. The cursor must be at an entry of `key`.
+    /// Skips the entries of `key` that are newer than the change `id`. The cursor must be at an entry of `key`. Steps over a few
+    /// entries, and then seeks from the root, which is cheaper for many.
     #[inline]
-    pub(crate) fn advance(&mut self, key: &[u8], id: ChangeId) -> Checked<()> {
+    pub(crate) fn skip_newer_than(&mut self, key: &[u8], id: ChangeId) -> Checked<()> {
         for _ in 0..STEPS_BEFORE_SEEK {
             if !self.entry.is_some_and(|entry| entry.id > id && entry.key == key) {
                 return Ok(());
             }
-            self.step()?;
+            self.next_entry()?;
         }
         self.seek(key, id)
     }
 
-    /// Moves from an entry of `key` to the next key.
+    /// Moves from an entry of `key` to the next key. Steps over a few entries, and then seeks from the root, which is cheaper for
+    /// many.
     #[inline]
-    pub(crate) fn skip(&mut self, key: &[u8]) -> Checked<()> {
+    pub(crate) fn skip_key(&mut self, key: &[u8]) -> Checked<()> {
         for _ in 0..STEPS_BEFORE_SEEK {
-            self.step()?;
+            self.next_entry()?;
             if self.entry.is_none_or(|entry| entry.key != key) {
                 return Ok(());
             }
         }
+        // `key` followed by a zero byte is the smallest key after it.
         self.seek(&[key, &[0]].concat(), ChangeId::MAX)
     }
 }
@@ -170,7 +177,7 @@ pub(crate) fn find_newest<'a>(
     until: ChangeId,
 ) -> Checked<Option<IndexEntry<'a>>> {
     for run in runs {
-        if run.footer.oldest <= until.revision && run.may_have(hash)? {
+        if run.footer.oldest_revision <= until.revision && run.may_have(hash)? {
             let mut cursor = RunCursor::new(run);
             cursor.seek(key, until)?;
             if cursor.entry.is_some_and(|entry| entry.key == key) {

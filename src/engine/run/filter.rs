@@ -27,7 +27,7 @@ impl KeyHash {
 
     /// The offset of the key's block in a filter of `bytes` bytes.
     #[inline]
-    pub(super) fn block(self, bytes: usize) -> usize {
+    pub(super) fn block_offset(self, bytes: usize) -> usize {
         (((self.0 >> 32) * (bytes / BLOCK_BYTES) as u64) >> 32) as usize * BLOCK_BYTES
     }
 
@@ -45,8 +45,8 @@ impl KeyHash {
     /// Adds the key to a Bloom filter: sets one bit in each word of the key's block.
     #[inline]
     pub(super) fn add_to(self, filter: &mut [u8]) {
-        let block = self.block(filter.len());
-        let words = filter[block..block + BLOCK_BYTES].as_chunks_mut().0;
+        let block_offset = self.block_offset(filter.len());
+        let words = filter[block_offset..block_offset + BLOCK_BYTES].as_chunks_mut().0;
         for (word, bit) in words.iter_mut().zip(self.bits()) {
             *word = (u32::from_le_bytes(*word) | bit).to_le_bytes();
         }
@@ -70,7 +70,7 @@ mod tests {
         for number in 0..keys {
             hash(number).add_to(&mut filter);
         }
-        let passes = |hash: KeyHash| hash.is_in(&filter[hash.block(filter.len())..]);
+        let passes = |hash: KeyHash| hash.is_in(&filter[hash.block_offset(filter.len())..]);
         assert!((0..keys).map(hash).all(passes));
         let false_positives = (keys..2 * keys).filter(|number| passes(hash(*number))).count();
         assert!(false_positives < 100, "{false_positives}");

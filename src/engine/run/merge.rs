@@ -1,7 +1,7 @@
 //! Merges adjacent runs into one, in steps.
 //!
-//! Of a key's changes below the revision `compacted_before`, only the newest can still be read. It replaces all of them, with
-//! the sum of their weights. If the key was live neither before nor after them, nothing stays.
+//! Of a key's changes below the revision `compacted_before`, only the newest can still be read. It replaces all of them, and
+//! takes over their effect on the number of live keys. If the key was live neither before nor after them, nothing stays.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ pub(crate) struct Merge {
     /// The runs to merge, the oldest first.
     pub(crate) inputs: Vec<Arc<Run>>,
     /// Where the merge resumes in each input run: the byte offset of a node, and the index of the next entry in that node.
-    places: Vec<(usize, usize)>,
+    resume_positions: Vec<(usize, usize)>,
     builder: RunBuilder,
     compacted_before: u64,
 }
@@ -27,16 +27,17 @@ impl Merge {
     pub(crate) fn new(inputs: Vec<Arc<Run>>, compacted_before: u64, has_filter: bool) -> Self {
         let filter_bytes = if has_filter { filter::bytes_for(total_entries(&inputs)) } else { 0 };
         let builder = RunBuilder::new(filter_bytes, compacted_before);
-        Self { places: vec![(0, 0); inputs.len()], inputs, builder, compacted_before }
+        Self { resume_positions: vec![(0, 0); inputs.len()], inputs, builder, compacted_before }
     }
 
     /// Merges about `bytes` of input entries, and appends the new run's next bytes to `out`. True once the merge is complete.
     pub(crate) fn step(&mut self, bytes: usize, out: &mut Vec<u8>) -> Checked<bool> {
-        let inputs = self.inputs.iter().zip(&self.places);
-        let cursors = inputs.map(|(run, &(offset, index))| RunCursor::copying(run, offset, index));
+        let inputs = self.inputs.iter().zip(&self.resume_positions);
+        let cursors =
+            inputs.map(|(run, &(offset, index))| RunCursor::for_full_scan(run, offset, index));
         let mut queue = RunQueue::new(cursors.collect::<Checked<_>>()?);
         let is_complete = merge(&mut queue, self.compacted_before, bytes, &mut self.builder, out)?;
-        self.places = queue.cursors.iter().map(RunCursor::place).collect();
+        self.resume_positions = queue.cursors.iter().map(RunCursor::resume_position).collect();
         Ok(is_complete)
     }
 
@@ -46,32 +47,36 @@ impl Merge {
         leaf: RunNode<'_>,
         compacted_before: u64,
     ) -> Checked<Vec<u8>> {
-        let mut cursors =
-            runs.iter().map(|run| RunCursor::copying(run, 0, 0)).collect::<Checked<Vec<_>>>()?;
-        let mut newest = RunCursor::of_leaf(leaf);
-        newest.load()?;
-        cursors.push(newest);
-        let entries = total_entries(runs) + leaf.len() as u64;
-        let mut builder = RunBuilder::new(filter::bytes_for(entries), compacted_before);
+        let mut cursors = runs
+            .iter()
+            .map(|run| RunCursor::for_full_scan(run, 0, 0))
+            .collect::<Checked<Vec<_>>>()?;
+        let mut leaf_cursor = RunCursor::of_leaf(leaf);
+        leaf_cursor.load_entry()?;
+        cursors.push(leaf_cursor);
+        let entry_count = total_entries(runs) + leaf.len() as u64;
+        let mut builder = RunBuilder::new(filter::bytes_for(entry_count), compacted_before);
+        // The capacity is only an estimate.
         let mut out = Vec::with_capacity(total_bytes(runs) as usize + 64 * leaf.len() + 256);
         merge(&mut RunQueue::new(cursors), compacted_before, usize::MAX, &mut builder, &mut out)?;
         Ok(out)
     }
 }
 
-/// Passes about `bytes` of entries from `queue` to `builder`. Returns true if these were the last, and the new run is complete.
+/// Passes about `budget_bytes` of entries from `queue` to `builder`. Returns true if these were the last, and the new run is
+/// complete.
 fn merge(
     queue: &mut RunQueue<'_>,
     compacted_before: u64,
-    mut bytes: usize,
+    mut budget_bytes: usize,
     builder: &mut RunBuilder,
     out: &mut Vec<u8>,
 ) -> Checked<bool> {
-    while bytes > 0
+    while budget_bytes > 0
         && let Some((mut entry, cell)) = queue.try_next()?
     {
-        let was_live = entry.was_live;
-        bytes = bytes.saturating_sub(cell.len());
+        let encoded_was_live = entry.was_live;
+        budget_bytes = budget_bytes.saturating_sub(cell.len());
         // Of a key's compacted changes, keep only the newest, which takes over whether the key existed before the oldest. Drop it
         // too if the key existed neither before nor after them.
         if entry.id.revision < compacted_before {
@@ -79,20 +84,20 @@ fn merge(
                 && let Some((older, cell)) = queue.try_next()?
             {
                 entry.was_live = older.was_live;
-                bytes = bytes.saturating_sub(cell.len());
+                budget_bytes = budget_bytes.saturating_sub(cell.len());
             }
             if !entry.is_live && !entry.was_live {
                 continue;
             }
         }
-        // An entry that has taken over the weight of older ones must be encoded again.
-        let cell = if entry.was_live == was_live { Some(cell) } else { None };
+        // `cell` is the encoded entry. It is out of date if the entry has taken over `was_live` from an older one.
+        let cell = if entry.was_live == encoded_was_live { Some(cell) } else { None };
         builder.push(&entry, cell, out);
     }
-    if queue.order.is_empty() {
+    if queue.sorted.is_empty() {
         builder.finish(out);
     }
-    Ok(queue.order.is_empty())
+    Ok(queue.sorted.is_empty())
 }
 
 impl Run {
@@ -100,33 +105,37 @@ impl Run {
     pub(crate) fn check(&self) -> Checked<()> {
         let mut builder =
             RunBuilder::new(self.footer.filter_bytes as usize, self.footer.compacted_before);
-        let mut cursor = RunCursor::copying(self, 0, 0)?;
-        let mut out = Vec::new();
-        let mut offset = 0;
-        let mut compare = |out: &mut Vec<u8>| {
-            if self.blob.verified(offset..offset + out.len())? != &out[..] {
-                return Err(self.blob.damage(offset, "the nodes do not match the entries"));
+        let mut cursor = RunCursor::for_full_scan(self, 0, 0)?;
+        let mut rebuilt = Vec::new();
+        let mut compared_bytes = 0;
+        let mut compare_and_clear = |rebuilt: &mut Vec<u8>| {
+            if self.blob.read_reverified(compared_bytes..compared_bytes + rebuilt.len())?
+                != &rebuilt[..]
+            {
+                return Err(self.blob.damage(compared_bytes, "the nodes do not match the entries"));
             }
-            offset += out.len();
-            out.clear();
-            Ok(offset)
+            compared_bytes += rebuilt.len();
+            rebuilt.clear();
+            Ok(compared_bytes)
         };
-        let mut last: Option<IndexEntry<'_>> = None;
+        let mut previous: Option<IndexEntry<'_>> = None;
         while let Some(entry) = cursor.entry {
-            let is_next = last.is_none_or(|last| last.order(entry.key, entry.id).is_lt());
-            if !is_next || entry.id >= ChangeId::first_of(NUMBER_LIMIT) {
-                return Err(self.blob.damage(cursor.offset, "an entry is out of order"));
+            let is_in_order =
+                previous.is_none_or(|previous| previous.compare_with(entry.key, entry.id).is_lt());
+            // Also refuse a revision so high that adding to it could overflow.
+            if !is_in_order || entry.id >= ChangeId::first_of(NUMBER_LIMIT) {
+                return Err(self.blob.damage(cursor.leaf_offset, "an entry is out of order"));
             }
-            builder.push(&entry, None, &mut out);
-            if !out.is_empty() {
-                compare(&mut out)?;
+            builder.push(&entry, None, &mut rebuilt);
+            if !rebuilt.is_empty() {
+                compare_and_clear(&mut rebuilt)?;
             }
-            last = Some(entry);
-            cursor.step()?;
+            previous = Some(entry);
+            cursor.next_entry()?;
         }
-        builder.finish(&mut out);
-        if compare(&mut out)? != self.blob.len() {
-            return Err(self.blob.damage(self.end(), "the run is longer than its entries"));
+        builder.finish(&mut rebuilt);
+        if compare_and_clear(&mut rebuilt)? != self.blob.len() {
+            return Err(self.blob.damage(self.nodes_end(), "the run is longer than its entries"));
         }
         Ok(())
     }

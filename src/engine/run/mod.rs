@@ -22,7 +22,7 @@ pub use self::prefetch::Residence;
 pub(crate) use self::prefetch::{descend, newest_entries};
 pub use self::queue::Direction;
 pub(crate) use self::queue::RunQueue;
-pub(crate) use self::sum::{KeyBounds, WeightSum};
+pub(crate) use self::sum::{KeyBounds, LiveKeyCounter};
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::Checked;
@@ -35,79 +35,95 @@ const SLOT_LINES: usize = 6;
 /// The metadata stored at the end of a run, which is an immutable B-tree of index entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Footer {
-    pub(crate) entries: u64,
-    /// The net change in the number of live keys that this run's entries make: creations minus deletions.
-    pub(crate) weight: i64,
-    /// The lowest revision in the run. `newest` is the highest.
-    pub(crate) oldest: u64,
-    pub(crate) newest: u64,
+    pub(crate) entry_count: u64,
+    /// The net change in the number of live keys that this run's entries make: creations minus deletions. `FORMAT.md` calls it
+    /// the weight.
+    pub(crate) live_key_delta: i64,
+    /// The lowest revision in the run. `newest_revision` is the highest.
+    pub(crate) oldest_revision: u64,
+    pub(crate) newest_revision: u64,
     /// The revision below which this run is compacted: of the earlier changes, it keeps only the newest of each key.
     pub(crate) compacted_before: u64,
-    pub(crate) root: u64,
+    pub(crate) root_offset: u64,
     /// The number of B-tree levels above the leaves.
     pub(crate) height: u64,
     /// The offset at which the last B-tree node ends.
-    end: u64,
+    nodes_end: u64,
     filter_bytes: u64,
     /// The number of this run's index entries that create or delete a key, rather than update one.
-    weighted: u64,
+    creations_and_deletions: u64,
 }
 
 impl Footer {
+    /// Appends the footer of a run to `out`, as ten numbers of 8 bytes.
     fn encode(&self, out: &mut Vec<u8>) {
         let numbers = [
-            self.entries,
-            self.weight.cast_unsigned(),
-            self.oldest,
-            self.newest,
+            self.entry_count,
+            self.live_key_delta.cast_unsigned(),
+            self.oldest_revision,
+            self.newest_revision,
             self.compacted_before,
-            self.root,
+            self.root_offset,
             self.height,
-            self.end,
+            self.nodes_end,
             self.filter_bytes,
-            self.weighted,
+            self.creations_and_deletions,
         ];
         put_numbers(out, &numbers);
     }
 
+    /// Parses the footer of a run: ten numbers of 8 bytes. `None` if `input` is too short.
     fn decode(mut input: ByteReader<'_>) -> Option<Self> {
-        let [entries, weight, oldest, newest, compacted_before, root, height] = input.numbers()?;
-        let [end, filter_bytes, weighted] = input.numbers()?;
-        let weight = weight.cast_signed();
-        Some(Self {
-            entries,
-            weight,
-            oldest,
-            newest,
+        let [
+            entry_count,
+            live_key_delta,
+            oldest_revision,
+            newest_revision,
             compacted_before,
-            root,
+            root_offset,
             height,
-            end,
+        ] = input.numbers()?;
+        let [nodes_end, filter_bytes, creations_and_deletions] = input.numbers()?;
+        let live_key_delta = live_key_delta.cast_signed();
+        Some(Self {
+            entry_count,
+            live_key_delta,
+            oldest_revision,
+            newest_revision,
+            compacted_before,
+            root_offset,
+            height,
+            nodes_end,
             filter_bytes,
-            weighted,
+            creations_and_deletions,
         })
     }
 }
 
 /// A branch node's pointer to a child, with totals for counting keys without reading the child.
 #[derive(Clone, Copy)]
-struct Child {
+struct ChildPointer {
     offset: u64,
     /// Prefix sum for counting keys: creations minus deletions in this child's subtree and in those of its earlier siblings.
-    through: i64,
-    /// The lowest revision at which an index entry in this child's subtree creates or deletes a key. `newest` is the highest.
-    oldest: u64,
-    newest: u64,
+    prefix_sum: i64,
+    /// The lowest revision at which an index entry in this child's subtree creates or deletes a key. `newest_revision` is the
+    /// highest.
+    oldest_revision: u64,
+    newest_revision: u64,
 }
 
-impl Child {
-    const EMPTY: Self = Self { offset: 0, through: 0, oldest: u64::MAX, newest: 0 };
+impl ChildPointer {
+    const EMPTY: Self =
+        Self { offset: 0, prefix_sum: 0, oldest_revision: u64::MAX, newest_revision: 0 };
 
+    /// Decodes the pointer to child `index` of a B-tree branch: the child's offset, and the totals for counting keys. The prefix
+    /// sum is the creations minus the deletions of keys in this child and in its earlier siblings.
     #[inline]
-    fn of(branch: &RunNode<'_>, index: usize) -> Checked<Self> {
+    fn decode(branch: &RunNode<'_>, index: usize) -> Checked<Self> {
         let numbers = ByteReader(branch.entry(index)?.payload).numbers();
-        let [offset, through, oldest, newest] = numbers.ok_or_else(|| branch.damage())?;
-        Ok(Self { offset, through: through.cast_signed(), oldest, newest })
+        let [offset, prefix_sum, oldest_revision, newest_revision] =
+            numbers.ok_or_else(|| branch.damage())?;
+        Ok(Self { offset, prefix_sum: prefix_sum.cast_signed(), oldest_revision, newest_revision })
     }
 }
 
@@ -122,19 +138,19 @@ pub(crate) fn total_bytes(runs: &[Arc<Run>]) -> u64 {
 }
 
 pub(crate) fn total_entries(runs: &[Arc<Run>]) -> u64 {
-    runs.iter().map(|run| run.footer.entries).sum()
+    runs.iter().map(|run| run.footer.entry_count).sum()
 }
 
 impl Run {
     /// Opens a run (an immutable B-tree of index entries): reads its footer, and checks that the sizes there fit `blob`.
     pub(crate) fn open(blob: Blob) -> Checked<Self> {
         let footer = Footer::decode(blob.footer(FOOTER_BYTES)?).filter(|footer| {
-            let bytes = (blob.len() - FOOTER_BYTES) as u64;
-            footer.end <= bytes
-                && footer.filter_bytes <= bytes - footer.end
+            let bytes_before_footer = (blob.len() - FOOTER_BYTES) as u64;
+            footer.nodes_end <= bytes_before_footer
+                && footer.filter_bytes <= bytes_before_footer - footer.nodes_end
                 && footer.filter_bytes.is_multiple_of(filter::BLOCK_BYTES as u64)
-                && footer.entries <= footer.end
-                && footer.weight.unsigned_abs() <= footer.entries
+                && footer.entry_count <= footer.nodes_end
+                && footer.live_key_delta.unsigned_abs() <= footer.entry_count
         });
         let footer =
             footer.ok_or_else(|| blob.damage(blob.len(), "the run's footer is invalid"))?;
@@ -142,85 +158,96 @@ impl Run {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.footer.entries == 0
+        self.footer.entry_count == 0
     }
 
-    fn end(&self) -> usize {
-        self.footer.end as usize
+    fn nodes_end(&self) -> usize {
+        self.footer.nodes_end as usize
     }
 
-    /// Parses the B-tree node at `offset`, and returns it with the next node's offset. `get` reads a range of the run's bytes.
+    /// Parses the B-tree node at `offset`, and returns it with the next node's offset. `read_range` reads a range of the run's
+    /// bytes.
     #[inline(always)]
-    fn try_node<'a>(
+    fn read_node_with<'a>(
         &'a self,
         offset: usize,
-        get: impl Fn(&'a Blob, std::ops::Range<usize>) -> Checked<&'a [u8]>,
+        read_range: impl Fn(&'a Blob, std::ops::Range<usize>) -> Checked<&'a [u8]>,
     ) -> Checked<(RunNode<'a>, usize)> {
         // Read the node's length without verifying the checksum: the whole node, with its header, is verified next.
-        let length = RunNode::length(self.blob.unverified(offset..offset + node::HEADER_BYTES)?);
-        let node = RunNode::parse(Some(&self.blob), get(&self.blob, offset..offset + length)?);
+        let length =
+            RunNode::length(self.blob.read_unverified(offset..offset + node::HEADER_BYTES)?);
+        let node =
+            RunNode::parse(Some(&self.blob), read_range(&self.blob, offset..offset + length)?);
         Ok((node.ok_or_else(|| self.blob.damage(offset, "an invalid node"))?, offset + length))
     }
 
     #[inline]
     fn node(&self, offset: usize) -> Checked<(RunNode<'_>, usize)> {
-        self.try_node(offset, Blob::get)
+        self.read_node_with(offset, Blob::read)
     }
 
     /// The byte offset of the B-tree leaf in which the entry `(key, id)` belongs. The leaf itself is not read.
     #[inline]
-    fn leaf_of(&self, key: &[u8], id: ChangeId) -> Checked<usize> {
-        let mut offset = self.footer.root as usize;
+    fn leaf_offset_of(&self, key: &[u8], id: ChangeId) -> Checked<usize> {
+        let mut offset = self.footer.root_offset as usize;
         for _ in 0..self.footer.height {
             let (branch, _) = self.node(offset)?;
-            offset = Child::of(&branch, branch.covering(key, id)?)?.offset as usize;
+            offset =
+                ChildPointer::decode(&branch, branch.child_index_for(key, id)?)?.offset as usize;
             self.prefetch_slots(offset);
         }
         Ok(offset)
     }
 
+    /// Prefetches the header and the entry offsets of the node at `node_offset` into the CPU's cache.
     #[inline]
-    fn prefetch_slots(&self, node: usize) {
-        prefetch_lines(self.blob.all().get(node..).unwrap_or_default(), SLOT_LINES);
+    fn prefetch_slots(&self, node_offset: usize) {
+        prefetch_lines(self.blob.raw_bytes().get(node_offset..).unwrap_or_default(), SLOT_LINES);
     }
 
     /// The byte offset in this run of the Bloom filter block for the key with `hash`.
     #[inline]
-    fn filter_block(&self, hash: KeyHash) -> usize {
+    fn filter_block_offset(&self, hash: KeyHash) -> usize {
         let bytes = self.footer.filter_bytes as usize;
-        self.blob.len() - FOOTER_BYTES - bytes + hash.block(bytes)
+        self.blob.len() - FOOTER_BYTES - bytes + hash.block_offset(bytes)
     }
 
-    /// Tests a key's hash against the run's filter. If false, the run certainly has no entry of that key.
+    /// Tests a key's hash against the run's Bloom filter. If false, the run certainly has no entry of that key. Always true for a
+    /// run without a filter.
     #[inline]
     pub(crate) fn may_have(&self, hash: KeyHash) -> Checked<bool> {
-        let block = self.filter_block(hash);
+        let block_offset = self.filter_block_offset(hash);
         Ok(self.footer.filter_bytes == 0
-            || hash.is_in(self.blob.get(block..block + filter::BLOCK_BYTES)?))
+            || hash.is_in(self.blob.read(block_offset..block_offset + filter::BLOCK_BYTES)?))
     }
 
-    /// The run's last entry before a search bound. `count` returns how many of a B-tree node's cells are before that bound.
-    pub(crate) fn last_where(
+    /// The run's last entry before a search bound. `count_before_bound` returns how many of a B-tree node's cells are before that
+    /// bound.
+    pub(crate) fn last_entry_before(
         &self,
-        mut count: impl FnMut(&RunNode<'_>) -> Checked<usize>,
+        mut count_before_bound: impl FnMut(&RunNode<'_>) -> Checked<usize>,
     ) -> Checked<Option<IndexEntry<'_>>> {
-        self.last_below(self.footer.root as usize, &mut count)
+        self.last_entry_in_subtree(self.footer.root_offset as usize, &mut count_before_bound)
     }
 
-    /// The last entry before a search bound in the subtree at `offset`. `count` returns how many of a node's cells are before it.
-    fn last_below(
+    /// The last entry before a search bound in the subtree at `offset`. `count_before_bound` returns how many of a node's cells
+    /// are before it.
+    fn last_entry_in_subtree(
         &self,
         offset: usize,
-        count: &mut impl FnMut(&RunNode<'_>) -> Checked<usize>,
+        count_before_bound: &mut impl FnMut(&RunNode<'_>) -> Checked<usize>,
     ) -> Checked<Option<IndexEntry<'_>>> {
         let (node, _) = self.node(offset)?;
-        let mut accepted = (0..count(&node)?).rev();
+        let mut indexes_before_bound = (0..count_before_bound(&node)?).rev();
         if !node.is_branch() {
-            return accepted.next().map(|index| node.entry(index)).transpose();
+            return indexes_before_bound.next().map(|index| node.entry(index)).transpose();
         }
         // Try the children from right to left: a child's separator key may be below the search bound, but none of its entries.
-        for index in accepted {
-            if let Some(entry) = self.last_below(Child::of(&node, index)?.offset as usize, count)? {
+        for index in indexes_before_bound {
+            if let Some(entry) = self.last_entry_in_subtree(
+                ChildPointer::decode(&node, index)?.offset as usize,
+                count_before_bound,
+            )? {
                 return Ok(Some(entry));
             }
         }

@@ -37,13 +37,13 @@ pub struct IndexEntry<'a> {
 
 impl<'a> IndexEntry<'a> {
     /// How much this entry changes the number of live keys.
-    pub(crate) fn weight(&self) -> i64 {
+    pub(crate) fn live_key_delta(&self) -> i64 {
         i64::from(self.is_live) - i64::from(self.was_live)
     }
 
     /// Compares this entry with `(key, id)` in the index's order: by key, then the newest change first.
     #[inline]
-    pub(crate) fn order(&self, key: &[u8], id: ChangeId) -> Ordering {
+    pub(crate) fn compare_with(&self, key: &[u8], id: ChangeId) -> Ordering {
         self.key.cmp(key).then(id.cmp(&self.id))
     }
 
@@ -59,16 +59,23 @@ impl<'a> IndexEntry<'a> {
         out.extend_from_slice(self.payload);
     }
 
-    /// Parses one cell of a B-tree node. `None` if it is malformed. `tag` has the payload's length above two bits of flags.
+    /// Parses one cell (an encoded entry) of a B-tree node. `None` if it is malformed. The first varint has the payload's length
+    /// above two bits of flags.
     #[inline(always)]
     fn decode(input: &mut ByteReader<'a>) -> Option<Self> {
-        let tag = input.varint()?;
+        let payload_bytes_and_flags = input.varint()?;
         let key_bytes = input.varint()?;
         let key = input.bytes(key_bytes)?;
         let id = ChangeId { revision: input.varint()?, sub: input.varint()?.try_into().ok()? };
-        let is_live = tag & IS_LIVE != 0;
-        let was_live = tag & WAS_LIVE != 0;
-        Some(Self { key, id, is_live, was_live, payload: input.bytes(tag >> 2)? })
+        let is_live = payload_bytes_and_flags & IS_LIVE != 0;
+        let was_live = payload_bytes_and_flags & WAS_LIVE != 0;
+        Some(Self {
+            key,
+            id,
+            is_live,
+            was_live,
+            payload: input.bytes(payload_bytes_and_flags >> 2)?,
+        })
     }
 }
 
@@ -79,7 +86,7 @@ pub(crate) struct RunNode<'a> {
     cells: &'a [u8],
     flags: u8,
     /// Length of the prefix that all keys have in common.
-    prefix: u8,
+    prefix_bytes: u8,
     /// The run's data that contains the node, for damage reports. `None` for a node in the write buffer or in a verified copy.
     blob: Option<&'a Blob>,
 }
@@ -92,22 +99,24 @@ impl<'a> RunNode<'a> {
     }
 
     /// Parses a B-tree node. Its header has its length (4 bytes), the number of entries (2), flags, and the length of the keys'
-    /// common prefix. `None` if it is empty or cut short. `blob` is for reports of damage.
+    /// common prefix. `None` if it is empty or cut short. `blob` is for reports of damage. After the header come the slots, which
+    /// are the sorted offsets of the entries, and then the cells, the encoded entries.
     #[inline]
     pub(super) fn parse(blob: Option<&'a Blob>, bytes: &'a [u8]) -> Option<Self> {
-        let (&[_, _, _, _, low, high, flags, prefix], rest) = bytes.split_first_chunk()?;
-        let count = usize::from(u16::from_le_bytes([low, high]));
+        let (&[_, _, _, _, count_low, count_high, flags, prefix_bytes], rest) =
+            bytes.split_first_chunk()?;
+        let count = usize::from(u16::from_le_bytes([count_low, count_high]));
         if count == 0 {
             return None;
         }
         let (slots, cells) = rest.split_at_checked(count * SLOT_BYTES)?;
         let slots = slots.as_chunks().0;
-        Some(Self { slots, cells, flags, prefix, blob })
+        Some(Self { slots, cells, flags, prefix_bytes, blob })
     }
 
     /// A leaf over the encoded entries in `cells`. `slots` has their 32-bit offsets in sorted order.
-    pub(crate) fn of(slots: &'a [[u8; SLOT_BYTES]], cells: &'a [u8]) -> Self {
-        Self { slots, cells, flags: IS_WIDE, prefix: 0, blob: None }
+    pub(crate) fn leaf_over(slots: &'a [[u8; SLOT_BYTES]], cells: &'a [u8]) -> Self {
+        Self { slots, cells, flags: IS_WIDE, prefix_bytes: 0, blob: None }
     }
 
     pub(super) fn is_branch(&self) -> bool {
@@ -129,9 +138,10 @@ impl<'a> RunNode<'a> {
     #[inline(always)]
     pub(super) fn cell(&self, index: usize) -> Checked<(IndexEntry<'a>, &'a [u8])> {
         let bytes = self.cells.get(self.offset(index)..).unwrap_or_default();
-        let mut rest = ByteReader(bytes);
-        match IndexEntry::decode(&mut rest) {
-            Some(entry) => Ok((entry, &bytes[..bytes.len() - rest.0.len()])),
+        let mut input = ByteReader(bytes);
+        match IndexEntry::decode(&mut input) {
+            // `input.0` is the unread rest, so the bytes before it are the entry.
+            Some(entry) => Ok((entry, &bytes[..bytes.len() - input.0.len()])),
             None => Err(self.damage()),
         }
     }
@@ -153,47 +163,49 @@ impl<'a> RunNode<'a> {
     #[inline(never)]
     pub(super) fn damage(&self) -> Box<Damage> {
         let blob = self.blob.expect("invariant: a node in the heap is valid");
-        let offset = self.slots.as_ptr().addr() - HEADER_BYTES - blob.all().as_ptr().addr();
+        // The node's offset in the file. Its slots point into the blob, directly after the node's header.
+        let offset = self.slots.as_ptr().addr() - HEADER_BYTES - blob.raw_bytes().as_ptr().addr();
         blob.damage(offset, "an invalid cell")
     }
 
     /// 1 if entry `index` creates a key, -1 if it deletes one, else 0. Reads only the entry's first byte.
     #[inline]
-    pub(super) fn weight(&self, index: usize) -> Checked<i64> {
+    pub(super) fn live_key_delta(&self, index: usize) -> Checked<i64> {
         let tag = u64::from(*self.cells.get(self.offset(index)).ok_or_else(|| self.damage())?);
         Ok(i64::from(tag & IS_LIVE != 0) - i64::from(tag & WAS_LIVE != 0))
     }
 
     /// The number of the node's entries that sort before `(key, id)`.
     #[inline]
-    pub(crate) fn before(&self, key: &[u8], id: ChangeId) -> Checked<usize> {
+    pub(crate) fn count_before(&self, key: &[u8], id: ChangeId) -> Checked<usize> {
         self.search(key, id, Ordering::is_lt)
     }
 
     /// The position of the child of this branch node in which a search for `(key, id)` continues.
     #[inline]
-    pub(super) fn covering(&self, key: &[u8], id: ChangeId) -> Checked<usize> {
+    pub(super) fn child_index_for(&self, key: &[u8], id: ChangeId) -> Checked<usize> {
         Ok(self.search(key, id, Ordering::is_le)?.saturating_sub(1))
     }
 
     /// Prefetches the cells at which a search for `key` probably ends. Reads only the slot array, to avoid cache misses.
     #[inline]
     pub(super) fn prefetch_near(&self, key: &[u8]) {
-        let offset = self.offset(self.with_head_of(key).start.saturating_sub(1));
+        let offset = self.offset(self.positions_with_hint_of(key).start.saturating_sub(1));
         prefetch_lines(self.cells.get(offset..).unwrap_or_default(), 4);
     }
 
-    /// Narrows a search to the positions of the keys that match `key` in the two bytes after the node's common prefix. Assumes
-    /// that `key` has that prefix. Returns all positions if the node's slots store no key bytes.
+    /// Narrows a search to the positions whose hint matches that of `key`. A hint is the two bytes of a key after the node's
+    /// common prefix, and is stored in the last two bytes of the entry's slot. Assumes that `key` has that prefix. Returns all
+    /// positions if the slots are wide, and so have no hints.
     #[inline(always)]
-    fn with_head_of(&self, key: &[u8]) -> Range<usize> {
+    fn positions_with_hint_of(&self, key: &[u8]) -> Range<usize> {
         if self.flags & IS_WIDE != 0 {
             return 0..self.len();
         }
-        let wanted = head(key, self.prefix.into());
-        let head = |slot: &[u8; SLOT_BYTES]| u16::from_le_bytes([slot[2], slot[3]]);
-        let first = self.slots.partition_point(|slot| head(slot) < wanted);
-        first..first + self.slots[first..].iter().take_while(|slot| head(slot) == wanted).count()
+        let wanted = key_hint(key, self.prefix_bytes.into());
+        let hint_in = |slot: &[u8; SLOT_BYTES]| u16::from_le_bytes([slot[2], slot[3]]);
+        let first = self.slots.partition_point(|slot| hint_in(slot) < wanted);
+        first..first + self.slots[first..].iter().take_while(|slot| hint_in(slot) == wanted).count()
     }
 
     /// Searches `positions` for the first entry that is not `is_before`. Returns their end if there is none.
@@ -223,20 +235,22 @@ impl<'a> RunNode<'a> {
         id: ChangeId,
         is_before: impl Fn(Ordering) -> bool,
     ) -> Checked<usize> {
-        let prefix = usize::from(self.prefix);
-        let low = self
-            .partition_point(self.with_head_of(key), |entry| Ok(is_before(entry.order(key, id))))?;
-        if prefix == 0 {
-            return Ok(low);
+        let prefix_bytes = usize::from(self.prefix_bytes);
+        let count = self.partition_point(self.positions_with_hint_of(key), |entry| {
+            Ok(is_before(entry.compare_with(key, id)))
+        })?;
+        if prefix_bytes == 0 {
+            return Ok(count);
         }
         // The binary search skipped the prefix that all keys of the node share, so compare it with `key` now. Read the prefix
         // from an entry next to the search result, which is probably in the CPU's cache.
-        let near = if self.is_branch() { low.saturating_sub(1) } else { low };
-        let near = near.min(self.len() - 1);
-        let common = self.entry(near)?.key.get(..prefix).ok_or_else(|| self.damage())?;
-        Ok(match key[..key.len().min(prefix)].cmp(common) {
+        let nearby_index = if self.is_branch() { count.saturating_sub(1) } else { count };
+        let nearby_index = nearby_index.min(self.len() - 1);
+        let common_prefix =
+            self.entry(nearby_index)?.key.get(..prefix_bytes).ok_or_else(|| self.damage())?;
+        Ok(match key[..key.len().min(prefix_bytes)].cmp(common_prefix) {
             Ordering::Less => 0,
-            Ordering::Equal => low,
+            Ordering::Equal => count,
             Ordering::Greater => self.len(),
         })
     }
@@ -244,12 +258,12 @@ impl<'a> RunNode<'a> {
 
 /// The two bytes of `key` after its first `prefix` bytes, padded with zeros, as a number for fast comparisons in a search.
 #[inline]
-fn head(key: &[u8], prefix: usize) -> u16 {
+fn key_hint(key: &[u8], prefix: usize) -> u16 {
     let byte = |at| key.get(at).copied().unwrap_or(0);
     u16::from_be_bytes([byte(prefix), byte(prefix + 1)])
 }
 
-pub(super) fn common_bytes(one: &[u8], other: &[u8]) -> usize {
+pub(super) fn common_prefix_length(one: &[u8], other: &[u8]) -> usize {
     one.iter().zip(other).take_while(|(one, other)| one == other).count()
 }
 
@@ -290,27 +304,37 @@ impl NodeBuilder {
         cell.expect("invariant: the cell was encoded here")
     }
 
+    /// The key of the encoded entry that begins at `offset` in `cells`.
     #[inline]
     fn key(&self, offset: u32) -> &[u8] {
         let mut input = ByteReader(&self.cells[offset as usize..]);
+        // Skip the first varint, which has the payload's length and the flags. The second is the key's length.
         let key = input.varint().and(input.varint()).and_then(|bytes| input.bytes(bytes));
         key.expect("invariant: the cell was encoded here")
     }
 
-    /// Appends the node to `out`, and begins the next one. A slot has a cell's 16-bit offset, and the two key bytes after the
-    /// node's common prefix, which speed up searches. If the offsets need more bits, the slots are wide: offsets only.
+    /// Appends the node to `out`, and begins the next one. A slot has a cell's 16-bit offset, and a hint: the two key bytes after
+    /// the node's common prefix, which speed up searches. If the offsets need more bits, the slots are wide: offsets only.
     pub(super) fn finish(&mut self, is_branch: bool, out: &mut Vec<u8>) {
-        let last = *self.offsets.last().expect("invariant: a node has a cell");
-        let is_wide = last > 0xffff;
-        let prefix = if is_wide { 0 } else { common_bytes(self.key(0), self.key(last)).min(255) };
+        let last_offset = *self.offsets.last().expect("invariant: a node has a cell");
+        let is_wide = last_offset > 0xffff;
+        // The keys are sorted, so all share the common prefix of the first and the last. Its length must fit one byte.
+        let prefix_bytes = if is_wide {
+            0
+        } else {
+            common_prefix_length(self.key(0), self.key(last_offset)).min(255)
+        };
         let bytes = u32::try_from(self.bytes()).expect("invariant: keys and records are bounded");
         let count = u16::try_from(self.len()).expect("invariant: a node is small");
         out.extend_from_slice(&bytes.to_le_bytes());
         out.extend_from_slice(&count.to_le_bytes());
-        out.extend([u8::from(is_branch) * IS_BRANCH + u8::from(is_wide) * IS_WIDE, prefix as u8]);
+        out.extend([
+            u8::from(is_branch) * IS_BRANCH + u8::from(is_wide) * IS_WIDE,
+            prefix_bytes as u8,
+        ]);
         for &offset in &self.offsets {
-            let head = if is_wide { 0 } else { head(self.key(offset), prefix) };
-            out.extend_from_slice(&(u32::from(head) << 16 | offset).to_le_bytes());
+            let hint = if is_wide { 0 } else { key_hint(self.key(offset), prefix_bytes) };
+            out.extend_from_slice(&(u32::from(hint) << 16 | offset).to_le_bytes());
         }
         out.extend_from_slice(&self.cells);
         self.cells.clear();
@@ -333,9 +357,9 @@ mod tests {
         }
         builder.finish(false, &mut bytes);
         let node = RunNode::parse(None, &bytes).unwrap();
-        assert_eq!(node.with_head_of(b"pod/a"), 0..1);
-        assert_eq!(node.with_head_of(b"pod/ab9"), 1..3);
-        assert_eq!(node.with_head_of(b"pod/ad"), 4..4);
+        assert_eq!(node.positions_with_hint_of(b"pod/a"), 0..1);
+        assert_eq!(node.positions_with_hint_of(b"pod/ab9"), 1..3);
+        assert_eq!(node.positions_with_hint_of(b"pod/ad"), 4..4);
     }
 
     #[test]
@@ -351,7 +375,8 @@ mod tests {
         // The length of the key.
         bytes[3 + HEADER_BYTES + SLOT_BYTES + 1] ^= 64;
         let blob = Blob::in_memory(bytes);
-        let damage = RunNode::parse(Some(&blob), &blob.all()[3..]).unwrap().entry(0).unwrap_err();
+        let damage =
+            RunNode::parse(Some(&blob), &blob.raw_bytes()[3..]).unwrap().entry(0).unwrap_err();
         assert_eq!(damage.to_string(), "memory: damaged at offset 3: an invalid cell");
     }
 }

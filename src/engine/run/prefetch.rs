@@ -11,19 +11,19 @@ use urd_wal::disk::ring;
 use super::build::leaf_end;
 use super::filter::{BLOCK_BYTES, KeyHash};
 use super::node::BRANCH_BYTES;
-use super::{Child, IndexEntry, Run, RunNode, find_newest};
+use super::{ChildPointer, IndexEntry, Run, RunNode, find_newest};
 use crate::blob::PAGE_BYTES;
 use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::map::{CACHE_LINE_BYTES, DirectRead, prefetch_lines};
 
 /// Bloom filters of runs below this size are not prefetched: they are in the CPU's cache anyway.
-const RUN_BYTES_MIN: usize = 256 << 10;
+const PREFETCHED_RUN_BYTES_MIN: usize = 256 << 10;
 /// One in this many uncached leaves is read through the page cache, so that frequently used leaves become cached.
-const ADMITTED_ONE_OF: u32 = 32;
+const CACHE_ONE_LEAF_IN: u32 = 32;
 
 thread_local! {
-    static MISSING_LEAVES: Cell<u32> = const { Cell::new(0) };
+    static UNCACHED_LEAF_COUNT: Cell<u32> = const { Cell::new(0) };
 }
 
 /// Whether a batch of look-ups expects the index nodes in memory or on the disk, which decides how it prefetches them.
@@ -48,37 +48,41 @@ pub(crate) struct Descent<'r, 'k> {
     pub(crate) key: &'k [u8],
     pub(crate) hash: KeyHash,
     /// The index runs, oldest first, up to the newest one that may have the key by its Bloom filter. That one is searched first.
-    runs: &'r [Arc<Run>],
-    offset: usize,
-    height: u64,
+    candidate_runs: &'r [Arc<Run>],
+    node_offset: usize,
+    levels_left: u64,
 }
 
 impl<'r> Descent<'r, '_> {
     /// Prefetches into the CPU's cache the entries of the current B-tree node at which the search for the key probably ends.
     #[inline]
     fn prefetch_cells(&self) -> Checked<()> {
-        if let Some(run) = self.runs.last() {
-            let (node, _) = run.node(self.offset)?;
+        if let Some(run) = self.candidate_runs.last() {
+            let (node, _) = run.node(self.node_offset)?;
             node.prefetch_near(self.key);
         }
         Ok(())
     }
 
-    /// Moves the look-up one level down the B-tree, and prefetches the child from memory or from the disk, as `from` says.
+    /// Moves the look-up one level down the B-tree, and prefetches the child from memory or from the disk, as `residence` says.
     #[inline]
-    fn step(&mut self, from: Residence) -> Checked<()> {
-        let run = self.runs.last().expect("invariant: a way with a height is in a run");
-        let (branch, _) = run.node(self.offset)?;
-        let offset = Child::of(&branch, branch.covering(self.key, ChangeId::MAX)?)?.offset as usize;
-        self.offset = offset;
-        self.height -= 1;
-        match from {
-            Residence::Disk if self.height == 0 => run.blob.request(offset..leaf_end(offset)),
+    fn step_down(&mut self, residence: Residence) -> Checked<()> {
+        let run = self.candidate_runs.last().expect("invariant: a way with a height is in a run");
+        let (branch, _) = run.node(self.node_offset)?;
+        let offset =
+            ChildPointer::decode(&branch, branch.child_index_for(self.key, ChangeId::MAX)?)?.offset
+                as usize;
+        self.node_offset = offset;
+        self.levels_left -= 1;
+        match residence {
+            Residence::Disk if self.levels_left == 0 => {
+                run.blob.prefetch_from_disk(offset..leaf_end(offset))
+            }
             // `newest_entries` reads such a leaf later, with `O_DIRECT`.
-            Residence::DiskUncached if self.height == 0 => {}
+            Residence::DiskUncached if self.levels_left == 0 => {}
             // Prefetch a B-tree branch node from disk only before its first read: frequent reads then keep it in memory.
-            Residence::Disk | Residence::DiskUncached if !run.blob.was_read(offset) => {
-                run.blob.request(offset..offset + BRANCH_BYTES);
+            Residence::Disk | Residence::DiskUncached if !run.blob.was_page_read(offset) => {
+                run.blob.prefetch_from_disk(offset..offset + BRANCH_BYTES);
             }
             _ => run.prefetch_slots(offset),
         }
@@ -86,90 +90,102 @@ impl<'r> Descent<'r, '_> {
     }
 
     /// Prepares an `O_DIRECT` read of the key's index leaf. `None` if the leaf is in the page cache. Also `None` for one in
-    /// `ADMITTED_ONE_OF` uncached leaves, which is read into the page cache instead.
-    fn read_if_missing(&self) -> Option<DirectRead<'r>> {
-        let blob = &self.runs.last()?.blob;
-        let leaf = self.offset..leaf_end(self.offset);
-        let read = blob.read_if_missing(&leaf)?;
-        MISSING_LEAVES.set((MISSING_LEAVES.get() + 1) % ADMITTED_ONE_OF);
-        if MISSING_LEAVES.get() == 0 {
-            blob.request(leaf);
+    /// `CACHE_ONE_LEAF_IN` uncached leaves, which is read into the page cache instead, so that frequently used leaves become
+    /// cached.
+    fn direct_read_if_uncached(&self) -> Option<DirectRead<'r>> {
+        let blob = &self.candidate_runs.last()?.blob;
+        let leaf_range = self.node_offset..leaf_end(self.node_offset);
+        let read = blob.direct_read_if_uncached(&leaf_range)?;
+        UNCACHED_LEAF_COUNT.set((UNCACHED_LEAF_COUNT.get() + 1) % CACHE_ONE_LEAF_IN);
+        if UNCACHED_LEAF_COUNT.get() == 0 {
+            blob.prefetch_from_disk(leaf_range);
             return None;
         }
         Some(read)
     }
 
     /// Parses an index leaf from a copy of its pages. `None` if that is short or damaged: then the mapped file is read.
-    fn leaf_in<'c>(&self, copy: &'c [u8]) -> Option<RunNode<'c>> {
-        let blob = &self.runs.last()?.blob;
-        let skipped = self.offset % PAGE_BYTES;
-        let mut pages = (self.offset - skipped..).step_by(PAGE_BYTES).zip(copy.chunks(PAGE_BYTES));
-        if !pages.all(|(begin, page)| blob.is_intact(begin, page)) {
+    fn parse_leaf_copy<'c>(&self, copy: &'c [u8]) -> Option<RunNode<'c>> {
+        let blob = &self.candidate_runs.last()?.blob;
+        let offset_in_page = self.node_offset % PAGE_BYTES;
+        let mut pages =
+            (self.node_offset - offset_in_page..).step_by(PAGE_BYTES).zip(copy.chunks(PAGE_BYTES));
+        if !pages.all(|(page_offset, page)| blob.is_page_intact(page_offset, page)) {
             return None;
         }
-        let leaf = &copy[skipped..];
+        let leaf = &copy[offset_in_page..];
         RunNode::parse(None, leaf.get(..RunNode::length(leaf))?)
     }
 
     /// The looked-up key's newest index entry, if it has one. `copy` has the pages of its leaf, if `O_DIRECT` has read them.
     #[inline]
-    fn entry<'c>(&self, copy: Option<&'c [u8]>) -> Checked<Option<IndexEntry<'c>>>
+    fn newest_entry<'c>(&self, copy: Option<&'c [u8]>) -> Checked<Option<IndexEntry<'c>>>
     where
         'r: 'c,
     {
-        let Some(run) = self.runs.last() else { return Ok(None) };
-        let leaf = match copy.and_then(|it| self.leaf_in(it)) {
+        // The last candidate is the newest run whose Bloom filter matches the key. The descent has reached a leaf of it.
+        let Some(run) = self.candidate_runs.last() else { return Ok(None) };
+        let leaf = match copy.and_then(|it| self.parse_leaf_copy(it)) {
             Some(leaf) => leaf,
-            None => run.node(self.offset)?.0,
+            None => run.node(self.node_offset)?.0,
         };
-        let index = leaf.before(self.key, ChangeId::MAX)?;
+        let index = leaf.count_before(self.key, ChangeId::MAX)?;
         let runs = match leaf.get(index)? {
             Some(entry) if entry.key == self.key => return Ok(Some(entry)),
             // The Bloom filter gave a false positive: only older runs can have the key.
-            Some(_) => &self.runs[..self.runs.len() - 1],
+            Some(_) => &self.candidate_runs[..self.candidate_runs.len() - 1],
             // The key may begin the next leaf of this run.
-            None => self.runs,
+            None => self.candidate_runs,
         };
         find_newest(runs.iter().rev(), self.key, self.hash, ChangeId::MAX)
     }
 }
 
-/// For each key, finds its B-tree leaf in the newest run that may have the key. `runs` lists the oldest run first.
+/// For each key, finds its B-tree leaf in the newest run that may have the key. `runs` lists the oldest run first. `residence`
+/// says whether to prefetch the nodes from memory or from the disk.
 pub(crate) fn descend<'r, 'k>(
     runs: &'r [Arc<Run>],
     keys: impl Iterator<Item = &'k [u8]>,
-    from: Residence,
+    residence: Residence,
 ) -> Checked<Vec<Descent<'r, 'k>>> {
-    let begin = |key| Descent { key, hash: KeyHash::of(key), runs: &[], offset: 0, height: 0 };
+    let new_descent = |key| Descent {
+        key,
+        hash: KeyHash::of(key),
+        candidate_runs: &[],
+        node_offset: 0,
+        levels_left: 0,
+    };
     let mut descents = Vec::with_capacity(32);
-    descents.extend(keys.map(begin));
-    let mut open: Vec<&mut Descent<'r, 'k>> = descents.iter_mut().collect();
+    descents.extend(keys.map(new_descent));
+    let mut unmatched: Vec<&mut Descent<'r, 'k>> = descents.iter_mut().collect();
     // Test the Bloom filters from the newest run to the oldest, and stop for each key at its first match.
-    for (number, run) in runs.iter().enumerate().rev() {
-        if run.blob.len() >= RUN_BYTES_MIN {
-            for descent in &open {
+    for (run_index, run) in runs.iter().enumerate().rev() {
+        // The filter of a smaller run is in the CPU's cache anyway.
+        if run.blob.len() >= PREFETCHED_RUN_BYTES_MIN {
+            for descent in &unmatched {
                 run.prefetch_filter_block(descent.hash);
             }
         }
-        for descent in &mut open {
+        for descent in &mut unmatched {
             if run.may_have(descent.hash)? {
-                descent.runs = &runs[..=number];
-                descent.offset = run.footer.root as usize;
-                descent.height = run.footer.height;
+                descent.candidate_runs = &runs[..=run_index];
+                descent.node_offset = run.footer.root_offset as usize;
+                descent.levels_left = run.footer.height;
             }
         }
-        open.retain(|it| it.runs.is_empty());
+        unmatched.retain(|it| it.candidate_runs.is_empty());
     }
     // All keys descend one level at a time, so that their cache misses overlap.
-    while descents.iter().any(|it| it.height > 0) {
-        for descent in descents.iter().filter(|it| it.height > 0) {
+    while descents.iter().any(|it| it.levels_left > 0) {
+        for descent in descents.iter().filter(|it| it.levels_left > 0) {
             descent.prefetch_cells()?;
         }
-        for descent in descents.iter_mut().filter(|it| it.height > 0) {
-            descent.step(from)?;
+        for descent in descents.iter_mut().filter(|it| it.levels_left > 0) {
+            descent.step_down(residence)?;
         }
     }
-    if from == Residence::Memory {
+    // Prefetch within the leaves only if they are in memory: this reads each leaf, and so could wait for the disk.
+    if residence == Residence::Memory {
         for descent in &descents {
             descent.prefetch_cells()?;
         }
@@ -177,23 +193,24 @@ pub(crate) fn descend<'r, 'k>(
     Ok(descents)
 }
 
-/// Finishes a batch of look-ups: calls `take` with each key and its newest index entry, if it has one.
+/// Finishes a batch of look-ups: calls `on_entry` with each key and its newest index entry, if it has one.
 #[inline]
 pub(crate) fn newest_entries(
     descents: &[Descent<'_, '_>],
-    from: Residence,
-    mut take: impl FnMut(&[u8], Option<IndexEntry<'_>>),
+    residence: Residence,
+    mut on_entry: impl FnMut(&[u8], Option<IndexEntry<'_>>),
 ) -> Checked<()> {
-    if from != Residence::DiskUncached {
+    if residence != Residence::DiskUncached {
         for descent in descents {
-            take(descent.key, descent.entry(None)?);
+            on_entry(descent.key, descent.newest_entry(None)?);
         }
         return Ok(());
     }
-    let reads: Vec<_> = descents.iter().map(Descent::read_if_missing).collect();
-    ring::read_all(&reads, |copies| {
-        for (descent, copy) in descents.iter().zip(copies) {
-            take(descent.key, descent.entry(*copy)?);
+    // Read the leaves that are not in the page cache with `O_DIRECT`, all at once. The others are read from the mapping.
+    let reads: Vec<_> = descents.iter().map(Descent::direct_read_if_uncached).collect();
+    ring::read_all(&reads, |leaf_copies| {
+        for (descent, leaf_copy) in descents.iter().zip(leaf_copies) {
+            on_entry(descent.key, descent.newest_entry(*leaf_copy)?);
         }
         Ok(())
     })
@@ -202,13 +219,14 @@ pub(crate) fn newest_entries(
 impl Run {
     /// Starts to read this index run's Bloom filter and page checksums into the page cache.
     pub(crate) fn request_filter(&self) {
-        self.blob.request(self.end()..self.blob.all().len());
+        self.blob.prefetch_from_disk(self.nodes_end()..self.blob.raw_bytes().len());
     }
 
     /// Prefetches into the CPU's cache the block of the run's Bloom filter that [`Run::may_have`] reads for `hash`.
     #[inline]
     pub(crate) fn prefetch_filter_block(&self, hash: KeyHash) {
-        let from_block = self.blob.all().get(self.filter_block(hash)..).unwrap_or_default();
+        let from_block =
+            self.blob.raw_bytes().get(self.filter_block_offset(hash)..).unwrap_or_default();
         prefetch_lines(from_block, BLOCK_BYTES.div_ceil(CACHE_LINE_BYTES));
     }
 }

@@ -3,18 +3,18 @@
 //! A branch has the sum below each cell, and the revisions of the entries that make it up. So only those subtrees are read in
 //! which the range ends, or which have creations or deletions from both before and after the change.
 
-use super::{Child, Run, RunNode};
+use super::{ChildPointer, Run, RunNode};
 use crate::change::ChangeId;
 use crate::damage::Checked;
 
 /// A resumable sum of the creations minus the deletions of keys in one run.
-pub(crate) struct WeightSum<'a> {
+pub(crate) struct LiveKeyCounter<'a> {
     pub(crate) until: ChangeId,
     /// How many more index entries this call may read to count keys. At 0 it returns, and a later call resumes the counting.
-    pub(crate) budget: &'a mut usize,
-    /// Where a paused count of keys resumes: the run's B-tree nodes before this byte offset are already included in `sum`.
-    pub(crate) done: u64,
-    pub(crate) sum: i64,
+    pub(crate) budget_entries: &'a mut usize,
+    /// Where a paused count of keys resumes: the run's B-tree nodes before this byte offset are already included in `live_keys`.
+    pub(crate) resume_offset: u64,
+    pub(crate) live_keys: i64,
 }
 
 /// Start and end of the key range to count. A bound is `None` if it excludes no key of the B-tree node that is being visited.
@@ -24,76 +24,84 @@ pub(crate) struct KeyBounds<'a> {
     pub(crate) to: Option<&'a [u8]>,
 }
 
-impl WeightSum<'_> {
-    /// Adds the keys that `run` creates within `bounds` to `sum`, minus those it deletes. False if `budget` ran out first.
+impl LiveKeyCounter<'_> {
+    /// Adds the keys that `run` creates within `bounds` up to the change `until` to `live_keys`, minus those that it deletes.
+    /// False if `budget_entries` ran out first.
     pub(crate) fn add_run(&mut self, run: &Run, bounds: KeyBounds<'_>) -> Checked<bool> {
         let footer = &run.footer;
-        let is_counted = self.done > footer.root;
-        if is_counted || footer.weighted == 0 || footer.oldest > self.until.revision {
+        // The root is the last node of a run, so an earlier call that has passed it has counted the whole run.
+        let is_counted = self.resume_offset > footer.root_offset;
+        if is_counted
+            || footer.creations_and_deletions == 0
+            || footer.oldest_revision > self.until.revision
+        {
             return Ok(true);
         }
-        self.add_node(run, footer.root, bounds)
+        self.add_node(run, footer.root_offset, bounds)
     }
 
-    /// Adds to `sum` the keys that `leaf` creates within `bounds` up to the change `until`, minus those that it deletes. Charges
-    /// all of the leaf's entries to `budget`.
+    /// Adds to `live_keys` the keys that `leaf` creates within `bounds` up to the change `until`, minus those that it deletes.
+    /// Charges all of the leaf's entries to `budget_entries`.
     pub(crate) fn add_leaf(&mut self, leaf: &RunNode<'_>, bounds: KeyBounds<'_>) -> Checked<()> {
         let KeyBounds { from, to } = bounds;
-        let first = from.map_or(Ok(0), |from| leaf.before(from, ChangeId::MAX))?;
-        let end = to.map_or(Ok(leaf.len()), |to| leaf.before(to, ChangeId::MAX))?;
+        let first = from.map_or(Ok(0), |from| leaf.count_before(from, ChangeId::MAX))?;
+        let end = to.map_or(Ok(leaf.len()), |to| leaf.count_before(to, ChangeId::MAX))?;
         for index in first..end {
-            let weight = leaf.weight(index)?;
-            if weight != 0 && (self.until == ChangeId::MAX || leaf.entry(index)?.id <= self.until) {
-                self.sum += weight;
+            let delta = leaf.live_key_delta(index)?;
+            // If all changes count, the entry need not be decoded for its id.
+            if delta != 0 && (self.until == ChangeId::MAX || leaf.entry(index)?.id <= self.until) {
+                self.live_keys += delta;
             }
         }
-        *self.budget = self.budget.saturating_sub(leaf.len());
+        *self.budget_entries = self.budget_entries.saturating_sub(leaf.len());
         Ok(())
     }
 
-    /// Adds to `sum` the keys that the subtree at `offset` creates within `bounds` up to the change `until`, minus those that it
-    /// deletes. Uses a branch's prefix sums (`through`) for the children that count as a whole, and descends into the others.
-    /// Returns false if `budget` has run out: `done` then has the offset at which a later call resumes.
+    /// Adds to `live_keys` the keys that the subtree at `offset` creates within `bounds` up to the change `until`, minus those
+    /// that it deletes. Uses a branch's prefix sums for the children that count as a whole, and descends into the others. Returns
+    /// false if `budget_entries` has run out. A later call then skips the nodes before `resume_offset`: a node is stored after
+    /// all nodes below it.
     fn add_node(&mut self, run: &Run, offset: u64, bounds: KeyBounds<'_>) -> Checked<bool> {
         let (node, _) = run.node(offset as usize)?;
         if !node.is_branch() {
             self.add_leaf(&node, bounds)?;
-            self.done = offset + 1;
-            return Ok(*self.budget > 0);
+            self.resume_offset = offset + 1;
+            return Ok(*self.budget_entries > 0);
         }
         let KeyBounds { from, to } = bounds;
-        let first = from.map_or(Ok(0), |from| node.covering(from, ChangeId::MAX))?;
-        let last = to.map_or(Ok(node.len() - 1), |to| node.covering(to, ChangeId::MAX))?;
-        let before = |index: usize| match index.checked_sub(1) {
-            Some(earlier) => Child::of(&node, earlier).map(|child| child.through),
+        let first_child = from.map_or(Ok(0), |from| node.child_index_for(from, ChangeId::MAX))?;
+        let last_child =
+            to.map_or(Ok(node.len() - 1), |to| node.child_index_for(to, ChangeId::MAX))?;
+        let prefix_sum_before = |index: usize| match index.checked_sub(1) {
+            Some(earlier) => ChildPointer::decode(&node, earlier).map(|child| child.prefix_sum),
             None => Ok(0),
         };
-        let is_all_visible = ChangeId::last_of(run.footer.newest) <= self.until;
-        let mut index = first;
-        while index <= last {
+        let is_whole_run_visible = ChangeId::last_of(run.footer.newest_revision) <= self.until;
+        let mut index = first_child;
+        while index <= last_child {
             let bounds = KeyBounds {
-                from: if index == first { from } else { None },
-                to: if index == last { to } else { None },
+                from: if index == first_child { from } else { None },
+                to: if index == last_child { to } else { None },
             };
-            let is_inner = bounds.from.is_none() && bounds.to.is_none();
-            let begin = index;
-            let mut child = Child::of(&node, index)?;
-            if child.offset < self.done || child.oldest > self.until.revision {
+            let is_within_bounds = bounds.from.is_none() && bounds.to.is_none();
+            let first_added = index;
+            let mut child = ChildPointer::decode(&node, index)?;
+            if child.offset < self.resume_offset || child.oldest_revision > self.until.revision {
                 // Skip this subtree: an earlier call has counted it, or all its creations and deletions are later than `until`.
-            } else if is_inner && ChangeId::last_of(child.newest) <= self.until {
-                if is_all_visible {
+            } else if is_within_bounds && ChangeId::last_of(child.newest_revision) <= self.until {
+                if is_whole_run_visible {
                     // Add all children up to the one in which the range ends, in one step.
-                    index = if to.is_some() { last - 1 } else { last };
-                    child = Child::of(&node, index)?;
+                    index = if to.is_some() { last_child - 1 } else { last_child };
+                    child = ChildPointer::decode(&node, index)?;
                 }
-                self.sum += child.through - before(begin)?;
-                self.done = child.offset + 1;
+                self.live_keys += child.prefix_sum - prefix_sum_before(first_added)?;
+                self.resume_offset = child.offset + 1;
             } else if !self.add_node(run, child.offset, bounds)? {
                 return Ok(false);
             }
             index += 1;
         }
-        self.done = offset + 1;
+        self.resume_offset = offset + 1;
         Ok(true)
     }
 }

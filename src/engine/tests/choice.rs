@@ -30,19 +30,19 @@ enum Given {
     MergingKeys(usize),
 }
 
-const FLUSH: Given = Defragmenting(Defragmentation::Flush { after: 0 });
-const COPY: Given = Defragmenting(Defragmentation::Copy { before: u64::MAX });
-const COMMIT: Given = Defragmenting(Defragmentation::Commit { after: 0 });
+const FLUSH: Given = Defragmenting(Defragmentation::Flush { after_job: 0 });
+const COPY: Given = Defragmenting(Defragmentation::Copy { first_new_file: u64::MAX });
+const COMMIT: Given = Defragmenting(Defragmentation::Commit { after_job: 0 });
 
 fn running(kind: JobKind) -> RunningJob {
     let is_canceled = Arc::default();
     RunningJob {
         number: 0,
         kind,
-        runs: Vec::new(),
+        input_runs: Vec::new(),
         role: FileRole::History,
         is_canceled,
-        is_stale: false,
+        were_keys_cleared: false,
     }
 }
 
@@ -56,13 +56,13 @@ fn check(data: &EngineReader, table: &[(&[Given], NextJob)]) {
                 CompactUntil(revision) => allowed.compacted = Some(revision),
                 MergesAllowed => allowed.merges = true,
                 CompactionIsNext => plan.is_compaction_next = true,
-                FoundIdle => plan.is_idle = true,
+                FoundIdle => plan.found_no_merge_or_rewrite = true,
                 Defragmenting(step) => plan.defragmentation = Some(step),
                 Runs(kind) => plan.running.push(running(kind)),
                 MergingKeys(count) => {
                     let runs = data.keys.runs[..count].to_vec();
                     plan.running.push(RunningJob {
-                        runs,
+                        input_runs: runs,
                         role: FileRole::Keys,
                         ..running(JobKind::Merge)
                     });
@@ -166,7 +166,7 @@ fn much_garbage_is_freed_once_the_compaction_is_complete() {
 
 #[test]
 fn little_garbage_is_freed_only_by_a_defragmentation() {
-    let old_files_are_copied = Defragmenting(Defragmentation::Copy { before: 0 });
+    let old_files_are_copied = Defragmenting(Defragmentation::Copy { first_new_file: 0 });
     let table: &[(&[Given], NextJob)] = &[
         (&[MergesAllowed], Idle),
         (&[MergesAllowed, COPY], merge_keys(0..2)),

@@ -8,7 +8,7 @@ use urd_wal::disk::memory::{MemoryDisk, Survival};
 
 use super::model::{Model, transfer};
 use super::{open_small, small_engine};
-use crate::blob::{PAGE_BYTES, Sealer};
+use crate::blob::{FileChecksummer, PAGE_BYTES};
 use crate::scrub::verify_file;
 use crate::{
     AllowedJobs, Checked, Engine, EngineError, EngineExport, EngineImport, EngineSizes, JobKind,
@@ -201,9 +201,9 @@ fn scrub(mut file: &[u8]) -> Checked<u32> {
 #[test]
 fn a_scrub_accepts_a_sound_file_and_finds_a_flipped_bit_in_any_part() {
     let body_bytes = 2 * PAGE_BYTES + 100;
-    let mut sealer = Sealer::default();
-    let file = sealer.finish(vec![7; body_bytes]);
-    assert_eq!(scrub(&file).unwrap(), sealer.fingerprint);
+    let mut checksummer = FileChecksummer::default();
+    let file = checksummer.finish(vec![7; body_bytes]);
+    assert_eq!(scrub(&file).unwrap(), checksummer.fingerprint);
     assert!(has_trailer(&file) && !has_trailer(&file[..PAGE_BYTES]));
     let body = [0, PAGE_BYTES, body_bytes - 1];
     let checksums_and_padding = body_bytes..body_bytes + 16;
@@ -267,7 +267,7 @@ fn data_that_pass_the_check_can_be_read_and_merged() {
         let near_end = body.len().saturating_sub(200) * random.usize(..2);
         let offset = random.usize(near_end..body.len());
         body[offset] = [0, 255, random.u8(..), body[offset] ^ 1][random.usize(..4)];
-        let mut file = Sealer::default().finish(body);
+        let mut file = FileChecksummer::default().finish(body);
         file.splice(file.len() - 16.., trailer.iter().copied());
         forged.put(name, file);
         let Ok(mut engine) = open_small(&forged) else { continue };

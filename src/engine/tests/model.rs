@@ -99,7 +99,7 @@ impl Model {
             assert_eq!(reader.get(key).unwrap(), Some(value));
             records.insert(key.to_vec(), value.to_vec());
         }
-        assert!(records == self.tables && reader.tables.live == records.len() as u64);
+        assert!(records == self.tables && reader.tables.live_keys == records.len() as u64);
 
         let compacted = reader.compacted();
         assert!(compacted <= self.compacted);
@@ -277,8 +277,9 @@ fn check_defragmentation(engine: &mut Engine, model: &Model, disk: &MemoryDisk) 
     );
     // A start computes the size of the records from the segments. It must find what the writes and compactions have counted.
     let view = engine.publish();
-    let opened = crate::history::History::of(view.history.parts().cloned().collect(), 0, 0);
-    assert_eq!(opened.record_bytes, view.history.record_bytes);
+    let opened =
+        crate::history::History::from_segments(view.history.parts().cloned().collect(), 0, 0);
+    assert_eq!(opened.kept_record_bytes, view.history.kept_record_bytes);
 }
 
 #[test]
