@@ -164,8 +164,8 @@ pub enum CheckError {
     Differs { what: &'static str, disk: String, memory: String },
 }
 
-/// Adds the action and the file to an error of the system.
-pub(crate) fn failed<D: ReadDisk>(
+/// Returns a function for `map_err` that adds the failed action and the file's path to an I/O error.
+pub(crate) fn file_error<D: ReadDisk>(
     disk: &D,
     action: &'static str,
     name: &str,

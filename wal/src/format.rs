@@ -35,7 +35,7 @@ pub(crate) const MAGIC: [u8; 8] = *b"urd-wal\n";
 pub(crate) const VERSION: u32 = 1;
 /// Bytes of the segment header's fields. The rest up to the first write is zero.
 pub(crate) const SEGMENT_HEADER_BYTES: usize = 36;
-/// Bytes reserved for the segment header, unless a block is larger; see [`data_offset`].
+/// Bytes reserved for the segment header, unless a block is larger; see [`first_write_offset`].
 pub(crate) const HEADER_AREA_BYTES: u32 = 4096;
 /// The smallest supported block size, that is, alignment of `O_DIRECT` writes. `BLOCK_BYTES_MAX` is the largest.
 pub(crate) const BLOCK_BYTES_MIN: u32 = 512;
@@ -189,7 +189,7 @@ fn u64_at<const RECORD: usize>(record: &[u8; RECORD], at: usize) -> u64 {
 }
 
 /// Writes a field into a record of constant size.
-fn put(record: &mut [u8], at: usize, field: &[u8]) {
+fn put_field(record: &mut [u8], at: usize, field: &[u8]) {
     record.get_mut(at..at + field.len()).expect(IN_RECORD).copy_from_slice(field);
 }
 
@@ -198,7 +198,7 @@ fn put(record: &mut [u8], at: usize, field: &[u8]) {
 pub(crate) struct SegmentHeader {
     pub(crate) id: SegmentId,
     /// The block size of the segment's writes, in bytes.
-    pub(crate) block: u32,
+    pub(crate) block_bytes: u32,
     /// The size of the segment file, in bytes.
     pub(crate) bytes: u32,
     /// The initial value of the segment's frame checksums. Clients cannot know it, so they cannot put bytes into a value that
@@ -209,19 +209,19 @@ pub(crate) struct SegmentHeader {
 impl SegmentHeader {
     pub(crate) fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES] {
         let mut record = [0; SEGMENT_HEADER_BYTES];
-        put(&mut record, segment_header::MAGIC, &MAGIC);
-        put(&mut record, segment_header::VERSION, &VERSION.to_le_bytes());
-        put(&mut record, segment_header::BLOCK, &self.block.to_le_bytes());
-        put(&mut record, segment_header::ID, &self.id.0.to_le_bytes());
-        put(&mut record, segment_header::BYTES, &self.bytes.to_le_bytes());
-        put(&mut record, segment_header::SALT, &self.salt.to_le_bytes());
+        put_field(&mut record, segment_header::MAGIC, &MAGIC);
+        put_field(&mut record, segment_header::VERSION, &VERSION.to_le_bytes());
+        put_field(&mut record, segment_header::BLOCK, &self.block_bytes.to_le_bytes());
+        put_field(&mut record, segment_header::ID, &self.id.0.to_le_bytes());
+        put_field(&mut record, segment_header::BYTES, &self.bytes.to_le_bytes());
+        put_field(&mut record, segment_header::SALT, &self.salt.to_le_bytes());
         let crc = header_checksum(&record);
-        put(&mut record, segment_header::CRC, &crc.to_le_bytes());
+        put_field(&mut record, segment_header::CRC, &crc.to_le_bytes());
         record
     }
 
-    /// Checks magic, version, checksum and then the values, so that a newer version is not reported as
-    /// damage.
+    /// Parses the header at the start of a segment file. Checks magic, version, checksum and then the values, so that a newer
+    /// version is not reported as damage.
     pub(crate) fn decode(bytes: &[u8]) -> Result<SegmentHeader, HeaderFault> {
         let fault = |offset: usize, found: String, expected: String| {
             Err(HeaderFault::Damaged { offset, found, expected })
@@ -236,30 +236,32 @@ impl SegmentHeader {
             return fault(segment_header::MAGIC, format!("\"{}\"", magic.escape_ascii()), expected);
         }
         let version = u32_at(record, segment_header::VERSION);
-        let found = u32_at(record, segment_header::CRC);
+        let stored = u32_at(record, segment_header::CRC);
         // If the header's checksum matches with `VERSION` substituted, a higher version number is damage, not a newer format.
-        let mut repaired = *record;
-        put(&mut repaired, segment_header::VERSION, &VERSION.to_le_bytes());
-        if version > VERSION && header_checksum(&repaired) != found {
+        let mut with_own_version = *record;
+        put_field(&mut with_own_version, segment_header::VERSION, &VERSION.to_le_bytes());
+        if version > VERSION && header_checksum(&with_own_version) != stored {
             return Err(HeaderFault::Newer { found: version });
         }
         let computed = header_checksum(record);
-        if found != computed {
+        if stored != computed {
             let expected = format!("{computed:08x}, as computed over the header");
-            return fault(segment_header::CRC, format!("checksum {found:08x}"), expected);
+            return fault(segment_header::CRC, format!("checksum {stored:08x}"), expected);
         }
         let header = SegmentHeader {
             id: SegmentId(u64_at(record, segment_header::ID)),
-            block: u32_at(record, segment_header::BLOCK),
+            block_bytes: u32_at(record, segment_header::BLOCK),
             bytes: u32_at(record, segment_header::BYTES),
             salt: u32_at(record, segment_header::SALT),
         };
-        if !block_is_usable(header.block) {
+        if !block_is_usable(header.block_bytes) {
             let expected = format!("a power of two from {BLOCK_BYTES_MIN} to {BLOCK_BYTES_MAX}");
-            let found = format!("blocks of {} bytes", header.block);
+            let found = format!("blocks of {} bytes", header.block_bytes);
             return fault(segment_header::BLOCK, found, expected);
         }
-        if header.bytes <= data_offset(header.block) || !header.bytes.is_multiple_of(header.block) {
+        if header.bytes <= first_write_offset(header.block_bytes)
+            || !header.bytes.is_multiple_of(header.block_bytes)
+        {
             let expected = "whole blocks, and space for a write".to_owned();
             let found = format!("a segment of {} bytes", header.bytes);
             return fault(segment_header::BYTES, found, expected);
@@ -274,23 +276,23 @@ fn header_checksum(record: &[u8; SEGMENT_HEADER_BYTES]) -> u32 {
     crc32fast::hash(covered)
 }
 
-/// Whether `block` can be the unit of a segment's writes.
-pub(crate) fn block_is_usable(block: u32) -> bool {
-    block.is_power_of_two() && (BLOCK_BYTES_MIN..=BLOCK_BYTES_MAX).contains(&block)
+/// Whether `block_bytes` can be the unit of a segment's writes.
+pub(crate) fn block_is_usable(block_bytes: u32) -> bool {
+    block_bytes.is_power_of_two() && (BLOCK_BYTES_MIN..=BLOCK_BYTES_MAX).contains(&block_bytes)
 }
 
 /// Offset of the first write of a segment. No write shares a block with the header.
-pub(crate) fn data_offset(block: u32) -> u32 {
-    block.max(HEADER_AREA_BYTES)
+pub(crate) fn first_write_offset(block_bytes: u32) -> u32 {
+    block_bytes.max(HEADER_AREA_BYTES)
 }
 
 /// Rounds up to whole blocks.
-pub(crate) fn padded(bytes: usize, block: u32) -> usize {
-    bytes.next_multiple_of(block as usize)
+pub(crate) fn padded(bytes: usize, block_bytes: u32) -> usize {
+    bytes.next_multiple_of(block_bytes as usize)
 }
 
 /// A length or an offset within a segment, as 32 bits.
-pub(crate) fn narrow(bytes: usize) -> u32 {
+pub(crate) fn to_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("invariant: a write fits a segment of < 4 GiB")
 }
 
@@ -310,7 +312,7 @@ pub(crate) struct WriteStamp {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Frame<'a> {
     pub(crate) crc: u32,
-    pub(crate) previous: u32,
+    pub(crate) previous_crc: u32,
     pub(crate) kind: FrameKind,
     pub(crate) segment: SegmentId,
     pub(crate) index: u64,
@@ -318,31 +320,34 @@ pub(crate) struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    /// Verifies the frame at the start of `bytes`, which may be longer.
+    /// Parses and verifies the frame at the start of `bytes`, which may be longer. `salt` is the segment's seed for checksums.
     pub(crate) fn decode(bytes: &'a [u8], salt: u32) -> Result<Frame<'a>, FrameFault> {
         let have = bytes.len();
         let short = |need| FrameFault::Short { need, have };
-        let head = bytes.first_chunk::<FRAME_HEADER_BYTES>().ok_or(short(FRAME_HEADER_BYTES))?;
-        let length = u32_at(head, frame_header::LENGTH) as usize;
+        let header = bytes.first_chunk::<FRAME_HEADER_BYTES>().ok_or(short(FRAME_HEADER_BYTES))?;
+        let payload_bytes = u32_at(header, frame_header::LENGTH) as usize;
+        // The checksum is the first field, and covers the rest of the frame.
         let covered = bytes
-            .get(frame_header::PREVIOUS..FRAME_HEADER_BYTES + length)
-            .ok_or(short(FRAME_HEADER_BYTES + length))?;
-        let found = u32_at(head, frame_header::CRC);
+            .get(frame_header::PREVIOUS..FRAME_HEADER_BYTES + payload_bytes)
+            .ok_or(short(FRAME_HEADER_BYTES + payload_bytes))?;
+        let found = u32_at(header, frame_header::CRC);
         let computed = checksum(salt, covered);
         if found != computed {
             return Err(FrameFault::Checksum { found, computed });
         }
-        let [kind] = field(head, frame_header::KIND);
-        if field(head, frame_header::ZERO) != [0; 3] {
+        let [kind] = field(header, frame_header::KIND);
+        if field(header, frame_header::ZERO) != [0; 3] {
             return Err(FrameFault::Structure("a frame whose spare bytes are not zero"));
         }
         Ok(Frame {
             crc: found,
-            previous: u32_at(head, frame_header::PREVIOUS),
+            previous_crc: u32_at(header, frame_header::PREVIOUS),
             kind: FrameKind::from_byte(kind).ok_or(FrameFault::Kind(kind))?,
-            segment: SegmentId(u64_at(head, frame_header::SEGMENT)),
-            index: u64_at(head, frame_header::INDEX),
-            payload: bytes.get(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + length).unwrap_or_default(),
+            segment: SegmentId(u64_at(header, frame_header::SEGMENT)),
+            index: u64_at(header, frame_header::INDEX),
+            payload: bytes
+                .get(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + payload_bytes)
+                .unwrap_or_default(),
         })
     }
 
@@ -360,30 +365,35 @@ fn checksum(salt: u32, covered: &[u8]) -> u32 {
 }
 
 /// Whether the frame header at the start of `bytes` has the id of `segment`. The checksum is not verified.
-pub(crate) fn names_segment(bytes: &[u8], segment: SegmentId) -> bool {
+pub(crate) fn has_segment_id(bytes: &[u8], segment: SegmentId) -> bool {
     bytes.get(frame_header::SEGMENT..frame_header::INDEX) == Some(&segment.0.to_le_bytes())
 }
 
 /// Whether `bytes` look like the first frame of a write in `segment`, by segment id and frame kind. Skips the costly checksum.
 pub(crate) fn may_be_write_head(bytes: &[u8], segment: SegmentId) -> bool {
-    names_segment(bytes, segment)
+    has_segment_id(bytes, segment)
         && bytes.get(frame_header::KIND) == Some(&(FrameKind::Write as u8))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WriteHead {
     /// The log was durable up to this position when the write was encoded. Recovery uses it to tell damage from a torn tail.
-    pub(crate) durable: LogPosition,
+    pub(crate) durable_end: LogPosition,
     /// Length of the whole write in bytes, with its first frame and without its padding.
     pub(crate) bytes: u32,
 }
 
 impl WriteHead {
+    /// The payload of a log write's first frame: how far the log was durable when the write was encoded, and the write's length.
     pub(crate) fn encode(&self) -> [u8; WRITE_HEAD_BYTES] {
         let mut record = [0; WRITE_HEAD_BYTES];
-        put(&mut record, write_head::DURABLE_SEGMENT, &self.durable.segment.0.to_le_bytes());
-        put(&mut record, write_head::DURABLE_OFFSET, &self.durable.offset.to_le_bytes());
-        put(&mut record, write_head::BYTES, &self.bytes.to_le_bytes());
+        put_field(
+            &mut record,
+            write_head::DURABLE_SEGMENT,
+            &self.durable_end.segment.0.to_le_bytes(),
+        );
+        put_field(&mut record, write_head::DURABLE_OFFSET, &self.durable_end.offset.to_le_bytes());
+        put_field(&mut record, write_head::BYTES, &self.bytes.to_le_bytes());
         record
     }
 
@@ -401,7 +411,7 @@ impl WriteHead {
         if (bytes as usize) < frame.bytes() {
             return Err(FrameFault::Structure("a write shorter than its head"));
         }
-        Ok(WriteHead { durable: LogPosition { segment: SegmentId(segment), offset }, bytes })
+        Ok(WriteHead { durable_end: LogPosition { segment: SegmentId(segment), offset }, bytes })
     }
 }
 
@@ -410,14 +420,15 @@ impl WriteHead {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StartFrame {
     /// Where the log before this segment ended; segment 0 when there was none.
-    pub(crate) after: LogPosition,
+    pub(crate) previous_end: LogPosition,
 }
 
 impl StartFrame {
+    /// The payload of the frame that records where the previous segment ended.
     pub(crate) fn encode(&self) -> [u8; START_BYTES] {
         let mut record = [0; START_BYTES];
-        put(&mut record, start::AFTER_SEGMENT, &self.after.segment.0.to_le_bytes());
-        put(&mut record, start::AFTER_OFFSET, &self.after.offset.to_le_bytes());
+        put_field(&mut record, start::AFTER_SEGMENT, &self.previous_end.segment.0.to_le_bytes());
+        put_field(&mut record, start::AFTER_OFFSET, &self.previous_end.offset.to_le_bytes());
         record
     }
 
@@ -429,55 +440,57 @@ impl StartFrame {
         };
         let segment = u64_at(record, start::AFTER_SEGMENT);
         let offset = u32_at(record, start::AFTER_OFFSET);
-        Ok(StartFrame { after: LogPosition { segment: SegmentId(segment), offset } })
+        Ok(StartFrame { previous_end: LogPosition { segment: SegmentId(segment), offset } })
     }
 }
 
 /// Lays out the frames of one write, one after the other, in the buffer that goes to the disk.
 pub(crate) struct Encoder<'a> {
     buffer: &'a mut [u8],
-    at: usize,
+    offset: usize,
     stamp: WriteStamp,
     /// The checksum of the last encoded frame, which the next frame stores to form a chain.
-    previous: u32,
+    previous_crc: u32,
 }
 
 impl<'a> Encoder<'a> {
-    /// An encoder at the start of `buffer`. `previous` is the checksum of the previous write's last frame.
-    pub(crate) fn new(buffer: &'a mut [u8], stamp: WriteStamp, previous: u32) -> Encoder<'a> {
-        Encoder { buffer, at: 0, stamp, previous }
+    /// An encoder at the start of `buffer`. `previous_crc` is the checksum of the previous write's last frame.
+    pub(crate) fn new(buffer: &'a mut [u8], stamp: WriteStamp, previous_crc: u32) -> Encoder<'a> {
+        Encoder { buffer, offset: 0, stamp, previous_crc }
     }
 
     /// Appends a frame and returns its offset in the buffer. The payload comes in parts, so that callers need not join them.
-    pub(crate) fn frame(&mut self, kind: FrameKind, index: u64, payload: [&[u8]; 2]) -> usize {
+    pub(crate) fn push_frame(&mut self, kind: FrameKind, index: u64, payload: [&[u8]; 2]) -> usize {
         let [head, body] = payload;
         let length = head.len() + body.len();
-        let start = self.at;
+        let start = self.offset;
         let (_, rest) = self.buffer.split_at_mut(start);
         let (frame, _) = rest.split_at_mut(frame_bytes(length));
-        put(frame, frame_header::PREVIOUS, &self.previous.to_le_bytes());
-        put(frame, frame_header::LENGTH, &narrow(length).to_le_bytes());
-        put(frame, frame_header::KIND, &[kind as u8, 0, 0, 0]);
-        put(frame, frame_header::SEGMENT, &self.stamp.segment.0.to_le_bytes());
-        put(frame, frame_header::INDEX, &index.to_le_bytes());
-        put(frame, FRAME_HEADER_BYTES, head);
-        put(frame, FRAME_HEADER_BYTES + head.len(), body);
+        put_field(frame, frame_header::PREVIOUS, &self.previous_crc.to_le_bytes());
+        put_field(frame, frame_header::LENGTH, &to_u32(length).to_le_bytes());
+        put_field(frame, frame_header::KIND, &[kind as u8, 0, 0, 0]);
+        put_field(frame, frame_header::SEGMENT, &self.stamp.segment.0.to_le_bytes());
+        put_field(frame, frame_header::INDEX, &index.to_le_bytes());
+        put_field(frame, FRAME_HEADER_BYTES, head);
+        put_field(frame, FRAME_HEADER_BYTES + head.len(), body);
+        // The checksum is the first field, and covers the rest of the frame. The next frame stores it too, which chains the
+        // frames.
         let (_, covered) = frame.split_at(frame_header::PREVIOUS);
-        self.previous = checksum(self.stamp.salt, covered);
-        put(frame, frame_header::CRC, &self.previous.to_le_bytes());
-        self.at = start + frame.len();
+        self.previous_crc = checksum(self.stamp.salt, covered);
+        put_field(frame, frame_header::CRC, &self.previous_crc.to_le_bytes());
+        self.offset = start + frame.len();
         start
     }
 
     /// The size of all frames that have been encoded for this write, without padding.
     pub(crate) fn bytes(&self) -> usize {
-        self.at
+        self.offset
     }
 
     /// Zeroes the write's padding, since the buffer may have old contents, and returns the checksum of the last frame.
     pub(crate) fn finish(self) -> u32 {
-        let (_, padding) = self.buffer.split_at_mut(self.at);
+        let (_, padding) = self.buffer.split_at_mut(self.offset);
         padding.fill(0);
-        self.previous
+        self.previous_crc
     }
 }

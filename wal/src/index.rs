@@ -31,19 +31,19 @@ impl EntryLocation {
 /// Maps each log entry's index to its location in the segment files. The indexes are consecutive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EntryLocations {
-    /// The index before the first entry. The entries are `base + 1 ..= base + entries.len()`.
-    base: u64,
+    /// The index before the first entry.
+    index_before_first: u64,
     entries: VecDeque<EntryLocation>,
 }
 
 impl EntryLocations {
     pub(crate) fn first(&self) -> u64 {
-        self.base + 1
+        self.index_before_first + 1
     }
 
     /// The index of the last entry; one less than [`first`](EntryLocations::first) when there are none.
     pub(crate) fn last(&self) -> u64 {
-        self.base + self.entries.len() as u64
+        self.index_before_first + self.entries.len() as u64
     }
 
     pub(crate) fn get(&self, index: u64) -> Option<EntryLocation> {
@@ -58,7 +58,7 @@ impl EntryLocations {
         if index == 0 || index > self.last() + 1 {
             return false;
         }
-        if index <= self.base {
+        if index <= self.index_before_first {
             self.restart(index - 1);
         } else {
             self.entries.truncate((index - self.first()) as usize);
@@ -67,16 +67,16 @@ impl EntryLocations {
         true
     }
 
-    /// Forgets everything; the next entry has the index `base + 1`.
-    pub(crate) fn restart(&mut self, base: u64) {
-        self.base = base;
+    /// Forgets everything; the next entry has the index `index_before_first + 1`.
+    pub(crate) fn restart(&mut self, index_before_first: u64) {
+        self.index_before_first = index_before_first;
         self.entries.clear();
     }
 
     /// Forgets the entries before `index`, which may lie after the last one.
     pub(crate) fn trim(&mut self, index: u64) {
         while self.first() < index && self.entries.pop_front().is_some() {
-            self.base += 1;
+            self.index_before_first += 1;
         }
     }
 }

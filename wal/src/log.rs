@@ -2,7 +2,6 @@
 //!
 //! Plain functions change the log; futures, which borrow nothing, wait for the disk. So the caller
 //! keeps one `&mut Log`, spawns the futures wherever it likes, and hands their results back.
-//!
 //! ```text
 //! let write = log.append(hard_state, &entries)?;   // encoded, numbered; nothing has been written
 //! spawn(write.done);                               // writes; completes in any order with others
@@ -34,13 +33,14 @@ use crate::options::{self, LogOptions};
 use crate::recover::{self, DirectoryScan};
 use crate::scan::SegmentScan;
 use crate::segment::{
-    self, Filling, NextSegment, PrepareSegment, PreparedSegment, Ready, Retired, SegmentOrigin,
+    self, FillingFile, NextSegment, PrepareSegment, PreparedSegment, ReadySegment, SegmentOrigin,
+    Trimmed,
 };
-use crate::writer::{CompletedWrite, NewEntry, Seat, WriteBatch, WriteNumber, WriteWindow};
+use crate::writer::{CompletedWrite, NewEntry, WriteBatch, WriteContext, WriteNumber, WriteWindow};
 
 /// An append of one entry with at most this many bytes of payload may use the log space that is reserved for hard states. So a
 /// new leader can append its first entry on a full disk. For larger appends, the caller must check [`Log::has_space`] first.
-const KEPT_ENTRY_BYTES: usize = 64;
+const TINY_ENTRY_BYTES: usize = 64;
 
 /// Bytes of zeros that go to the next segment for each byte that is appended. Zeros at the disk's full speed would delay the
 /// appends, on all members at once. At this pace, the next segment is ready when half of the current one is used.
@@ -65,7 +65,7 @@ struct Segment<F> {
     end: u32,
     /// The highest index of any entry in the segment, even of one that was replaced later: until the replacement is durable, a
     /// crash brings the replaced entry back.
-    highest: u64,
+    highest_index: u64,
     /// The segment's first write, which has a copy of the hard state. Earlier segments may be recycled once it is durable.
     first_write: WriteNumber,
     /// The segment's file, open while writes to it may be in flight.
@@ -84,9 +84,9 @@ impl<F> Segment<F> {
     fn from_scan(scan: &SegmentScan) -> Segment<F> {
         Segment {
             header: scan.header,
-            origin: SegmentOrigin::Earlier,
+            origin: SegmentOrigin::EarlierProcess,
             end: scan.end(),
-            highest: scan.highest,
+            highest_index: scan.highest_index,
             first_write: WriteNumber(0),
             file: None,
         }
@@ -96,20 +96,18 @@ impl<F> Segment<F> {
 /// Segment files that are not part of the log yet, or not any more.
 struct Files<F> {
     /// The next segment, once it is ready for writes. Only one is prepared in advance.
-    ready: Option<Ready<F>>,
+    ready: Option<ReadySegment<F>>,
     /// The next segment, while it waits for more zeros.
-    filling: Option<Filling<F>>,
+    filling: Option<FillingFile<F>>,
     /// Whether an append has not fitted since the current segment began.
-    is_awaited: Cell<bool>,
+    is_next_awaited: Cell<bool>,
     /// Files of trimmed segments, kept for reuse as new segments.
     spares: Vec<SegmentId>,
-    /// Trimmed segments that are yet to be recycled or removed.
-    retired: Vec<Retired>,
-    close: Vec<Rc<F>>,
-    /// Whether a [`PrepareSegment`], the job that creates and recycles log segments, is running.
-    preparing: bool,
-    /// Whether the last job that creates and recycles segments has failed. Any error of it counts as a full disk.
-    full: bool,
+    to_recycle: Vec<Trimmed>,
+    to_close: Vec<Rc<F>>,
+    is_preparing: bool,
+    /// Whether the last [`PrepareSegment`], which creates and recycles segments, has failed. Any error counts as a full disk.
+    last_job_failed: bool,
 }
 
 impl<F> Default for Files<F> {
@@ -117,12 +115,12 @@ impl<F> Default for Files<F> {
         Files {
             ready: None,
             filling: None,
-            is_awaited: Cell::new(false),
+            is_next_awaited: Cell::new(false),
             spares: Vec::new(),
-            retired: Vec::new(),
-            close: Vec::new(),
-            preparing: false,
-            full: false,
+            to_recycle: Vec::new(),
+            to_close: Vec::new(),
+            is_preparing: false,
+            last_job_failed: false,
         }
     }
 }
@@ -135,35 +133,32 @@ pub struct AcceptedWrite<F> {
     pub done: F,
 }
 
-/// An open log: appends entries, reports which writes are durable, reads and trims.
-///
-/// Invariants:
-/// - `segments` is never empty; the last is the one appended to, and `chain` is the checksum of its last frame.
+/// An open log: appends entries, reports which writes are durable, reads and trims. Invariants:
+/// - `segments` is never empty; the last is the one appended to, and `last_frame_crc` is the checksum of its last frame.
 /// - No new write goes to any other segment; earlier writes to it may still be in flight.
-/// - `index` covers exactly the entries of the writes accepted so far.
+/// - `locations` covers exactly the entries of the writes accepted so far.
 /// - `files.ready` has a higher id than any segment in `segments`.
 pub struct Log<D: Disk> {
     disk: D,
     options: LogOptions,
-    index: EntryLocations,
-    /// The last hard state that was appended.
+    locations: EntryLocations,
     hard_state: Option<Vec<u8>>,
     segments: VecDeque<Segment<D::File>>,
-    chain: u32,
+    last_frame_crc: u32,
     /// Whether the last write is nothing but a sync marker: damage to it loses nothing.
-    ends_empty: bool,
+    ends_with_marker: bool,
     /// The last entry's index as of the newest write. It ignores a [`Log::restart`] (dropping all entries) until that is written.
-    last_written: u64,
+    last_written_index: u64,
     /// Whether the next write has to record that [`Log::restart`] has dropped all entries.
     restart_pending: bool,
     /// The write that recorded the last [`Log::restart`]. Until it is durable, a crash brings the dropped entries back.
-    restarted_by: WriteNumber,
-    window: WriteWindow,
+    restart_write: WriteNumber,
+    writes: WriteWindow,
     files: Files<D::File>,
-    id_next: SegmentId,
+    next_id: SegmentId,
     /// Whether a write has failed or was abandoned. Shared with the futures of the writes in flight.
-    failed: Rc<Cell<bool>>,
-    space: Rc<SpaceWaiters>,
+    has_failed: Rc<Cell<bool>>,
+    waiters: Rc<SpaceWaiters>,
 }
 
 impl<D: Disk> Log<D> {
@@ -183,9 +178,9 @@ impl<D: Disk> Log<D> {
         options.check(disk.block_bytes())?;
         let (scan, warnings) = recover::examine(&disk, known_end.into()).await?;
         let warnings = [disk.warnings(), warnings].concat();
-        let id_next = recover::repair(&disk, &scan).await?;
-        let mut log = Log::from_repaired(disk, options, scan, id_next);
-        log.begin().await?;
+        let next_id = recover::repair(&disk, &scan).await?;
+        let mut log = Log::from_repaired(disk, options, scan, next_id);
+        log.write_opening().await?;
         let recovered = Recovered {
             first: log.first_index(),
             last: log.last_index(),
@@ -196,54 +191,54 @@ impl<D: Disk> Log<D> {
         Ok((log, recovered))
     }
 
-    /// The log's state in memory after recovery has scanned and repaired its files. It has no segment for writes before `begin`.
+    /// The log's state in memory after recovery has scanned and repaired its files. It has no segment for writes yet.
     fn from_repaired(
         disk: D,
         options: LogOptions,
         scan: DirectoryScan,
-        id_next: SegmentId,
+        next_id: SegmentId,
     ) -> Log<D> {
-        let tail = scan.chain.last();
+        let tail = scan.log_segments.last();
         Log {
             disk,
             options,
-            segments: scan.chain.iter().map(Segment::from_scan).collect(),
-            chain: tail.map_or(0, SegmentScan::crc),
-            ends_empty: true,
-            last_written: tail.map_or(0, SegmentScan::last),
+            segments: scan.log_segments.iter().map(Segment::from_scan).collect(),
+            last_frame_crc: tail.map_or(0, SegmentScan::last_crc),
+            ends_with_marker: true,
+            last_written_index: tail.map_or(0, SegmentScan::last_index),
             restart_pending: false,
-            restarted_by: WriteNumber(0),
-            window: WriteWindow::new(scan.end()),
-            index: scan.index,
+            restart_write: WriteNumber(0),
+            writes: WriteWindow::new(scan.end()),
+            locations: scan.locations,
             hard_state: scan.hard_state,
             files: Files::default(),
-            id_next,
-            failed: Rc::new(Cell::new(false)),
-            space: Rc::default(),
+            next_id,
+            has_failed: Rc::new(Cell::new(false)),
+            waiters: Rc::default(),
         }
     }
 
     /// Makes the first write after the log is opened, in a new segment, and waits until it is durable. The write records where
     /// the recovered log ended, carries the hard state, and serves as the sync marker for all earlier writes.
-    async fn begin(&mut self) -> Result<(), OpenError> {
-        self.files.ready = Some(self.make_first().await?);
+    async fn write_opening(&mut self) -> Result<(), OpenError> {
+        self.files.ready = Some(self.make_opening_segment().await?);
         self.roll();
         let file = self.disk.path(&segment::segment_name(self.tail().header.id));
-        let write = self.encode(None, &[]);
+        let write = self.encode_write(None, &[]);
         let completed = write.done.await.map_err(|error| {
             let source = error.into_source();
             FileError { action: "write the opening", file, source }
         })?;
-        self.window.complete(completed.number);
+        self.writes.complete(completed.number);
         // Reset the numbering of writes, so that the log's own initial write counts as number 0.
-        self.window = WriteWindow::new(self.window.durable_end());
+        self.writes = WriteWindow::new(self.writes.durable_end());
         self.tail_mut().first_write = WriteNumber(0);
         Ok(())
     }
 
     /// Makes the first segment after the log is opened. It is small, so that zeroing it is quick, and repeated crashes do not
     /// fill the disk with segments. On a full disk it is smaller still, so that a member can at least start and vote.
-    async fn make_first(&mut self) -> Result<Ready<D::File>, OpenError> {
+    async fn make_opening_segment(&mut self) -> Result<ReadySegment<D::File>, OpenError> {
         let bytes = options::OPENING_BYTES.min(self.options.segment_bytes);
         let header = SegmentHeader { bytes, ..self.next_header() };
         match segment::make(&self.disk, header).await {
@@ -260,19 +255,19 @@ impl<D: Disk> Log<D> {
 
     /// The header of the next segment to make. Uses up an id even if making the segment fails.
     fn next_header(&mut self) -> SegmentHeader {
-        let header = self.options.header(self.id_next, self.disk.block_bytes());
-        self.id_next.0 += 1;
+        let header = self.options.header(self.next_id, self.disk.block_bytes());
+        self.next_id.0 += 1;
         header
     }
 
     /// The first entry that can be read; `last_index() + 1` when there are none.
     pub fn first_index(&self) -> u64 {
-        self.index.first()
+        self.locations.first()
     }
 
     /// The last entry appended, durable or not; `first_index() - 1` when there are none.
     pub fn last_index(&self) -> u64 {
-        self.index.last()
+        self.locations.last()
     }
 
     /// The last hard state appended, durable or not.
@@ -283,43 +278,41 @@ impl<D: Disk> Log<D> {
     /// The segment and offset before which all writes are durable. It never decreases, even if entries are replaced or dropped. A
     /// reopened log extends at least this far.
     pub fn durable_end(&self) -> LogPosition {
-        self.window.durable_end()
+        self.writes.durable_end()
     }
 
     /// Number of log writes that are not durable yet, or follow one that is not.
     pub fn in_flight(&self) -> usize {
-        self.window.in_flight()
+        self.writes.in_flight()
     }
 
-    /// Size limit of one append, in which each entry counts with its payload plus [`ENTRY_BYTES`].
-    ///
-    /// [`ENTRY_BYTES`]: crate::ENTRY_BYTES
+    /// Size limit of one append, in which each entry counts with its payload plus [`crate::ENTRY_BYTES`].
     pub fn append_bytes_max(&self) -> usize {
         let block = self.disk.block_bytes();
-        let free = (self.options.segment_bytes - format::data_offset(block)) as usize;
-        let kept = options::reserve_bytes(self.options.segment_bytes, block);
+        let usable = (self.options.segment_bytes - format::first_write_offset(block)) as usize;
+        let reserved = options::reserve_bytes(self.options.segment_bytes, block);
         // Leave space for the frames that the first write of a segment has besides its entries.
         let extra = WriteBatch {
-            start: Some(StartFrame { after: LogPosition::default() }),
+            start: Some(StartFrame { previous_end: LogPosition::default() }),
             restart: Some(0),
             ..WriteBatch::default()
         };
-        free - kept - extra.bytes() - format::frame_bytes(HARD_STATE_BYTES_MAX)
+        usable - reserved - extra.bytes() - format::frame_bytes(HARD_STATE_BYTES_MAX)
     }
 
     /// From now on, a write that finds the disk full does not fail, but waits for [`Log::repeat_writes`].
     pub fn let_writes_wait_for_space(&mut self) {
-        self.space.is_awaited.set(true);
+        self.waiters.may_wait.set(true);
     }
 
     /// The last I/O error, if writes are waiting because the disk is full. Meanwhile [`Log::has_space`] is false.
     pub fn waits_for_space(&self) -> Option<String> {
-        self.space.error()
+        self.waiters.last_error()
     }
 
     /// Retries the log writes that are waiting because the disk was full.
     pub fn repeat_writes(&mut self) {
-        self.space.wake_writes();
+        self.waiters.wake_writes();
     }
 
     /// Whether there is space now for an append whose entries take `bytes` (see [`append_bytes_max`](Log::append_bytes_max)).
@@ -327,17 +320,15 @@ impl<D: Disk> Log<D> {
     pub fn has_space(&self, bytes: usize) -> bool {
         let extra = WriteBatch { restart: Some(0), ..WriteBatch::default() };
         let bytes = bytes + extra.bytes() + format::frame_bytes(HARD_STATE_BYTES_MAX);
-        !self.failed.get()
-            && !self.space.has_waiting_writes()
+        !self.has_failed.get()
+            && !self.waiters.has_waiting_writes()
             && bytes <= self.append_bytes_max()
-            && self.space_for(bytes, Use::Entries).is_ok()
+            && self.pick_segment(bytes, Reserve::Leave).is_ok()
     }
 
     /// Encodes one durable batch: a hard state, entries with consecutive indexes, or both.
     ///
-    /// The first entry may replace an existing one; that and all after it are then gone. It must not
-    /// leave a gap or lie before the first entry.
-    ///
+    /// The first entry may replace an existing one; that and all after it are then gone.
     /// Writes nothing yet: run [`AcceptedWrite::done`]. The batch becomes durable as a whole or not at all.
     ///
     /// # Panics
@@ -350,8 +341,8 @@ impl<D: Disk> Log<D> {
         AcceptedWrite<impl Future<Output = Result<CompletedWrite, WriteError>> + use<D>>,
         AppendError,
     > {
-        self.check_entries(entries);
-        if self.failed.get() {
+        self.assert_appendable(entries);
+        if self.has_failed.get() {
             return Err(AppendError::Failed);
         }
         if let Some(bytes) =
@@ -367,12 +358,12 @@ impl<D: Disk> Log<D> {
         let restart = self.pending_restart();
         let batch = WriteBatch { start: None, hard_state, restart, entries };
         // A tiny append may use the reserve at the segment's end, so that a member with a full disk can still vote and lead.
-        let is_kept_for = bytes <= format::frame_bytes(KEPT_ENTRY_BYTES);
-        let purpose = if is_kept_for { Use::Kept } else { Use::Entries };
-        if self.space_for(batch.bytes(), purpose)? == Target::Next {
+        let is_tiny = bytes <= format::frame_bytes(TINY_ENTRY_BYTES);
+        let reserve = if is_tiny { Reserve::MayUse } else { Reserve::Leave };
+        if self.pick_segment(batch.bytes(), reserve)? == Target::Next {
             self.roll();
         }
-        Ok(self.encode(hard_state, entries))
+        Ok(self.encode_write(hard_state, entries))
     }
 
     /// Appends an empty write to an idle log, as proof that earlier writes were durable. Without it, recovery would take damage
@@ -382,63 +373,62 @@ impl<D: Disk> Log<D> {
         &mut self,
     ) -> Option<AcceptedWrite<impl Future<Output = Result<CompletedWrite, WriteError>> + use<D>>>
     {
-        let is_wanted = !self.ends_empty && !self.restart_pending && self.in_flight() == 0;
-        if !is_wanted || self.failed.get() {
+        let is_wanted = !self.ends_with_marker && !self.restart_pending && self.in_flight() == 0;
+        if !is_wanted || self.has_failed.get() {
             return None;
         }
-        if self.space_for(WriteBatch::default().bytes(), Use::Entries).ok()? == Target::Next {
+        if self.pick_segment(WriteBatch::default().bytes(), Reserve::Leave).ok()? == Target::Next {
             self.roll();
         }
-        Some(self.encode(None, &[]))
+        Some(self.encode_write(None, &[]))
     }
 
     /// Records that a write is durable. Returns the number up to which all writes are durable, and so may be acknowledged.
     pub fn completed(&mut self, completed: CompletedWrite) -> WriteNumber {
-        let durable = self.window.complete(completed.number);
-        let segment = self.window.durable_end().segment;
+        let durable = self.writes.complete(completed.number);
+        let durable_id = self.writes.durable_end().segment;
         // Queue the files of older segments for closing once all their writes are durable. Go from newest to oldest, and stop at
         // the first segment without an open file: still older ones have none either.
-        let in_use = |older: &&mut Segment<D::File>| older.header.id >= segment;
+        let in_use = |older: &&mut Segment<D::File>| older.header.id >= durable_id;
         let older = self.segments.iter_mut().rev().skip_while(in_use);
-        self.files.close.extend(older.map_while(|older| older.file.take()));
+        self.files.to_close.extend(older.map_while(|older| older.file.take()));
         durable
     }
 
     /// Drops the entries before `index`. The next [`prepare`](Log::prepare) recycles segments that hold only dropped entries.
-    /// Dropped entries in other segments reappear when the log is reopened.
-    ///
-    /// If `index` is above `last_index() + 1`, the log [restarts](Log::restart) empty, and its next entry is `index`.
+    /// Dropped entries in other segments reappear when the log is reopened. If `index` is above `last_index() + 1`, the log
+    /// [restarts](Log::restart) empty, and its next entry is `index`.
     pub fn trim_prefix(&mut self, index: u64) {
-        if index > self.index.last() + 1 {
+        if index > self.locations.last() + 1 {
             self.restart(index - 1);
         } else {
-            self.index.trim(index);
+            self.locations.trim(index);
         }
-        assert!(self.index.first() >= index, "invariant: no entry before {index} is left");
+        assert!(self.locations.first() >= index, "invariant: no entry before {index} is left");
         // After `restart` has dropped all entries, recycle no segment until that is durable. Otherwise a crash would leave the
         // end of the old log, which recovery could mistake for the new log.
-        let restarting = self.restart_pending || self.window.durable() < self.restarted_by;
+        let is_restarting = self.restart_pending || self.writes.last_durable() < self.restart_write;
         while let Some(next) = self.segments.get(1) {
-            let first = &self.segments[0];
-            let needed = restarting || first.highest >= index;
-            let relied_on = self.window.durable() < next.first_write || first.file.is_some();
-            if needed || relied_on {
+            let oldest = &self.segments[0];
+            let is_needed = is_restarting || oldest.highest_index >= index;
+            // A segment stays while its file is open, and until the next one's first write, with the hard state, is durable.
+            let is_in_use = self.writes.last_durable() < next.first_write || oldest.file.is_some();
+            if is_needed || is_in_use {
                 break;
             }
-            let first = self.segments.pop_front().expect("invariant: there are two");
-            let Segment { header, origin, .. } = first;
-            self.files.retired.push(Retired { id: header.id, bytes: header.bytes, origin });
+            let oldest = self.segments.pop_front().expect("invariant: there are two");
+            let Segment { header, origin, .. } = oldest;
+            self.files.to_recycle.push(Trimmed { id: header.id, bytes: header.bytes, origin });
         }
         self.check_invariants();
     }
 
-    /// Drops all entries and continues at `index + 1`, after a snapshot up to `index` was installed.
-    ///
-    /// Until the next append (of entries or a hard state) is durable, a crash brings the old entries back. So make the snapshot
-    /// durable first. After reopening the log, check that any entries after `index` continue the snapshot, and are not old ones
-    /// (`FORMAT.md`, scenario 12).
+    /// Drops all entries and continues at `index + 1`, after a snapshot up to `index` was installed. Until the next append (of
+    /// entries or a hard state) is durable, a crash brings the old entries back. So make the snapshot durable first. After
+    /// reopening the log, check that any entries after `index` continue the snapshot, and are not old ones (`FORMAT.md`, scenario
+    /// 12).
     pub fn restart(&mut self, index: u64) {
-        self.index.restart(index);
+        self.locations.restart(index);
         RarePath::LogRestart.mark();
         self.restart_pending = true;
     }
@@ -447,28 +437,29 @@ impl<D: Disk> Log<D> {
     /// Run it, and pass its result to [`prepared`](Log::prepared). Cheap: call this after every append, trim and `prepared`.
     pub fn prepare(&mut self) -> Option<PrepareSegment<D>> {
         let fill_target = self.fill_target();
-        let wanted = match &self.files.filling {
-            Some(filling) => filling.filled < fill_target,
+        let next_needs_work = match &self.files.filling {
+            Some(filling) => filling.filled_bytes < fill_target,
             None => self.files.ready.is_none(),
         };
-        let work = wanted || !self.files.retired.is_empty() || !self.files.close.is_empty();
-        if self.files.preparing || self.failed.get() || !work {
+        let has_work =
+            next_needs_work || !self.files.to_recycle.is_empty() || !self.files.to_close.is_empty();
+        if self.files.is_preparing || self.has_failed.get() || !has_work {
             return None;
         }
-        self.files.preparing = true;
+        self.files.is_preparing = true;
         debug_assert!(
-            self.files.retired.is_sorted_by_key(|retired| retired.id),
+            self.files.to_recycle.is_sorted_by_key(|trimmed| trimmed.id),
             "invariant: the oldest segment is recycled first, so that a crash leaves no gap"
         );
         let next = match self.files.filling.take() {
             Some(filling) => Some(NextSegment::Filling(filling)),
-            None if wanted => Some(NextSegment::Planned(self.next_header())),
+            None if next_needs_work => Some(NextSegment::Planned(self.next_header())),
             None => None,
         };
         Some(PrepareSegment {
             disk: self.disk.clone(),
-            close: std::mem::take(&mut self.files.close),
-            retire: std::mem::take(&mut self.files.retired),
+            to_close: std::mem::take(&mut self.files.to_close),
+            to_recycle: std::mem::take(&mut self.files.to_recycle),
             spares: std::mem::take(&mut self.files.spares),
             next,
             fill_target,
@@ -480,19 +471,19 @@ impl<D: Disk> Log<D> {
     /// delay them. The target is the whole segment if an append waits for it, or if the current one is smaller than usual.
     fn fill_target(&self) -> u32 {
         let tail = self.tail();
-        let all = self.options.segment_bytes;
-        if self.files.is_awaited.get() || tail.header.bytes < all {
-            return all;
+        let full_bytes = self.options.segment_bytes;
+        if self.files.is_next_awaited.get() || tail.header.bytes < full_bytes {
+            return full_bytes;
         }
-        tail.end.saturating_mul(FILL_PACE).min(all)
+        tail.end.saturating_mul(FILL_PACE).min(full_bytes)
     }
 
     /// Takes the result of a [`PrepareSegment`], the job that creates and recycles segments. After an error, appends continue
     /// while the current segment has space. Retry with [`prepare`](Log::prepare) after a pause, or after entries were trimmed.
     pub fn prepared(&mut self, prepared: PreparedSegment<D>) -> Result<(), FileError> {
-        let PreparedSegment { next, spares, retire, error } = prepared;
-        debug_assert!(self.files.preparing, "invariant: this log has begun the work");
-        self.files.preparing = false;
+        let PreparedSegment { next, spares, to_recycle, error } = prepared;
+        debug_assert!(self.files.is_preparing, "invariant: this log has begun the work");
+        self.files.is_preparing = false;
         match next {
             Some(NextSegment::Ready(ready)) => self.files.ready = Some(ready),
             Some(NextSegment::Filling(filling)) => self.files.filling = Some(filling),
@@ -500,8 +491,8 @@ impl<D: Disk> Log<D> {
         }
         self.files.spares.extend(spares);
         // Requeue the segments that could not be recycled at the front, since the oldest segment must be recycled first.
-        self.files.retired.splice(0..0, retire);
-        self.files.full = error.is_some();
+        self.files.to_recycle.splice(0..0, to_recycle);
+        self.files.last_job_failed = error.is_some();
         self.check_invariants();
         error.map_or(Ok(()), Err)
     }
@@ -514,24 +505,24 @@ impl<D: Disk> Log<D> {
 
     /// Closes the log as [`Log::close`] does, and first writes `hard_state` if there is space for it.
     pub async fn close_with(mut self, hard_state: Option<&[u8]>) -> Result<(), CloseError> {
-        if self.failed.get() {
+        if self.has_failed.get() {
             return Err(CloseError::Failed);
         }
-        if self.space.has_waiting_writes() {
-            return Ok(());
+        if self.waiters.has_waiting_writes() {
+            return Ok(()); // Writes that wait for space are abandoned, as in a crash.
         }
         if self.in_flight() > 0 {
             return Err(CloseError::InFlight(self.in_flight()));
         }
         // No write is repeated from here on, so none may wait for space. If writes could wait so far, a full disk is no error.
-        let is_awaited = self.space.is_awaited.replace(false);
-        match self.write_last(hard_state).await {
-            Err(error) if is_awaited && error.is_full() => {}
+        let could_wait = self.waiters.may_wait.replace(false);
+        match self.write_closing(hard_state).await {
+            Err(error) if could_wait && error.is_full() => {}
             written => written?,
         }
         let ready = self.files.ready.take().map(|ready| ready.file);
         let files = self.segments.iter_mut().filter_map(|segment| segment.file.take());
-        for file in ready.into_iter().chain(files).chain(self.files.close.drain(..)) {
+        for file in ready.into_iter().chain(files).chain(self.files.to_close.drain(..)) {
             segment::close(&self.disk, file).await?;
         }
         if let Some(filling) = self.files.filling.take() {
@@ -542,27 +533,26 @@ impl<D: Disk> Log<D> {
 
     /// Writes `hard_state` and a final sync marker, as far as they fit. Without the marker, recovery takes damage to the last
     /// write for a torn tail.
-    async fn write_last(&mut self, hard_state: Option<&[u8]>) -> Result<(), WriteError> {
+    async fn write_closing(&mut self, hard_state: Option<&[u8]>) -> Result<(), WriteError> {
         if hard_state.is_some()
             && let Ok(write) = self.append(hard_state, &[])
         {
             self.completed(write.done.await?);
         }
         let marker = WriteBatch { restart: self.pending_restart(), ..WriteBatch::default() };
-        if self.space_for(marker.bytes(), Use::Kept) == Ok(Target::Tail) {
-            let completed = self.encode(None, &[]).done.await?;
-            self.window.complete(completed.number);
+        if self.pick_segment(marker.bytes(), Reserve::MayUse) == Ok(Target::Tail) {
+            let completed = self.encode_write(None, &[]).done.await?;
+            self.writes.complete(completed.number);
         }
         Ok(())
     }
 }
 
-/// Whether a write may use the reserve at the end of the last segment. The reserve is for hard states, so that a member with a
-/// full disk can still vote and lead.
+/// Whether a write may use the end of the last segment, which is reserved so that a member with a full disk can vote and lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Use {
-    Entries,
-    Kept,
+enum Reserve {
+    Leave,
+    MayUse,
 }
 
 /// The segment that a write goes to.
@@ -581,45 +571,45 @@ impl<D: Disk> Log<D> {
         self.segments.back_mut().expect("invariant: there is a segment once the log is open")
     }
 
-    fn check_entries(&self, entries: &[NewEntry<'_>]) {
+    fn assert_appendable(&self, entries: &[NewEntry<'_>]) {
         let Some(first) = entries.first() else {
             return;
         };
         assert!(
-            (self.index.first()..=self.index.last() + 1).contains(&first.index),
+            (self.locations.first()..=self.locations.last() + 1).contains(&first.index),
             "invariant: an append at {} to a log of entries {}..={} must continue or replace them",
             first.index,
-            self.index.first(),
-            self.index.last(),
+            self.locations.first(),
+            self.locations.last(),
         );
-        RarePath::ReplacedEntries.mark_if(first.index <= self.index.last());
+        RarePath::ReplacedEntries.mark_if(first.index <= self.locations.last());
         let consecutive = entries.windows(2).all(|pair| pair[1].index == pair[0].index + 1);
         assert!(consecutive, "invariant: the entries of an append are consecutive");
     }
 
     /// The snapshot index at which [`Log::restart`] has dropped all entries, if no write has recorded that yet.
     fn pending_restart(&self) -> Option<u64> {
-        if self.restart_pending { Some(self.index.last()) } else { None }
+        if self.restart_pending { Some(self.locations.last()) } else { None }
     }
 
     /// Chooses the segment for a write of `bytes`: the current one if it fits, or else the next. Until the next one is ready,
-    /// only `Use::Kept` may use the current one's reserve for hard states, and a refused write speeds up the preparation.
-    fn space_for(&self, bytes: usize, purpose: Use) -> Result<Target, AppendError> {
+    /// `reserve` says whether the write may use the space kept for hard states, and a refusal speeds up the preparation.
+    fn pick_segment(&self, bytes: usize, reserve: Reserve) -> Result<Target, AppendError> {
         let tail = self.tail();
-        let padded = format::padded(bytes, tail.header.block);
+        let padded = format::padded(bytes, tail.header.block_bytes);
         let free = tail.free_bytes();
         if self.files.ready.is_some() {
             return Ok(if padded <= free { Target::Tail } else { Target::Next });
         }
-        let kept = match purpose {
-            Use::Entries => options::reserve_bytes(tail.header.bytes, tail.header.block),
-            Use::Kept => 0,
+        let reserved = match reserve {
+            Reserve::Leave => options::reserve_bytes(tail.header.bytes, tail.header.block_bytes),
+            Reserve::MayUse => 0,
         };
-        if padded + kept <= free {
+        if padded + reserved <= free {
             return Ok(Target::Tail);
         }
-        self.files.is_awaited.set(true);
-        if self.files.full {
+        self.files.is_next_awaited.set(true);
+        if self.files.last_job_failed {
             RarePath::LogFull.mark();
             return Err(AppendError::Full);
         }
@@ -629,44 +619,46 @@ impl<D: Disk> Log<D> {
 
     /// Switches to the next segment, which must be ready.
     fn roll(&mut self) {
-        let Ready { header, file } =
+        let ReadySegment { header, file } =
             self.files.ready.take().expect("invariant: called only if there is one");
-        self.files.is_awaited.set(false);
-        let first_write = WriteNumber(self.window.last().0 + 1);
+        self.files.is_next_awaited.set(false);
+        let first_write = WriteNumber(self.writes.last_submitted().0 + 1);
         assert!(
             self.segments.back().is_none_or(|tail| tail.header.id < header.id),
             "invariant: ids grow"
         );
         self.segments.push_back(Segment {
             header,
-            origin: SegmentOrigin::This,
-            end: format::data_offset(header.block),
-            highest: 0,
+            origin: SegmentOrigin::ThisProcess,
+            end: format::first_write_offset(header.block_bytes),
+            highest_index: 0,
             first_write,
             file: Some(file),
         });
     }
 
     /// The frame that links the current segment to the end of the previous one. `None` after the segment's first write.
-    fn start(&self) -> Option<StartFrame> {
+    fn start_frame(&self) -> Option<StartFrame> {
         let tail = self.tail();
-        if tail.end > format::data_offset(tail.header.block) {
+        if tail.end > format::first_write_offset(tail.header.block_bytes) {
             return None;
         }
-        let before = self.segments.len().checked_sub(2).and_then(|nth| self.segments.get(nth));
-        Some(StartFrame { after: before.map_or(LogPosition::default(), Segment::end_position) })
+        let previous = self.segments.len().checked_sub(2).and_then(|nth| self.segments.get(nth));
+        Some(StartFrame {
+            previous_end: previous.map_or(LogPosition::default(), Segment::end_position),
+        })
     }
 
     /// Encodes a write for the current segment, and records where its entries are. The caller has checked that it fits.
-    fn encode(
+    fn encode_write(
         &mut self,
         hard_state: Option<&[u8]>,
         entries: &[NewEntry<'_>],
     ) -> AcceptedWrite<impl Future<Output = Result<CompletedWrite, WriteError>> + use<D>> {
-        assert!(!self.failed.get(), "invariant: nothing is written after a failed write");
-        let start = self.start();
+        assert!(!self.has_failed.get(), "invariant: nothing is written after a failed write");
+        let start = self.start_frame();
         let restart = self.pending_restart();
-        self.ends_empty = hard_state.is_none() && restart.is_none() && entries.is_empty();
+        self.ends_with_marker = hard_state.is_none() && restart.is_none() && entries.is_empty();
         if let Some(state) = hard_state {
             self.hard_state = Some(state.to_vec());
         }
@@ -674,52 +666,60 @@ impl<D: Disk> Log<D> {
         let hard_state = if start.is_some() { self.hard_state.as_deref() } else { hard_state };
         let batch = WriteBatch { start, hard_state, restart, entries };
         let tail = self.tail();
-        let seat = Seat {
-            at: tail.end_position(),
+        let context = WriteContext {
+            position: tail.end_position(),
             salt: tail.header.salt,
-            previous: self.chain,
-            last: self.last_written,
-            durable: self.window.durable_end(),
+            previous_crc: self.last_frame_crc,
+            last_index: self.last_written_index,
+            durable_end: self.writes.durable_end(),
         };
         assert!(
-            tail.origin == SegmentOrigin::This,
+            tail.origin == SegmentOrigin::ThisProcess,
             "invariant: a process writes only to its own files"
         );
-        assert!(seat.durable <= seat.at, "invariant: a sync marker covers only earlier writes");
+        assert!(
+            context.durable_end <= context.position,
+            "invariant: a sync marker covers only earlier writes"
+        );
         debug_assert!(
-            tail.end.is_multiple_of(tail.header.block),
+            tail.end.is_multiple_of(tail.header.block_bytes),
             "invariant: no two writes share a block"
         );
-        let bytes = format::padded(batch.bytes(), tail.header.block);
+        let bytes = format::padded(batch.bytes(), tail.header.block_bytes);
         assert!(bytes <= tail.free_bytes(), "invariant: a write is laid out only where it fits");
         let mut buffer = self.disk.buffer(bytes);
-        let index = &mut self.index;
-        self.chain = batch.encode(buffer.as_mut(), seat, |nth, location| {
-            assert!(index.put(nth, location), "invariant: the entries have been checked");
+        let locations = &mut self.locations;
+        self.last_frame_crc = batch.encode(buffer.as_mut(), context, |index, location| {
+            assert!(locations.put(index, location), "invariant: the entries have been checked");
         });
-        let last = entries.last().map(|entry| entry.index);
-        self.last_written = last.or(restart).unwrap_or(self.last_written);
-        if let Some(last) = last.or(restart) {
-            assert_eq!(last, self.index.last(), "invariant: the index ends where the write does");
+        let last_index = entries.last().map(|entry| entry.index);
+        self.last_written_index = last_index.or(restart).unwrap_or(self.last_written_index);
+        if let Some(last_index) = last_index.or(restart) {
+            assert_eq!(
+                last_index,
+                self.locations.last(),
+                "invariant: the index ends where the write does"
+            );
         }
-        self.advance(bytes, last);
-        let number = self.window.submit(self.tail().end_position());
+        self.advance_tail(bytes, last_index);
+        let number = self.writes.submit(self.tail().end_position());
         if restart.is_some() {
             self.restart_pending = false;
-            self.restarted_by = number;
+            self.restart_write = number;
         }
-        AcceptedWrite { number, done: self.write(number, seat.at.offset, buffer) }
+        AcceptedWrite { number, done: self.write_future(number, context.position.offset, buffer) }
     }
 
-    fn advance(&mut self, bytes: usize, last: Option<u64>) {
+    /// Accounts for a write of `bytes` to the current segment. `last_index` is that of its last entry, if it has one.
+    fn advance_tail(&mut self, bytes: usize, last_index: Option<u64>) {
         let tail = self.tail_mut();
-        tail.end += format::narrow(bytes);
-        tail.highest = tail.highest.max(last.unwrap_or(0));
+        tail.end += format::to_u32(bytes);
+        tail.highest_index = tail.highest_index.max(last_index.unwrap_or(0));
         self.check_invariants();
     }
 
     /// The future that writes `buffer` to the current segment. If it fails or is dropped early, the log accepts no more writes.
-    fn write(
+    fn write_future(
         &self,
         number: WriteNumber,
         offset: u32,
@@ -729,8 +729,8 @@ impl<D: Disk> Log<D> {
         let file = tail.file.clone().expect("invariant: the last segment is open");
         let disk = self.disk.clone();
         let id = tail.header.id;
-        let latch = Latch(Some(self.failed.clone()));
-        let space = if self.space.is_awaited.get() { Some(self.space.clone()) } else { None };
+        let guard = FailGuard(Some(self.has_failed.clone()));
+        let waiters = if self.waiters.may_wait.get() { Some(self.waiters.clone()) } else { None };
         async move {
             let at = u64::from(offset);
             let bytes = buffer.as_ref().len();
@@ -740,16 +740,16 @@ impl<D: Disk> Log<D> {
                 Ok(written) => Err(WriteError::Short { file: name(), offset, bytes, written }),
                 Err(source) => Err(WriteError::Io { file: name(), offset, bytes, source }),
             };
-            let kept = space.map(|space| (space, buffer.clone()));
+            let retry = waiters.map(|waiters| (waiters, buffer.clone()));
             let written = check(file.write(at, buffer).await);
-            match (written, kept) {
-                (Err(error), Some((space, buffer))) => {
-                    let again = async || check(file.write(at, buffer.clone()).await);
-                    Box::pin(space.repeat(error, again)).await?;
+            match (written, retry) {
+                (Err(error), Some((waiters, buffer))) => {
+                    let write_again = async || check(file.write(at, buffer.clone()).await);
+                    Box::pin(waiters.retry_while_full(error, write_again)).await?;
                 }
                 (written, _) => written?,
             }
-            latch.release();
+            guard.disarm();
             Ok(CompletedWrite { number })
         }
     }
@@ -762,16 +762,16 @@ impl<D: Disk> Log<D> {
             "invariant: writes end within their segment"
         );
         debug_assert!(
-            self.window.durable_end() <= self.tail().end_position(),
+            self.writes.durable_end() <= self.tail().end_position(),
             "invariant: only what was written is durable"
         );
         debug_assert!(
-            self.files.retired.iter().all(|retired| retired.id < self.segments[0].header.id),
+            self.files.to_recycle.iter().all(|trimmed| trimmed.id < self.segments[0].header.id),
             "invariant: only segments before the log are recycled"
         );
         debug_assert!(
-            self.index
-                .get(self.index.first())
+            self.locations
+                .get(self.locations.first())
                 .is_none_or(|first| first.segment >= self.segments[0].header.id),
             "invariant: the segment of an entry stays until the entry is trimmed"
         );
@@ -783,18 +783,18 @@ impl<D: Disk> Log<D> {
 }
 
 /// A guard that a log write holds until it succeeds. If dropped earlier, it marks the log as failed, which stops all writes.
-struct Latch(Option<Rc<Cell<bool>>>);
+struct FailGuard(Option<Rc<Cell<bool>>>);
 
-impl Latch {
-    fn release(mut self) {
+impl FailGuard {
+    fn disarm(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Latch {
+impl Drop for FailGuard {
     fn drop(&mut self) {
-        if let Some(failed) = &self.0 {
-            failed.set(true);
+        if let Some(log_has_failed) = &self.0 {
+            log_has_failed.set(true);
         }
     }
 }

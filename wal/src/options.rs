@@ -27,26 +27,27 @@ impl LogOptions {
         LogOptions { segment_bytes: urd_base::limits::SEGMENT_BYTES, salt }
     }
 
-    pub(crate) fn check(&self, block: u32) -> Result<(), OpenError> {
-        let least = segment_bytes_min(block);
+    /// Fails if the segment size is out of bounds, or is not a multiple of the disk's `block_bytes`.
+    pub(crate) fn check(&self, block_bytes: u32) -> Result<(), OpenError> {
+        let least = segment_bytes_min(block_bytes);
         if (least..=SEGMENT_BYTES_MAX).contains(&self.segment_bytes)
-            && self.segment_bytes.is_multiple_of(block)
+            && self.segment_bytes.is_multiple_of(block_bytes)
         {
             return Ok(());
         }
         Err(OpenError::Unusable(format!(
-            "segments of {} bytes: must be a multiple of {block}, from {least} to {}",
+            "segments of {} bytes: must be a multiple of {block_bytes}, from {least} to {}",
             self.segment_bytes, SEGMENT_BYTES_MAX
         )))
     }
 
-    pub(crate) fn header(&self, id: SegmentId, block: u32) -> SegmentHeader {
-        SegmentHeader { id, block, bytes: self.segment_bytes, salt: mix(self.salt, id.0) }
+    pub(crate) fn header(&self, id: SegmentId, block_bytes: u32) -> SegmentHeader {
+        SegmentHeader { id, block_bytes, bytes: self.segment_bytes, salt: mix(self.salt, id.0) }
     }
 }
 
-pub(crate) fn segment_bytes_min(block: u32) -> u32 {
-    SEGMENT_BYTES_MIN.max(block * SEGMENT_BLOCKS_MIN)
+pub(crate) fn segment_bytes_min(block_bytes: u32) -> u32 {
+    SEGMENT_BYTES_MIN.max(block_bytes * SEGMENT_BLOCKS_MIN)
 }
 
 /// The salt of one segment. Every bit of the result depends on every bit of both arguments.
@@ -55,7 +56,7 @@ fn mix(salt: u64, id: u64) -> u32 {
 }
 
 /// Bytes of a log segment reserved for raft's hard states: a sixteenth of it up to 256 KiB, but at least four blocks.
-pub(crate) fn reserve_bytes(segment_bytes: u32, block: u32) -> usize {
-    let least = 4 * block as usize;
-    format::padded((segment_bytes as usize / 16).min(256 << 10), block).max(least)
+pub(crate) fn reserve_bytes(segment_bytes: u32, block_bytes: u32) -> usize {
+    let least = 4 * block_bytes as usize;
+    format::padded((segment_bytes as usize / 16).min(256 << 10), block_bytes).max(least)
 }

@@ -24,26 +24,26 @@ use urd_base::coverage::RarePath;
 use urd_base::limits::NUMBER_MAX;
 
 use crate::disk::{DirectoryEntry, Disk, File, ReadDisk};
-use crate::error::{Damage, FileError, LostEnd, OpenError, failed};
+use crate::error::{Damage, FileError, LostEnd, OpenError, file_error};
 use crate::format::{self, HeaderFault, LogPosition, SegmentHeader, SegmentId};
 use crate::index::{EntryLocation, EntryLocations};
 use crate::known_end::KnownEnd;
-use crate::scan::{self, ReplayEvent, RunEnd, SegmentScan, SyncMarker};
-use crate::segment::{self, Keep, LogFileName};
+use crate::scan::{self, ReplayEvent, SegmentScan, SyncMarker, TrailingBytes};
+use crate::segment::{self, Disposal, LogFileName};
 
 /// The result of reading all files in the log's directory.
 #[derive(Default)]
 pub(crate) struct DirectoryScan {
     /// The segments that form the valid log, oldest first. Each continues the one before it.
-    pub(crate) chain: Vec<SegmentScan>,
+    pub(crate) log_segments: Vec<SegmentScan>,
     /// Segments with writes that come after a gap or damage in the log, sorted by id.
-    pub(crate) later: Vec<SegmentScan>,
-    pub(crate) next: NextSegmentLink,
-    pub(crate) index: EntryLocations,
+    pub(crate) later_segments: Vec<SegmentScan>,
+    pub(crate) next_link: NextSegmentLink,
+    pub(crate) locations: EntryLocations,
     pub(crate) hard_state: Option<Vec<u8>>,
     /// Spare, incomplete and empty segment files, which recovery removes.
-    unused: Vec<String>,
-    unknown: Vec<String>,
+    unused_files: Vec<String>,
+    unknown_files: Vec<String>,
     /// The highest id in the names of segment files, spare ones included. New segments get higher ids.
     id_max: SegmentId,
 }
@@ -51,81 +51,88 @@ pub(crate) struct DirectoryScan {
 impl DirectoryScan {
     /// The end of the log's unbroken sequence of valid writes. Position 0 if there are no segments.
     pub(crate) fn end(&self) -> LogPosition {
-        self.chain.last().map_or(LogPosition::default(), SegmentScan::end_position)
+        self.log_segments.last().map_or(LogPosition::default(), SegmentScan::end_position)
     }
 
-    fn place(&self) -> RunEnd {
-        self.chain.last().map_or(RunEnd::Blank, |tail| tail.place)
+    fn trailing(&self) -> TrailingBytes {
+        self.log_segments.last().map_or(TrailingBytes::Blank, |tail| tail.trailing)
     }
 
     /// Whether the log's last segment ends with a whole write, and a later segment continues from a later place in it. A copy has
     /// that form if it read the first of the two before the writer had filled it.
-    fn was_copied_before_a_roll(&self) -> bool {
-        let link = self.later.first().and_then(|next| next.link);
-        let Some((tail, link)) = self.chain.last().zip(link) else { return false };
-        matches!(tail.place, RunEnd::Blank | RunEnd::Leftover)
-            && tail.marker_after.is_none()
-            && link.after.segment == tail.id()
-            && link.after.offset > tail.end()
+    fn was_copied_before_segment_switch(&self) -> bool {
+        let link = self.later_segments.first().and_then(|next| next.link);
+        let Some((tail, link)) = self.log_segments.last().zip(link) else { return false };
+        matches!(tail.trailing, TrailingBytes::Blank | TrailingBytes::Leftover)
+            && tail.marker_after_end.is_none()
+            && link.previous_end.segment == tail.id()
+            && link.previous_end.offset > tail.end()
     }
 
     fn has_file(&self, id: SegmentId) -> bool {
-        self.chain.iter().chain(&self.later).any(|segment| segment.id() == id)
-            || self.unused.contains(&segment::segment_name(id))
+        self.log_segments.iter().chain(&self.later_segments).any(|segment| segment.id() == id)
+            || self.unused_files.contains(&segment::segment_name(id))
     }
 
     /// Classifies the next scanned segment for good: it continues the log, comes after a gap or damage, or is unused. A segment
     /// names the write that it continues from; any later writes in the previous segment are dropped from the scan.
-    fn add(&mut self, mut segment: SegmentScan) {
-        let next = self.next(&segment);
-        let case = Case { place: self.place(), next, later: Later::Nothing };
-        if next == NextSegmentLink::Absent {
-            self.unused.push(segment::segment_name(segment.id()));
-        } else if self.later.is_empty() && case.row().verdict == RecoveryVerdict::Continue {
-            self.apply();
-            self.chain.push(segment);
+    fn add_segment(&mut self, mut segment: SegmentScan) {
+        let next_link = self.link_to_log(&segment);
+        // Whether the log continues here does not depend on later writes, so any value of them will do.
+        let findings =
+            Findings { trailing: self.trailing(), next_link, later_writes: LaterWrites::Nothing };
+        if next_link == NextSegmentLink::Absent {
+            self.unused_files.push(segment::segment_name(segment.id()));
+        } else if self.later_segments.is_empty()
+            && findings.decision_row().verdict == RecoveryVerdict::Continue
+        {
+            self.replay_last_segment();
+            self.log_segments.push(segment);
         } else {
-            if self.later.is_empty() {
-                self.next = next;
+            if self.later_segments.is_empty() {
+                self.next_link = next_link;
             }
+            // A segment after a gap is never replayed. Only its link and its sync markers are needed.
             segment.events = Vec::new();
-            self.later.push(segment);
+            self.later_segments.push(segment);
         }
     }
 
     /// Whether `segment` continues the log read so far. The oldest segment is not compared with a predecessor, which was trimmed.
-    /// A segment without any write was never used, and counts as absent. Segment ids need not be consecutive.
-    fn next(&mut self, segment: &SegmentScan) -> NextSegmentLink {
+    /// A segment without any write was never used, and counts as absent. Segment ids need not be consecutive. If `segment` links
+    /// to an earlier write of its predecessor, the predecessor's later writes are dropped from the scan.
+    fn link_to_log(&mut self, segment: &SegmentScan) -> NextSegmentLink {
         let Some(link) = segment.link else {
-            return if segment.marker_after.is_some() {
+            return if segment.marker_after_end.is_some() {
                 NextSegmentLink::Headless
             } else {
                 NextSegmentLink::Absent
             };
         };
-        let follows = self.chain.last_mut().is_none_or(|last| last.end_at(link));
+        let follows = self.log_segments.last_mut().is_none_or(|last| last.cut_at_link(link));
         if follows { NextSegmentLink::Follows } else { NextSegmentLink::Astray }
     }
 
-    /// Records the entry locations and the hard state of the last segment in `chain`. Call it once that segment's end is certain:
+    /// Records the entry locations and the hard state of the last segment so far. Call it once that segment's end is certain:
     /// scanning the next segment can still drop its last writes.
-    fn apply(&mut self) {
-        let first = self.chain.len() == 1;
-        let Some(segment) = self.chain.last_mut() else {
+    fn replay_last_segment(&mut self) {
+        let is_oldest = self.log_segments.len() == 1;
+        let Some(segment) = self.log_segments.last_mut() else {
             return;
         };
-        if let (Some(link), true) = (segment.link, first) {
-            self.index.restart(link.last);
+        // Earlier segments were trimmed, so the oldest one's link says at which index the log begins.
+        if let (Some(link), true) = (segment.link, is_oldest) {
+            self.locations.restart(link.last_index);
         }
         for event in std::mem::take(&mut segment.events) {
             match event {
                 ReplayEvent::Entry { index, offset, bytes } => {
-                    segment.highest = segment.highest.max(index);
+                    segment.highest_index = segment.highest_index.max(index);
                     let location = EntryLocation { segment: segment.header.id, offset, bytes };
                     // `put` fails only for a gap in the entry indexes, which recovery's scan has already ruled out.
-                    assert!(self.index.put(index, location), "invariant: a run has no gap");
+                    assert!(self.locations.put(index, location), "invariant: a run has no gap");
                 }
-                ReplayEvent::Restart { base } => self.index.restart(base),
+                ReplayEvent::Restart { base } => self.locations.restart(base),
                 ReplayEvent::HardState(state) => self.hard_state = Some(state),
             }
         }
@@ -147,7 +154,7 @@ pub(crate) enum NextSegmentLink {
 
 /// Whether writes after the first invalid position in the log prove that the position was once durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Later {
+pub(crate) enum LaterWrites {
     /// No write follows the end of the valid log.
     Nothing,
     /// Writes follow the end of the valid log, but none records that the log was durable beyond that end.
@@ -176,123 +183,128 @@ pub(crate) enum RecoveryVerdict {
 type Set<T> = &'static [T];
 
 /// A rule for whether the log continues, ends or is damaged after a segment's last valid write, with the reason for the rule.
-pub(crate) struct Row {
-    pub(crate) place: Set<RunEnd>,
-    pub(crate) next: Set<NextSegmentLink>,
-    pub(crate) later: Set<Later>,
+pub(crate) struct DecisionRow {
+    pub(crate) trailing: Set<TrailingBytes>,
+    pub(crate) next_link: Set<NextSegmentLink>,
+    pub(crate) later_writes: Set<LaterWrites>,
     pub(crate) verdict: RecoveryVerdict,
     pub(crate) why: &'static str,
 }
 
 /// The kinds of bytes that a crash can leave after the last valid write.
-const EXPLICABLE: Set<RunEnd> = &[RunEnd::Blank, RunEnd::Leftover, RunEnd::Torn];
+const LEFT_BY_A_CRASH: Set<TrailingBytes> =
+    &[TrailingBytes::Blank, TrailingBytes::Leftover, TrailingBytes::Torn];
 /// Decides whether the log continues, ends or is damaged after a segment's last valid write. A test checks that exactly one row
-/// covers each `Case`.
-pub(crate) const TABLE: &[Row] = &[
-    Row {
-        place: &[RunEnd::Contradiction],
-        next: &[
+/// covers each `Findings`.
+pub(crate) const DECISION_TABLE: &[DecisionRow] = &[
+    DecisionRow {
+        trailing: &[TrailingBytes::Contradiction],
+        next_link: &[
             NextSegmentLink::Absent,
             NextSegmentLink::Headless,
             NextSegmentLink::Follows,
             NextSegmentLink::Astray,
         ],
-        later: &[Later::Nothing, Later::Within, Later::Beyond],
+        later_writes: &[LaterWrites::Nothing, LaterWrites::Within, LaterWrites::Beyond],
         verdict: RecoveryVerdict::Contradiction,
         why: "no crash leaves a sound write in the wrong place or one with impossible contents",
     },
-    Row {
-        place: EXPLICABLE,
-        next: &[NextSegmentLink::Follows],
-        later: &[Later::Nothing, Later::Within, Later::Beyond],
+    DecisionRow {
+        trailing: LEFT_BY_A_CRASH,
+        next_link: &[NextSegmentLink::Follows],
+        later_writes: &[LaterWrites::Nothing, LaterWrites::Within, LaterWrites::Beyond],
         verdict: RecoveryVerdict::Continue,
         why: "the next segment names this place and checksum as its predecessor",
     },
-    Row {
-        place: EXPLICABLE,
-        next: &[NextSegmentLink::Absent, NextSegmentLink::Headless, NextSegmentLink::Astray],
-        later: &[Later::Beyond],
+    DecisionRow {
+        trailing: LEFT_BY_A_CRASH,
+        next_link: &[NextSegmentLink::Absent, NextSegmentLink::Headless, NextSegmentLink::Astray],
+        later_writes: &[LaterWrites::Beyond],
         verdict: RecoveryVerdict::Damaged,
         why: "the log was durable here when a later write was made",
     },
-    Row {
-        place: &[RunEnd::Blank, RunEnd::Leftover],
-        next: &[NextSegmentLink::Absent],
-        later: &[Later::Nothing],
+    DecisionRow {
+        trailing: &[TrailingBytes::Blank, TrailingBytes::Leftover],
+        next_link: &[NextSegmentLink::Absent],
+        later_writes: &[LaterWrites::Nothing],
         verdict: RecoveryVerdict::End,
         why: "there is no write of this segment here, and no later write",
     },
-    Row {
-        place: &[RunEnd::Blank, RunEnd::Leftover],
-        next: &[NextSegmentLink::Absent],
-        later: &[Later::Within],
+    DecisionRow {
+        trailing: &[TrailingBytes::Blank, TrailingBytes::Leftover],
+        next_link: &[NextSegmentLink::Absent],
+        later_writes: &[LaterWrites::Within],
         verdict: RecoveryVerdict::Cut,
         why: "a write in flight was lost and a later one was not; neither was acknowledged",
     },
-    Row {
-        place: &[RunEnd::Torn],
-        next: &[NextSegmentLink::Absent],
-        later: &[Later::Nothing, Later::Within],
+    DecisionRow {
+        trailing: &[TrailingBytes::Torn],
+        next_link: &[NextSegmentLink::Absent],
+        later_writes: &[LaterWrites::Nothing, LaterWrites::Within],
         verdict: RecoveryVerdict::Cut,
         why: "a write in flight was torn; neither it nor any later one was acknowledged",
     },
-    Row {
-        place: EXPLICABLE,
-        next: &[NextSegmentLink::Headless, NextSegmentLink::Astray],
-        later: &[Later::Within],
+    DecisionRow {
+        trailing: LEFT_BY_A_CRASH,
+        next_link: &[NextSegmentLink::Headless, NextSegmentLink::Astray],
+        later_writes: &[LaterWrites::Within],
         verdict: RecoveryVerdict::Cut,
         why: "the next segment was begun while a write before it was in flight, which was lost",
     },
-    Row {
-        place: EXPLICABLE,
-        next: &[NextSegmentLink::Headless, NextSegmentLink::Astray],
-        later: &[Later::Nothing],
+    DecisionRow {
+        trailing: LEFT_BY_A_CRASH,
+        next_link: &[NextSegmentLink::Headless, NextSegmentLink::Astray],
+        later_writes: &[LaterWrites::Nothing],
         verdict: RecoveryVerdict::Impossible,
         why: "the next segment's own writes are later writes",
     },
 ];
 
-/// Recovery's findings after a segment's last valid write, from which `TABLE` decides whether the log continues there.
+/// Recovery's findings after a segment's last valid write, from which `DECISION_TABLE` decides whether the log continues there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Case {
-    pub(crate) place: RunEnd,
-    pub(crate) next: NextSegmentLink,
-    pub(crate) later: Later,
+pub(crate) struct Findings {
+    pub(crate) trailing: TrailingBytes,
+    pub(crate) next_link: NextSegmentLink,
+    pub(crate) later_writes: LaterWrites,
 }
 
-impl Row {
-    pub(crate) fn covers(&self, case: Case) -> bool {
-        self.place.contains(&case.place)
-            && self.next.contains(&case.next)
-            && self.later.contains(&case.later)
+impl DecisionRow {
+    /// Whether this row of the decision table applies to `findings`, which describe what follows the last valid write.
+    pub(crate) fn covers(&self, findings: Findings) -> bool {
+        self.trailing.contains(&findings.trailing)
+            && self.next_link.contains(&findings.next_link)
+            && self.later_writes.contains(&findings.later_writes)
     }
 }
 
-impl Case {
-    pub(crate) fn row(self) -> &'static Row {
-        let row = TABLE.iter().find(|row| row.covers(self));
+impl Findings {
+    pub(crate) fn decision_row(self) -> &'static DecisionRow {
+        let row = DECISION_TABLE.iter().find(|row| row.covers(self));
         row.expect("invariant: the table covers every case, as its test has enumerated")
     }
 }
 
-/// Collects the findings after the log's last valid write, from which `TABLE` tells a torn tail from damage. Also returns the
-/// furthest sync marker there: a later write's record of how far the log was durable.
-pub(crate) fn case(scan: &DirectoryScan) -> (Case, Option<SyncMarker>) {
+/// Collects the findings after the log's last valid write, from which `DECISION_TABLE` tells a torn tail from damage. Also
+/// returns the furthest sync marker there: a later write's record of how far the log was durable.
+pub(crate) fn findings_at_end(scan: &DirectoryScan) -> (Findings, Option<SyncMarker>) {
     let end = scan.end();
-    let tail = scan.chain.last();
-    let rest = tail.and_then(|tail| tail.marker_after);
-    let later = scan.later.iter().flat_map(|segment| [segment.marker_in_run, segment.marker_after]);
-    let marker = later.flatten().chain(rest).max();
-    let case = Case {
-        place: scan.place(),
-        next: scan.next,
-        later: match marker {
-            None => Later::Nothing,
-            Some(marker) if marker.durable > end => Later::Beyond,
-            Some(_) => Later::Within,
+    let tail = scan.log_segments.last();
+    let marker_in_tail = tail.and_then(|tail| tail.marker_after_end);
+    let markers_in_later_segments = scan
+        .later_segments
+        .iter()
+        .flat_map(|segment| [segment.marker_in_valid_writes, segment.marker_after_end]);
+    let marker = markers_in_later_segments.flatten().chain(marker_in_tail).max();
+    let findings = Findings {
+        trailing: scan.trailing(),
+        next_link: scan.next_link,
+        later_writes: match marker {
+            None => LaterWrites::Nothing,
+            Some(marker) if marker.durable_end > end => LaterWrites::Beyond,
+            Some(_) => LaterWrites::Within,
         },
     };
-    (case, marker)
+    (findings, marker)
 }
 
 /// Reads all files in the log's directory. Fails at once on damage that no crash explains: an unreadable file, or a segment
@@ -303,18 +315,18 @@ pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<DirectoryScan, OpenErr
         match LogFileName::parse(&file.name) {
             LogFileName::Segment(id) => {
                 scan.id_max = scan.id_max.max(id);
-                scan.add(scan_segment(disk, &file, id)?);
+                scan.add_segment(scan_segment(disk, &file, id)?);
             }
             LogFileName::Spare(id) => {
                 scan.id_max = scan.id_max.max(id);
-                scan.unused.push(file.name);
+                scan.unused_files.push(file.name);
             }
-            LogFileName::Fill => scan.unused.push(file.name),
-            LogFileName::Unknown => scan.unknown.push(file.name),
+            LogFileName::Fill => scan.unused_files.push(file.name),
+            LogFileName::Unknown => scan.unknown_files.push(file.name),
         }
     }
     // Replay the last segment: no segment follows it, so its end is final.
-    scan.apply();
+    scan.replay_last_segment();
     Ok(scan)
 }
 
@@ -325,7 +337,7 @@ fn scan_segment<D: ReadDisk>(
     id: SegmentId,
 ) -> Result<SegmentScan, OpenError> {
     let map = disk.map(&file.name, 0..file.bytes);
-    let map = map.map_err(failed(disk, "read", &file.name))?;
+    let map = map.map_err(file_error(disk, "read", &file.name))?;
     let name = disk.path(&file.name);
     let damage = |offset: usize, found, expected| Damage {
         file: name.clone(),
@@ -358,42 +370,44 @@ pub(crate) async fn examine<D: ReadDisk>(
     known_end: KnownEnd,
 ) -> Result<(DirectoryScan, Vec<String>), OpenError> {
     let scan = scan(disk).await?;
-    let (case, marker) = case(&scan);
+    let (findings, marker) = findings_at_end(&scan);
     let mut warnings = Vec::new();
-    match case.row().verdict {
+    match findings.decision_row().verdict {
         RecoveryVerdict::Continue | RecoveryVerdict::End => {}
         RecoveryVerdict::Cut => {
-            let Damage { file, offset, found, .. } = damage(disk, &scan, None);
-            RarePath::TornTail.mark_if(case.place == RunEnd::Torn);
-            RarePath::WriteAfterLostWrite.mark_if(case.later == Later::Within);
-            let why = case.row().why;
+            let Damage { file, offset, found, .. } = damage_at_end(disk, &scan, None);
+            RarePath::TornTail.mark_if(findings.trailing == TrailingBytes::Torn);
+            RarePath::WriteAfterLostWrite.mark_if(findings.later_writes == LaterWrites::Within);
+            let why = findings.decision_row().why;
             warnings.push(format!("{file}: cut at offset {offset}: found {found}: {why}"));
         }
+        // A copy of a running member may lack the end of a segment that was still being written. That is no damage.
         RecoveryVerdict::Damaged
-            if known_end.is_of_live_copy && scan.was_copied_before_a_roll() =>
+            if known_end.is_of_live_copy && scan.was_copied_before_segment_switch() =>
         {
-            warnings.push(copy_warning(disk, &scan));
+            warnings.push(live_copy_warning(disk, &scan));
         }
         RecoveryVerdict::Damaged => {
             RarePath::DamagedLog.mark();
-            return Err(damage(disk, &scan, marker).into());
+            return Err(damage_at_end(disk, &scan, marker).into());
         }
         RecoveryVerdict::Contradiction | RecoveryVerdict::Impossible => {
-            return Err(damage(disk, &scan, None).into());
+            return Err(damage_at_end(disk, &scan, None).into());
         }
     }
     if let Err(lost) = check_end(disk, &scan, known_end.position) {
         if !is_end_of_live_copy(&scan, known_end) {
             return Err(lost.into());
         }
-        warnings.push(copy_warning(disk, &scan));
+        warnings.push(live_copy_warning(disk, &scan));
+        // The same warning may have been added above.
         warnings.dedup();
     }
-    // Do not warn about hidden files, `lost+found` and the owner's file.
-    let is_plain = |name: &&String| {
+    // Do not warn about hidden files, `lost+found`, and the file with which the server marks the directory as its own.
+    let deserves_warning = |name: &&String| {
         !name.starts_with('.') && **name != "lost+found" && !segment::is_owner_file(name)
     };
-    for name in scan.unknown.iter().filter(is_plain) {
+    for name in scan.unknown_files.iter().filter(deserves_warning) {
         warnings.push(format!("{}: not a file of the log, left alone", disk.path(name)));
     }
     Ok((scan, warnings))
@@ -403,46 +417,47 @@ pub(crate) async fn examine<D: ReadDisk>(
 /// was copied later than the segments. The copy must have the segment that the record names, end there or in the segment before,
 /// and end with a whole write.
 fn is_end_of_live_copy(scan: &DirectoryScan, known_end: KnownEnd) -> bool {
-    let known = known_end.position.segment;
+    let known_segment = known_end.position.segment;
     known_end.is_of_live_copy
-        && !scan.chain.is_empty()
-        && scan.place() != RunEnd::Torn
-        && scan.has_file(known)
-        && scan.end().segment.0.saturating_add(1) >= known.0
+        && !scan.log_segments.is_empty()
+        && scan.trailing() != TrailingBytes::Torn
+        && scan.has_file(known_segment)
+        && scan.end().segment.0.saturating_add(1) >= known_segment.0
 }
 
-fn copy_warning<D: ReadDisk>(disk: &D, scan: &DirectoryScan) -> String {
+/// The warning for a log that was copied from a running member, and so lacks its last writes.
+fn live_copy_warning<D: ReadDisk>(disk: &D, scan: &DirectoryScan) -> String {
     let file = disk.path(&segment::segment_name(scan.end().segment));
-    let last = scan.index.last();
+    let last = scan.locations.last();
     format!("{file}: copied while it was written: the copy has the entries up to {last}")
 }
 
-/// Fails if the valid log ends before `known`, a position that was durable once.
+/// Fails if the valid log ends before `known_end`, a position that was durable once.
 pub(crate) fn check_end<D: ReadDisk>(
     disk: &D,
     scan: &DirectoryScan,
-    known: LogPosition,
+    known_end: LogPosition,
 ) -> Result<(), LostEnd> {
-    if scan.end() >= known {
+    if scan.end() >= known_end {
         return Ok(());
     }
     RarePath::LostLogEnd.mark();
-    let file = disk.path(&segment::segment_name(known.segment));
-    Err(LostEnd { file, known, found: scan.end(), last: scan.index.last() })
+    let file = disk.path(&segment::segment_name(known_end.segment));
+    Err(LostEnd { file, known: known_end, found: scan.end(), last: scan.locations.last() })
 }
 
 /// Describes the bytes after the last valid write of `tail`, and the link of the next segment that does not continue it.
-fn found(scan: &DirectoryScan, tail: &SegmentScan) -> String {
-    let mut found = format!("{} ({})", tail.place, tail.fault);
-    if !scan.chain.is_empty()
+fn describe_end(scan: &DirectoryScan, tail: &SegmentScan) -> String {
+    let mut found = format!("{} ({})", tail.trailing, tail.fault);
+    if !scan.log_segments.is_empty()
         && let Some((id, link)) =
-            scan.later.iter().find_map(|other| Some((other.id(), other.link?)))
+            scan.later_segments.iter().find_map(|other| Some((other.id(), other.link?)))
     {
         found += &format!(
             ", and segment {id} which follows checksum {:08x} at {} instead of {:08x} at {}",
-            link.previous,
-            link.after,
-            tail.crc(),
+            link.previous_crc,
+            link.previous_end,
+            tail.last_crc(),
             tail.end_position(),
         );
     }
@@ -450,22 +465,27 @@ fn found(scan: &DirectoryScan, tail: &SegmentScan) -> String {
 }
 
 /// Builds the damage report for the place where the valid log ends. `marker` proves that the log was durable beyond it.
-fn damage<D: ReadDisk>(disk: &D, scan: &DirectoryScan, marker: Option<SyncMarker>) -> Damage {
+fn damage_at_end<D: ReadDisk>(
+    disk: &D,
+    scan: &DirectoryScan,
+    marker: Option<SyncMarker>,
+) -> Damage {
     let expected = match marker {
         Some(marker) => format!(
             "a write: the one at {} was made when the log was durable up to {}",
-            marker.at, marker.durable
+            marker.written_at, marker.durable_end
         ),
         None => "a write that continues the log".to_owned(),
     };
     // Name the segment in which the valid log ends, or the next one if that has lost its first write.
-    let place = match scan.next {
-        NextSegmentLink::Headless => scan.later.first(),
-        _ => scan.chain.last().or(scan.later.first()),
+    let segment = match scan.next_link {
+        NextSegmentLink::Headless => scan.later_segments.first(),
+        _ => scan.log_segments.last().or(scan.later_segments.first()),
     };
-    let place = place.expect("invariant: by the table, a directory without writes is a sound log");
-    let file = disk.path(&segment::segment_name(place.id()));
-    Damage { file, offset: place.end().into(), found: found(scan, place), expected }
+    let segment =
+        segment.expect("invariant: by the table, a directory without writes is a sound log");
+    let file = disk.path(&segment::segment_name(segment.id()));
+    Damage { file, offset: segment.end().into(), found: describe_end(scan, segment), expected }
 }
 
 /// Syncs the recovered log and removes the segment files outside it. Call it before appending. Writes to no file, since a killed
@@ -485,24 +505,25 @@ pub(crate) async fn repair<D: Disk>(
     if scan.id_max.0 > NUMBER_MAX {
         return Err(OpenError::Unusable(format!("segment {}: id out of range", scan.id_max)));
     }
-    let durable = scan.chain.iter().filter_map(|segment| segment.marker_in_run).max();
-    let durable = durable.map_or(SegmentId(0), |marker| marker.durable.segment);
-    for segment in scan.chain.iter().filter(|segment| segment.id() >= durable) {
-        settle(disk, &segment::segment_name(segment.id())).await?;
+    let last_marker =
+        scan.log_segments.iter().filter_map(|segment| segment.marker_in_valid_writes).max();
+    let first_to_sync = last_marker.map_or(SegmentId(0), |marker| marker.durable_end.segment);
+    for segment in scan.log_segments.iter().filter(|segment| segment.id() >= first_to_sync) {
+        sync_file(disk, &segment::segment_name(segment.id())).await?;
     }
-    for segment in &scan.later {
-        segment::retire(disk, segment.id(), Keep::No).await?;
+    for segment in &scan.later_segments {
+        segment::retire(disk, segment.id(), Disposal::Remove).await?;
     }
-    for name in &scan.unused {
-        disk.remove(name).await.map_err(failed(disk, "remove", name))?;
+    for name in &scan.unused_files {
+        disk.remove(name).await.map_err(file_error(disk, "remove", name))?;
     }
     Ok(SegmentId(scan.id_max.0 + 1))
 }
 
 /// Syncs a file.
-async fn settle<D: Disk>(disk: &D, name: &str) -> Result<(), FileError> {
-    let file = disk.open(name).await.map_err(failed(disk, "open", name))?;
+async fn sync_file<D: Disk>(disk: &D, name: &str) -> Result<(), FileError> {
+    let file = disk.open(name).await.map_err(file_error(disk, "open", name))?;
     let synced = file.sync().await;
     let closed = file.close().await;
-    synced.and(closed).map_err(failed(disk, "sync", name))
+    synced.and(closed).map_err(file_error(disk, "sync", name))
 }

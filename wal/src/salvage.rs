@@ -8,9 +8,9 @@ use std::io;
 use urd_base::limits::NUMBER_MAX;
 
 use crate::disk::{Disk, ReadDisk};
-use crate::error::{Damage, FileError, failed};
+use crate::error::{Damage, FileError, file_error};
 use crate::format::{self, Frame, FrameKind, LogPosition, SegmentHeader, WriteHead};
-use crate::scan::{frames_of, head_at};
+use crate::scan::{decode_frames, decode_write_head};
 pub use crate::segment::segment_name as file_name;
 use crate::segment::{LogFileName, list_in_order};
 
@@ -34,18 +34,18 @@ impl Fragment {
     }
 
     /// Replays one frame of a damaged log. An entry replaces those from its index on. If it does not adjoin the entries so far,
-    /// they are all dropped.
+    /// they are all dropped. `base` is the index before the first entry.
     fn apply(&mut self, frame: &Frame<'_>) {
         match frame.kind {
             FrameKind::Write | FrameKind::Start => {}
             FrameKind::HardState => self.hard_state = Some(frame.payload.to_vec()),
             FrameKind::Restart => self.restart(frame.index),
             FrameKind::Entry => {
-                let before = frame.index.saturating_sub(1);
-                if !(self.base..=self.last()).contains(&before) {
-                    self.restart(before);
+                let previous_index = frame.index.saturating_sub(1);
+                if !(self.base..=self.last()).contains(&previous_index) {
+                    self.restart(previous_index);
                 }
-                self.entries.truncate((before - self.base) as usize);
+                self.entries.truncate((previous_index - self.base) as usize);
                 self.entries.push(frame.payload.to_vec());
             }
         }
@@ -69,82 +69,87 @@ pub struct Salvage {
 
 /// Reads all valid writes of a damaged log, and changes no file. The log is known to have been durable up to `known_end`.
 pub async fn salvage<D: ReadDisk>(disk: &D, known_end: LogPosition) -> Result<Salvage, FileError> {
-    let mut walk = Walk { durable: known_end, ..Walk::default() };
+    let mut scan = SalvageScan { durable_end: known_end, ..SalvageScan::default() };
     for file in list_in_order(disk).await? {
         let LogFileName::Segment(id) = LogFileName::parse(&file.name) else { continue };
         let map = disk.map(&file.name, 0..file.bytes).ok();
         let bytes = map.as_ref().map_or(&[][..], AsRef::as_ref);
         if let Some(header) = SegmentHeader::decode(bytes).ok().filter(|header| header.id == id) {
-            walk.read(bytes, &header);
+            scan.read_segment(bytes, &header);
         } else if map.is_none() || bytes.chunks(512).any(|it| format::may_be_write_head(it, id)) {
-            // Count the segment's writes as lost: without the salt in its header, none of them can be verified.
-            walk.durable = walk.durable.max(LogPosition { segment: id, offset: 1 });
+            // The segment is unreadable, or has a damaged header and some sector that looks like a write. Without the header's
+            // salt no write can be verified, so count them as lost: offset 1 is after all earlier segments.
+            scan.durable_end = scan.durable_end.max(LogPosition { segment: id, offset: 1 });
         }
     }
-    Ok(Salvage { has_end: walk.end >= walk.durable, fragments: walk.fragments })
+    Ok(Salvage { has_end: scan.valid_end >= scan.durable_end, fragments: scan.fragments })
 }
 
 #[derive(Default)]
-struct Walk {
+struct SalvageScan {
     fragments: Vec<Fragment>,
-    /// The position after the last valid write that was read so far. The field `crc` is the checksum of that write's last frame.
-    end: LogPosition,
-    crc: u32,
+    /// The position after the last valid write that was read so far. `last_crc` is the checksum of that write's last frame.
+    valid_end: LogPosition,
+    last_crc: u32,
     /// The furthest position up to which the log may have been durable. If the valid writes end before it, data count as lost.
-    durable: LogPosition,
+    durable_end: LogPosition,
 }
 
-impl Walk {
+impl SalvageScan {
     /// Collects all valid writes of one segment, and skips damage block by block. A write that does not continue the previous one
     /// begins a new fragment. Even a damaged write shows how far the log was durable, if its first frame is valid.
-    fn read(&mut self, bytes: &[u8], header: &SegmentHeader) {
-        let mut offset = format::data_offset(header.block) as usize;
+    fn read_segment(&mut self, bytes: &[u8], header: &SegmentHeader) {
+        let mut offset = format::first_write_offset(header.block_bytes) as usize;
         while let Some(rest) = bytes.get(offset..).filter(|rest| !rest.is_empty()) {
-            let head = head_at(rest, header);
-            self.durable = self.durable.max(head.map(|head| head.durable).unwrap_or_default());
-            let Some((head, frames)) = head.and_then(|it| Some((it, frames(rest, header, it)?)))
+            let head = decode_write_head(rest, header);
+            self.durable_end =
+                self.durable_end.max(head.map(|head| head.durable_end).unwrap_or_default());
+            let Some((head, frames)) =
+                head.and_then(|it| Some((it, valid_frames(rest, header, it)?)))
             else {
-                offset += header.block as usize;
+                offset += header.block_bytes as usize;
                 continue;
             };
-            offset += format::padded(head.bytes as usize, header.block);
-            self.end = LogPosition { segment: header.id, offset: offset as u32 };
+            offset += format::padded(head.bytes as usize, header.block_bytes);
+            self.valid_end = LogPosition { segment: header.id, offset: offset as u32 };
             for (_, frame) in frames {
-                let last = self.fragments.last().map(Fragment::last);
-                let follows = frame.previous == self.crc && last == Some(frame.index);
-                if frame.kind == FrameKind::Write && !follows {
+                let last_index = self.fragments.last().map(Fragment::last);
+                let continues_fragment =
+                    frame.previous_crc == self.last_crc && last_index == Some(frame.index);
+                if frame.kind == FrameKind::Write && !continues_fragment {
                     self.fragments.push(Fragment { base: frame.index, ..Fragment::default() });
                 }
                 if let Some(fragment) = self.fragments.last_mut() {
                     fragment.apply(&frame);
                 }
-                self.crc = frame.crc;
+                self.last_crc = frame.crc;
             }
         }
     }
 }
 
 /// All frames of the write at the beginning of `bytes`, with their offsets, if they are valid.
-fn frames<'a>(
+fn valid_frames<'a>(
     bytes: &'a [u8],
     header: &SegmentHeader,
     head: WriteHead,
 ) -> Option<Vec<(usize, Frame<'a>)>> {
-    let all = frames_of(bytes.get(..head.bytes as usize)?, header).ok()?;
-    if all.iter().any(|(_, frame)| frame.index > NUMBER_MAX) {
+    let decoded = decode_frames(bytes.get(..head.bytes as usize)?, header).ok()?;
+    // Reject huge indexes even if their checksum is valid, so that adding to an index cannot overflow.
+    if decoded.iter().any(|(_, frame)| frame.index > NUMBER_MAX) {
         return None;
     }
-    Some(all)
+    Some(decoded)
 }
 
 /// Removes all files of a log, durably.
 pub async fn remove<D: Disk>(disk: &D) -> Result<(), FileError> {
-    let listed = disk.list().await.map_err(failed(disk, "list", ""))?;
+    let listed = disk.list().await.map_err(file_error(disk, "list", ""))?;
     for file in listed.iter().filter(|file| LogFileName::parse(&file.name) != LogFileName::Unknown)
     {
-        disk.remove(&file.name).await.map_err(failed(disk, "remove", &file.name))?;
+        disk.remove(&file.name).await.map_err(file_error(disk, "remove", &file.name))?;
     }
-    disk.sync_directory().await.map_err(failed(disk, "sync", ""))
+    disk.sync_directory().await.map_err(file_error(disk, "sync", ""))
 }
 
 /// Verifies a log segment up to `end`, one of [`Log::durable_parts`](crate::Log::durable_parts). `read` must append the segment's
@@ -160,27 +165,32 @@ pub fn verify(
         found,
         expected: "the bytes that were written".to_owned(),
     };
-    // `base` is the file offset of the buffer's first byte.
+    // `read_at` returns a range of the file, and drops the buffered bytes before it. So its offsets must not decrease.
     let mut buffer = Vec::new();
-    let mut base = 0;
-    let mut get = |offset: usize, bytes: usize| {
-        while base + buffer.len() < offset + bytes {
-            base += buffer.drain(..buffer.len().min(offset - base)).count();
+    let mut buffer_offset = 0;
+    let mut read_at = |offset: usize, bytes: usize| {
+        while buffer_offset + buffer.len() < offset + bytes {
+            buffer_offset += buffer.drain(..buffer.len().min(offset - buffer_offset)).count();
             if read(&mut buffer).map_err(|error| damage(offset, error.to_string()))? == 0 {
                 return Err(damage(offset, "the end of the file".to_owned()));
             }
         }
-        Ok(buffer.get(offset - base..offset - base + bytes).unwrap_or_default().to_vec())
+        Ok(buffer
+            .get(offset - buffer_offset..offset - buffer_offset + bytes)
+            .unwrap_or_default()
+            .to_vec())
     };
-    let header = SegmentHeader::decode(&get(0, format::SEGMENT_HEADER_BYTES)?).ok();
+    let header = SegmentHeader::decode(&read_at(0, format::SEGMENT_HEADER_BYTES)?).ok();
     let header = header.filter(|header| header.id == end.segment);
     let header = header.ok_or_else(|| damage(0, "an invalid header".to_owned()))?;
-    let mut offset = format::data_offset(header.block) as usize;
+    let mut offset = format::first_write_offset(header.block_bytes) as usize;
     while offset < end.offset as usize {
-        let unsound = || damage(offset, "a damaged write".to_owned());
-        let head = head_at(&get(offset, header.block as usize)?, &header).ok_or_else(unsound)?;
-        frames(&get(offset, head.bytes as usize)?, &header, head).ok_or_else(unsound)?;
-        offset += format::padded(head.bytes as usize, header.block);
+        let damaged_write = || damage(offset, "a damaged write".to_owned());
+        let head = decode_write_head(&read_at(offset, header.block_bytes as usize)?, &header)
+            .ok_or_else(damaged_write)?;
+        valid_frames(&read_at(offset, head.bytes as usize)?, &header, head)
+            .ok_or_else(damaged_write)?;
+        offset += format::padded(head.bytes as usize, header.block_bytes);
     }
     Ok(())
 }

@@ -32,7 +32,7 @@ use std::rc::Rc;
 use urd_base::coverage::RarePath;
 
 use crate::disk::{DirectoryEntry, Disk, File, ReadDisk};
-use crate::error::{FileError, failed};
+use crate::error::{FileError, file_error};
 use crate::format::{self, SegmentHeader, SegmentId};
 
 const SEGMENT_SUFFIX: &str = ".segment";
@@ -54,7 +54,7 @@ const FILL_CHUNK_BYTES: u32 = 256 << 10;
 
 /// Bounds of the number of segment files kept for reuse. Within the bounds, the log keeps as many as the last trim freed: it will
 /// probably need as many again, and a new file must first be filled with zeros.
-const SPARES: RangeInclusive<usize> = 2..=10;
+const SPARE_COUNT_BOUNDS: RangeInclusive<usize> = 2..=10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogFileName {
@@ -65,6 +65,8 @@ pub(crate) enum LogFileName {
 }
 
 impl LogFileName {
+    /// Classifies a file of the log's directory by its name: a segment, a spare file that is kept for reuse, or a new file that
+    /// is being filled with zeros.
     pub(crate) fn parse(name: &str) -> LogFileName {
         if name.ends_with(FILL_SUFFIX) {
             return LogFileName::Fill;
@@ -82,6 +84,7 @@ impl LogFileName {
 /// Parses a segment id exactly as [`SegmentId`] prints it: no sign, no upper case, so that no two names mean one id.
 fn parse_id(digits: &str) -> Option<SegmentId> {
     let id = SegmentId(u64::from_str_radix(digits, 16).ok()?);
+    // Id 0 means "before every segment", so no file has it.
     if id.0 == 0 || id.to_string() != digits {
         return None;
     }
@@ -97,57 +100,60 @@ pub(crate) fn spare_name(id: SegmentId) -> String {
 }
 
 /// The files of the log's directory, sorted by name. So the segments are in the order of their ids.
-pub(crate) async fn list_in_order(disk: &impl ReadDisk) -> Step<Vec<DirectoryEntry>> {
-    let mut listed = disk.list().await.map_err(failed(disk, "list", ""))?;
+pub(crate) async fn list_in_order(disk: &impl ReadDisk) -> FileResult<Vec<DirectoryEntry>> {
+    let mut listed = disk.list().await.map_err(file_error(disk, "list", ""))?;
     listed.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(listed)
 }
 
 /// An empty log segment that is ready for appends: its header is durable.
-pub(crate) struct Ready<F> {
+pub(crate) struct ReadySegment<F> {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Rc<F>,
 }
 
-type Step<T> = Result<T, FileError>;
+type FileResult<T> = Result<T, FileError>;
 
 /// A new file that has its space, and zeros up to an offset.
-pub(crate) struct Filling<F> {
+pub(crate) struct FillingFile<F> {
     pub(crate) header: SegmentHeader,
     pub(crate) file: F,
-    pub(crate) filled: u32,
+    pub(crate) filled_bytes: u32,
 }
 
 /// The next segment, at the beginning of a [`PrepareSegment`] and at its end.
 pub(crate) enum NextSegment<F> {
     /// Only its header is chosen.
     Planned(SegmentHeader),
-    Filling(Filling<F>),
-    Ready(Ready<F>),
+    Filling(FillingFile<F>),
+    Ready(ReadySegment<F>),
 }
 
-fn fill_name(id: SegmentId) -> String {
+fn filling_name(id: SegmentId) -> String {
     format!("{id}{FILL_SUFFIX}")
 }
 
 /// Creates the log segment that `header` describes in a new file.
-pub(crate) async fn make<D: Disk>(disk: &D, header: SegmentHeader) -> Step<Ready<D::File>> {
-    let made = async {
-        let mut filling = Filling::create(disk, header).await?;
+pub(crate) async fn make<D: Disk>(
+    disk: &D,
+    header: SegmentHeader,
+) -> FileResult<ReadySegment<D::File>> {
+    let steps = async {
+        let mut filling = FillingFile::create(disk, header).await?;
         filling.fill(disk, header.bytes).await?;
         filling.finish(disk).await
     };
-    removing_on_error(disk, header.id, &fill_name(header.id), made).await
+    remove_files_on_error(disk, header.id, &filling_name(header.id), steps).await
 }
 
-/// Runs `step` of making segment `id` from the file `name`. An error removes the files, or retries with new ids would fill the
-/// disk. `Log::open` removes any that stay.
-async fn removing_on_error<T>(
+/// Runs `step` of making segment `id` from the file `name`. After an error, removes that file under both names, since retries
+/// with new ids would otherwise fill the disk. `Log::open` removes any that stay.
+async fn remove_files_on_error<T>(
     disk: &impl Disk,
     id: SegmentId,
     name: &str,
-    step: impl Future<Output = Step<T>>,
-) -> Step<T> {
+    step: impl Future<Output = FileResult<T>>,
+) -> FileResult<T> {
     let result = step.await;
     if result.is_err() {
         RarePath::FailedSegment.mark();
@@ -157,70 +163,81 @@ async fn removing_on_error<T>(
     result
 }
 
-impl<F: File> Filling<F> {
+impl<F: File> FillingFile<F> {
     /// Creates the file of a new segment under its temporary name, and reserves its space. It has no zeros written yet.
-    async fn create(disk: &impl Disk<File = F>, header: SegmentHeader) -> Step<Self> {
-        let name = &fill_name(header.id);
-        let file = disk.create(name).await.map_err(failed(disk, "create", name))?;
-        file.allocate(header.bytes.into()).await.map_err(failed(
+    async fn create(disk: &impl Disk<File = F>, header: SegmentHeader) -> FileResult<Self> {
+        let name = &filling_name(header.id);
+        let file = disk.create(name).await.map_err(file_error(disk, "create", name))?;
+        file.allocate(header.bytes.into()).await.map_err(file_error(
             disk,
             "reserve space for",
             name,
         ))?;
-        Ok(Self { header, file, filled: 0 })
+        Ok(Self { header, file, filled_bytes: 0 })
     }
 
-    /// Writes zeros up to the offset `target` at least, or to the end of the file.
-    async fn fill(&mut self, disk: &impl Disk<File = F>, target: u32) -> Step<()> {
-        let name = fill_name(self.header.id);
-        while self.filled < target.min(self.header.bytes) {
-            let bytes = FILL_CHUNK_BYTES.min(self.header.bytes - self.filled);
+    /// Writes zeros up to the offset `target_offset` at least, or to the end of the file.
+    async fn fill(&mut self, disk: &impl Disk<File = F>, target_offset: u32) -> FileResult<()> {
+        let name = filling_name(self.header.id);
+        while self.filled_bytes < target_offset.min(self.header.bytes) {
+            let bytes = FILL_CHUNK_BYTES.min(self.header.bytes - self.filled_bytes);
             let mut zeros = disk.buffer(bytes as usize);
             zeros.as_mut().fill(0);
-            write_all(disk, &name, &self.file, self.filled.into(), zeros).await?;
-            self.filled += bytes;
+            write_all(disk, &name, &self.file, self.filled_bytes.into(), zeros).await?;
+            self.filled_bytes += bytes;
         }
         Ok(())
     }
 
     /// Syncs the file, which must be filled with zeros, and turns it into an empty log segment.
-    async fn finish(self, disk: &impl Disk<File = F>) -> Step<Ready<F>> {
-        assert_eq!(self.filled, self.header.bytes, "invariant: a segment has zeros to its end");
-        let name = &fill_name(self.header.id);
-        self.file.sync().await.map_err(failed(disk, "sync", name))?;
-        self.file.close().await.map_err(failed(disk, "close", name))?;
-        begin(disk, name, self.header).await
+    async fn finish(self, disk: &impl Disk<File = F>) -> FileResult<ReadySegment<F>> {
+        assert_eq!(
+            self.filled_bytes, self.header.bytes,
+            "invariant: a segment has zeros to its end"
+        );
+        let name = &filling_name(self.header.id);
+        self.file.sync().await.map_err(file_error(disk, "sync", name))?;
+        self.file.close().await.map_err(file_error(disk, "close", name))?;
+        make_segment_of(disk, name, self.header).await
     }
 
-    /// Fills the file up to `target`, and makes it a segment if it is full then.
-    async fn advance(mut self, disk: &impl Disk<File = F>, target: u32) -> Step<NextSegment<F>> {
-        self.fill(disk, target).await?;
-        if self.filled < self.header.bytes {
+    /// Fills the file with zeros up to `target_offset`, and makes it a segment if it is full then.
+    async fn advance(
+        mut self,
+        disk: &impl Disk<File = F>,
+        target_offset: u32,
+    ) -> FileResult<NextSegment<F>> {
+        self.fill(disk, target_offset).await?;
+        if self.filled_bytes < self.header.bytes {
             return Ok(NextSegment::Filling(self));
         }
         self.finish(disk).await.map(NextSegment::Ready)
     }
 
-    /// Removes the file of a log that closes.
-    pub(crate) async fn discard(self, disk: &impl Disk<File = F>) -> Step<()> {
-        let name = &fill_name(self.header.id);
-        self.file.close().await.map_err(failed(disk, "close", name))?;
-        disk.remove(name).await.map_err(failed(disk, "remove", name))
+    /// Closes and removes the partly filled file of the next segment, when the log is closed.
+    pub(crate) async fn discard(self, disk: &impl Disk<File = F>) -> FileResult<()> {
+        let name = &filling_name(self.header.id);
+        self.file.close().await.map_err(file_error(disk, "close", name))?;
+        disk.remove(name).await.map_err(file_error(disk, "remove", name))
     }
 }
 
 /// Turns the zero-filled or recycled file `name` into an empty log segment: writes `header`, and durably renames it.
-async fn begin<D: Disk>(disk: &D, name: &str, header: SegmentHeader) -> Step<Ready<D::File>> {
-    let segment = &segment_name(header.id);
-    let file = disk.open(name).await.map_err(failed(disk, "open", name))?;
-    let mut block = disk.buffer(format::data_offset(header.block) as usize);
-    let (record, rest) = block.as_mut().split_at_mut(format::SEGMENT_HEADER_BYTES);
+async fn make_segment_of<D: Disk>(
+    disk: &D,
+    name: &str,
+    header: SegmentHeader,
+) -> FileResult<ReadySegment<D::File>> {
+    let final_name = &segment_name(header.id);
+    let file = disk.open(name).await.map_err(file_error(disk, "open", name))?;
+    let mut header_area = disk.buffer(format::first_write_offset(header.block_bytes) as usize);
+    let (record, rest) = header_area.as_mut().split_at_mut(format::SEGMENT_HEADER_BYTES);
     record.copy_from_slice(&header.encode());
     rest.fill(0);
-    write_all(disk, name, &file, 0, block).await?;
-    disk.rename(name, segment).await.map_err(failed(disk, "rename", name))?;
-    disk.sync_directory().await.map_err(failed(disk, "sync the directory of", segment))?;
-    Ok(Ready { header, file: Rc::new(file) })
+    write_all(disk, name, &file, 0, header_area).await?;
+    disk.rename(name, final_name).await.map_err(file_error(disk, "rename", name))?;
+    disk.sync_directory().await.map_err(file_error(disk, "sync the directory of", final_name))?;
+    Ok(ReadySegment { header, file: Rc::new(file) })
 }
 
 /// Writes the whole buffer. A short write is reported as a full disk.
@@ -230,42 +247,46 @@ async fn write_all<D: Disk>(
     file: &D::File,
     offset: u64,
     buffer: D::Buffer,
-) -> Step<()> {
+) -> FileResult<()> {
     let bytes = buffer.as_ref().len();
-    let written = file.write(offset, buffer).await.map_err(failed(disk, "write", name))?;
+    let written = file.write(offset, buffer).await.map_err(file_error(disk, "write", name))?;
     if written == bytes {
         return Ok(());
     }
     let source =
         io::Error::new(io::ErrorKind::StorageFull, format!("{written} of {bytes} bytes written"));
-    Err(failed(disk, "write", name)(source))
+    Err(file_error(disk, "write", name)(source))
 }
 
-/// Takes a segment out of the log, durably: keeps its file for reuse or removes it, according to `keep`. Returns whether the file
-/// was kept. A missing file is not an error: an earlier attempt may have failed half-way.
-pub(crate) async fn retire<D: Disk>(disk: &D, id: SegmentId, keep: Keep) -> Step<Keep> {
+/// Takes a segment out of the log, durably: keeps its file for reuse or removes it, according to `disposal`. Returns which of the
+/// two has happened. A missing file counts as removed: an earlier attempt may have failed half-way.
+pub(crate) async fn retire<D: Disk>(
+    disk: &D,
+    id: SegmentId,
+    disposal: Disposal,
+) -> FileResult<Disposal> {
     let name = segment_name(id);
-    let retired = match keep {
-        Keep::AsSpare => disk.rename(&name, &spare_name(id)).await,
-        Keep::No => disk.remove(&name).await,
+    let result = match disposal {
+        Disposal::KeepAsSpare => disk.rename(&name, &spare_name(id)).await,
+        Disposal::Remove => disk.remove(&name).await,
     };
-    let kept = match retired {
-        Ok(()) => keep,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Keep::No,
-        Err(error) => return Err(failed(disk, "retire", &name)(error)),
+    let applied = match result {
+        Ok(()) => disposal,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Disposal::Remove,
+        Err(error) => return Err(file_error(disk, "retire", &name)(error)),
     };
-    disk.sync_directory().await.map_err(failed(disk, "sync the directory of", &name))?;
-    Ok(kept)
+    disk.sync_directory().await.map_err(file_error(disk, "sync the directory of", &name))?;
+    Ok(applied)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Keep {
-    AsSpare,
-    No,
+pub(crate) enum Disposal {
+    KeepAsSpare,
+    Remove,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Retired {
+pub(crate) struct Trimmed {
     pub(crate) id: SegmentId,
     pub(crate) bytes: u32,
     pub(crate) origin: SegmentOrigin,
@@ -275,9 +296,9 @@ pub(crate) struct Retired {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SegmentOrigin {
     /// This process created the segment, so no delayed write of another process can reach its file.
-    This,
+    ThisProcess,
     /// An earlier process wrote the segment. Its delayed writes may still reach the file, so this process never writes to it.
-    Earlier,
+    EarlierProcess,
 }
 
 /// A background job that recycles trimmed log segments and creates the next one. See [`Log::prepare`](crate::Log::prepare).
@@ -285,9 +306,9 @@ pub(crate) enum SegmentOrigin {
 pub struct PrepareSegment<D: Disk> {
     pub(crate) disk: D,
     /// Segment files to close, because their last write has completed.
-    pub(crate) close: Vec<Rc<D::File>>,
+    pub(crate) to_close: Vec<Rc<D::File>>,
     /// Trimmed segments to recycle or remove, oldest first.
-    pub(crate) retire: Vec<Retired>,
+    pub(crate) to_recycle: Vec<Trimmed>,
     /// Files outside the log that are kept for reuse as segments. This process created them all, with `segment_bytes` each.
     pub(crate) spares: Vec<SegmentId>,
     pub(crate) next: Option<NextSegment<D::File>>,
@@ -302,7 +323,7 @@ pub struct PreparedSegment<D: Disk> {
     pub(crate) next: Option<NextSegment<D::File>>,
     pub(crate) spares: Vec<SegmentId>,
     /// Trimmed log segments that could not be recycled or removed because of an error.
-    pub(crate) retire: Vec<Retired>,
+    pub(crate) to_recycle: Vec<Trimmed>,
     pub(crate) error: Option<FileError>,
 }
 
@@ -310,67 +331,81 @@ impl<D: Disk> PrepareSegment<D> {
     /// Recycles trimmed log segments and creates the next one. Run it on a background task queue. It fills a new file with zeros
     /// one small write at a time, so that appends to the log are not held up.
     pub async fn run(mut self) -> PreparedSegment<D> {
-        let error = self.steps().await.err();
-        PreparedSegment { next: self.next, spares: self.spares, retire: self.retire, error }
+        let error = self.run_steps().await.err();
+        PreparedSegment { next: self.next, spares: self.spares, to_recycle: self.to_recycle, error }
     }
 
     /// Closes the files of finished segments, recycles trimmed ones, and then works on the next segment, which may reuse one.
-    async fn steps(&mut self) -> Step<()> {
-        for file in self.close.drain(..) {
+    async fn run_steps(&mut self) -> FileResult<()> {
+        for file in self.to_close.drain(..) {
             close(&self.disk, file).await?;
         }
-        if !self.retire.is_empty() {
+        if !self.to_recycle.is_empty() {
             self.recycle().await?;
         }
         if let Some(next) = self.next.take() {
-            self.next = Some(self.advance(next).await?);
+            self.next = Some(self.advance_next_segment(next).await?);
         }
         Ok(())
     }
 
     /// Brings the next segment closer to being ready. A spare (the file of a trimmed segment) only needs a new header. A new file
     /// is filled with zeros up to `fill_target`, so it may take several jobs.
-    async fn advance(&mut self, next: NextSegment<D::File>) -> Step<NextSegment<D::File>> {
+    async fn advance_next_segment(
+        &mut self,
+        next: NextSegment<D::File>,
+    ) -> FileResult<NextSegment<D::File>> {
         let disk = &self.disk;
-        let target = self.fill_target;
+        let target_offset = self.fill_target;
         match next {
             NextSegment::Planned(header) => {
                 if let Some(spare) = self.spares.pop() {
                     RarePath::ReusedSegment.mark();
                     let name = spare_name(spare);
-                    let begun = begin(disk, &name, header);
-                    return removing_on_error(disk, header.id, &name, begun)
+                    let reuse = make_segment_of(disk, &name, header);
+                    return remove_files_on_error(disk, header.id, &name, reuse)
                         .await
                         .map(NextSegment::Ready);
                 }
-                let step =
-                    async { Filling::create(disk, header).await?.advance(disk, target).await };
-                removing_on_error(disk, header.id, &fill_name(header.id), step).await
+                let step = async {
+                    FillingFile::create(disk, header).await?.advance(disk, target_offset).await
+                };
+                remove_files_on_error(disk, header.id, &filling_name(header.id), step).await
             }
             NextSegment::Filling(filling) => {
                 let id = filling.header.id;
-                removing_on_error(disk, id, &fill_name(id), filling.advance(disk, target)).await
+                remove_files_on_error(
+                    disk,
+                    id,
+                    &filling_name(id),
+                    filling.advance(disk, target_offset),
+                )
+                .await
             }
             NextSegment::Ready(_) => Ok(next),
         }
     }
 
     /// Keeps the files of trimmed segments for reuse as new segments, and removes the files that are not needed.
-    async fn recycle(&mut self) -> Step<()> {
-        let spares_max = self.retire.len().clamp(*SPARES.start(), *SPARES.end());
+    async fn recycle(&mut self) -> FileResult<()> {
+        // Keep as many spares as this trim has freed, within bounds: the log will probably need as many again.
+        let spares_max =
+            self.to_recycle.len().clamp(*SPARE_COUNT_BOUNDS.start(), *SPARE_COUNT_BOUNDS.end());
         for spare in self.spares.split_off(spares_max.min(self.spares.len())) {
             // Ignore a failed removal of a surplus spare file: the next `Log::open` removes it.
             self.disk.remove(&spare_name(spare)).await.ok();
         }
-        while let Some(retired) = self.retire.first().copied() {
+        while let Some(trimmed) = self.to_recycle.first().copied() {
+            // A file of an earlier process is not reused: that process's delayed writes may still reach it.
             let is_reusable =
-                retired.bytes == self.segment_bytes && retired.origin == SegmentOrigin::This;
+                trimmed.bytes == self.segment_bytes && trimmed.origin == SegmentOrigin::ThisProcess;
             let is_needed = self.spares.len() < spares_max;
-            let keep = if is_reusable && is_needed { Keep::AsSpare } else { Keep::No };
-            let kept = retire(&self.disk, retired.id, keep).await?;
-            self.retire.remove(0);
-            if kept == Keep::AsSpare {
-                self.spares.push(retired.id);
+            let disposal =
+                if is_reusable && is_needed { Disposal::KeepAsSpare } else { Disposal::Remove };
+            let applied = retire(&self.disk, trimmed.id, disposal).await?;
+            self.to_recycle.remove(0);
+            if applied == Disposal::KeepAsSpare {
+                self.spares.push(trimmed.id);
             }
         }
         Ok(())
@@ -378,9 +413,9 @@ impl<D: Disk> PrepareSegment<D> {
 }
 
 /// Closes a file. If the finished future of its last write still holds the file, dropping that future closes it.
-pub(crate) async fn close<D: Disk>(disk: &D, file: Rc<D::File>) -> Step<()> {
+pub(crate) async fn close<D: Disk>(disk: &D, file: Rc<D::File>) -> FileResult<()> {
     match Rc::try_unwrap(file) {
-        Ok(file) => file.close().await.map_err(failed(disk, "close", "a segment")),
+        Ok(file) => file.close().await.map_err(file_error(disk, "close", "a segment")),
         Err(_) => Ok(()),
     }
 }

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use crate::format::{
-    self, Encoder, FrameKind, LogPosition, StartFrame, WriteHead, WriteStamp, narrow,
+    self, Encoder, FrameKind, LogPosition, StartFrame, WriteHead, WriteStamp, to_u32,
 };
 use crate::index::EntryLocation;
 
@@ -51,15 +51,15 @@ pub(crate) struct WriteBatch<'a> {
 
 /// The position of a new write, and the state of the log before it, which the write's frames record.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seat {
-    pub(crate) at: LogPosition,
+pub(crate) struct WriteContext {
+    pub(crate) position: LogPosition,
     pub(crate) salt: u32,
     /// Checksum of the log's last frame before the new write.
-    pub(crate) previous: u32,
+    pub(crate) previous_crc: u32,
     /// Index of the last entry before the write.
-    pub(crate) last: u64,
+    pub(crate) last_index: u64,
     /// Everything before this position is known to be durable.
-    pub(crate) durable: LogPosition,
+    pub(crate) durable_end: LogPosition,
 }
 
 impl WriteBatch<'_> {
@@ -73,33 +73,37 @@ impl WriteBatch<'_> {
         head + start + hard_state + restart + entries.sum::<usize>()
     }
 
-    /// Encodes this log write's frames at the start of `buffer`, which may be longer than needed. Calls `place` with each entry's
-    /// location in the log. Returns the last frame's checksum.
+    /// Encodes this log write's frames at the start of `buffer`, which may be longer than needed. Calls `on_entry` with each
+    /// entry's location in the log. Returns the last frame's checksum.
     pub(crate) fn encode(
         &self,
         buffer: &mut [u8],
-        seat: Seat,
-        mut place: impl FnMut(u64, EntryLocation),
+        context: WriteContext,
+        mut on_entry: impl FnMut(u64, EntryLocation),
     ) -> u32 {
-        let stamp = WriteStamp { segment: seat.at.segment, salt: seat.salt };
-        let bytes = narrow(self.bytes());
-        let head = WriteHead { durable: seat.durable, bytes };
-        let mut encoder = Encoder::new(buffer, stamp, seat.previous);
-        encoder.frame(FrameKind::Write, seat.last, [&head.encode(), &[]]);
+        let stamp = WriteStamp { segment: context.position.segment, salt: context.salt };
+        let bytes = to_u32(self.bytes());
+        let head = WriteHead { durable_end: context.durable_end, bytes };
+        let mut encoder = Encoder::new(buffer, stamp, context.previous_crc);
+        // The head, start and hard state frames carry the index of the log's last entry before this write.
+        encoder.push_frame(FrameKind::Write, context.last_index, [&head.encode(), &[]]);
         if let Some(start) = self.start {
-            encoder.frame(FrameKind::Start, seat.last, [&start.encode(), &[]]);
+            encoder.push_frame(FrameKind::Start, context.last_index, [&start.encode(), &[]]);
         }
         if let Some(state) = self.hard_state {
-            encoder.frame(FrameKind::HardState, seat.last, [state, &[]]);
+            encoder.push_frame(FrameKind::HardState, context.last_index, [state, &[]]);
         }
-        if let Some(base) = self.restart {
-            encoder.frame(FrameKind::Restart, base, [&[], &[]]);
+        if let Some(restart_index) = self.restart {
+            encoder.push_frame(FrameKind::Restart, restart_index, [&[], &[]]);
         }
         for entry in self.entries {
-            let offset = encoder.frame(FrameKind::Entry, entry.index, entry.payload);
-            let offset = seat.at.offset + narrow(offset);
-            let bytes = narrow(entry.payload_bytes());
-            place(entry.index, EntryLocation { segment: seat.at.segment, offset, bytes });
+            let offset = encoder.push_frame(FrameKind::Entry, entry.index, entry.payload);
+            let offset = context.position.offset + to_u32(offset);
+            let bytes = to_u32(entry.payload_bytes());
+            on_entry(
+                entry.index,
+                EntryLocation { segment: context.position.segment, offset, bytes },
+            );
         }
         assert_eq!(
             encoder.bytes(),
@@ -122,7 +126,7 @@ pub struct CompletedWrite {
 #[derive(Debug)]
 pub(crate) struct WriteWindow {
     /// The last write that is durable together with all writes before it.
-    durable: WriteNumber,
+    last_durable: WriteNumber,
     durable_end: LogPosition,
     /// The submitted writes after the log's durable prefix, oldest first. Some may have completed out of order.
     in_flight: VecDeque<InFlight>,
@@ -131,24 +135,24 @@ pub(crate) struct WriteWindow {
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     end: LogPosition,
-    done: bool,
+    is_done: bool,
 }
 
 impl WriteWindow {
     /// Starts with no write in flight, for a log that is durable up to `durable_end`.
     pub(crate) fn new(durable_end: LogPosition) -> WriteWindow {
-        WriteWindow { durable: WriteNumber(0), durable_end, in_flight: VecDeque::new() }
+        WriteWindow { last_durable: WriteNumber(0), durable_end, in_flight: VecDeque::new() }
     }
 
     /// Registers a write in flight that ends at the log position `end`, and returns its sequence number.
     pub(crate) fn submit(&mut self, end: LogPosition) -> WriteNumber {
         assert!(end > self.end(), "invariant: writes are laid out in order");
-        self.in_flight.push_back(InFlight { end, done: false });
-        self.last()
+        self.in_flight.push_back(InFlight { end, is_done: false });
+        self.last_submitted()
     }
 
-    pub(crate) fn last(&self) -> WriteNumber {
-        WriteNumber(self.durable.0 + self.in_flight.len() as u64)
+    pub(crate) fn last_submitted(&self) -> WriteNumber {
+        WriteNumber(self.last_durable.0 + self.in_flight.len() as u64)
     }
 
     fn end(&self) -> LogPosition {
@@ -157,21 +161,22 @@ impl WriteWindow {
 
     /// Records that a write is durable, and extends the log's durable prefix if possible. Returns the last write of that prefix.
     pub(crate) fn complete(&mut self, number: WriteNumber) -> WriteNumber {
-        let nth =
-            number.0.checked_sub(self.durable.0 + 1).and_then(|nth| usize::try_from(nth).ok());
-        let write = nth.and_then(|nth| self.in_flight.get_mut(nth));
+        // `in_flight` begins with the write after the last durable one.
+        let position =
+            number.0.checked_sub(self.last_durable.0 + 1).and_then(|nth| usize::try_from(nth).ok());
+        let write = position.and_then(|position| self.in_flight.get_mut(position));
         let write = write.expect("invariant: a write completes once, and after it was submitted");
-        assert!(!write.done, "invariant: a write completes once");
-        write.done = true;
-        while let Some(write) = self.in_flight.pop_front_if(|write| write.done) {
+        assert!(!write.is_done, "invariant: a write completes once");
+        write.is_done = true;
+        while let Some(write) = self.in_flight.pop_front_if(|write| write.is_done) {
             self.durable_end = write.end;
-            self.durable.0 += 1;
+            self.last_durable.0 += 1;
         }
-        self.durable
+        self.last_durable
     }
 
-    pub(crate) fn durable(&self) -> WriteNumber {
-        self.durable
+    pub(crate) fn last_durable(&self) -> WriteNumber {
+        self.last_durable
     }
 
     /// Everything before this position is durable.

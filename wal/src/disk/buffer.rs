@@ -15,7 +15,7 @@ const KEPT_BYTES_MAX: usize = (1 << 20) + MEMORY_ALIGNMENT;
 
 /// Makes the buffers of a disk. The memory of a dropped buffer comes back, from any thread.
 pub(super) struct Buffers {
-    home: mpsc::SyncSender<Vec<u8>>,
+    return_sender: mpsc::SyncSender<Vec<u8>>,
     returned: mpsc::Receiver<Vec<u8>>,
     /// Sorted by length.
     kept: RefCell<Vec<Vec<u8>>>,
@@ -23,8 +23,8 @@ pub(super) struct Buffers {
 
 impl Default for Buffers {
     fn default() -> Self {
-        let (home, returned) = mpsc::sync_channel(KEPT_BUFFERS_MAX);
-        Self { home, returned, kept: RefCell::default() }
+        let (return_sender, returned) = mpsc::sync_channel(KEPT_BUFFERS_MAX);
+        Self { return_sender, returned, kept: RefCell::default() }
     }
 }
 
@@ -32,40 +32,42 @@ impl Buffers {
     /// A buffer of `bytes`, aligned for `O_DIRECT`, which may have the contents of an earlier one. New memory that is small
     /// enough to be kept for reuse is rounded up to a power of two.
     pub(super) fn take(&self, bytes: usize) -> RealBuffer {
-        let needed = bytes + MEMORY_ALIGNMENT;
-        let memory = self.reuse(needed).unwrap_or_else(|| match needed <= KEPT_BYTES_MAX {
-            true => vec![0; bytes.next_power_of_two() + MEMORY_ALIGNMENT],
-            false => vec![0; needed],
-        });
+        // Allocate more than `bytes`, so that an aligned range of that length fits at any address.
+        let needed_bytes = bytes + MEMORY_ALIGNMENT;
+        let memory =
+            self.take_kept(needed_bytes).unwrap_or_else(|| match needed_bytes <= KEPT_BYTES_MAX {
+                true => vec![0; bytes.next_power_of_two() + MEMORY_ALIGNMENT],
+                false => vec![0; needed_bytes],
+            });
         let address = memory.as_ptr().addr();
-        let begin = address.next_multiple_of(MEMORY_ALIGNMENT) - address;
-        let memory = Arc::new(Memory { bytes: memory, home: self.home.clone() });
-        RealBuffer { memory, aligned: begin..begin + bytes }
+        let aligned_start = address.next_multiple_of(MEMORY_ALIGNMENT) - address;
+        let memory = Arc::new(Memory { bytes: memory, return_sender: self.return_sender.clone() });
+        RealBuffer { memory, aligned: aligned_start..aligned_start + bytes }
     }
 
     /// Takes the smallest kept allocation with at least `bytes`. First adds those of dropped buffers, and frees the smallest ones
     /// beyond `KEPT_BUFFERS_MAX`.
-    fn reuse(&self, bytes: usize) -> Option<Vec<u8>> {
+    fn take_kept(&self, bytes: usize) -> Option<Vec<u8>> {
         let mut kept = self.kept.borrow_mut();
         kept.extend(self.returned.try_iter());
         kept.sort_unstable_by_key(Vec::len);
         let surplus = kept.len().saturating_sub(KEPT_BUFFERS_MAX);
         kept.drain(..surplus);
-        let place = kept.iter().position(|memory| memory.len() >= bytes)?;
-        Some(kept.remove(place))
+        let position = kept.iter().position(|memory| memory.len() >= bytes)?;
+        Some(kept.remove(position))
     }
 }
 
 struct Memory {
     bytes: Vec<u8>,
-    home: mpsc::SyncSender<Vec<u8>>,
+    return_sender: mpsc::SyncSender<Vec<u8>>,
 }
 
 impl Drop for Memory {
     fn drop(&mut self) {
         if self.bytes.len() <= KEPT_BYTES_MAX {
-            // If the disk has enough or is gone, the memory is freed.
-            self.home.try_send(std::mem::take(&mut self.bytes)).ok();
+            // Return the memory to the disk's pool of buffers. If the pool's channel is full or the disk is gone, it is freed.
+            self.return_sender.try_send(std::mem::take(&mut self.bytes)).ok();
         }
     }
 }

@@ -19,11 +19,11 @@ use rustix::fs::OFlags;
 const STEP_BYTES: u64 = 2 << 20;
 /// At most this many unlinked files wait for their readers to finish, to be truncated in steps afterwards. The blocks of any
 /// further file are freed all at once when its last reader closes it.
-const WAITING_MAX: usize = 64;
-const RETRY: Duration = Duration::from_millis(20);
+const WAITING_FILES_MAX: usize = 64;
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-static REMOVED: LazyLock<mpsc::SyncSender<File>> = LazyLock::new(|| {
-    let (sender, files) = mpsc::sync_channel(WAITING_MAX);
+static FILES_TO_FREE: LazyLock<mpsc::SyncSender<File>> = LazyLock::new(|| {
+    let (sender, files) = mpsc::sync_channel(WAITING_FILES_MAX);
     // If this background thread cannot start, unlinked files are just closed, which frees their blocks at once, not in steps.
     urd_base::thread::spawn("urd-free", move || free_all(&files)).ok();
     sender
@@ -40,11 +40,12 @@ pub fn protect(file: &File) {
 /// Unlinks a file. If it is large, a background thread frees its blocks in steps, since freeing them at once can stall the log's
 /// writes. If the file cannot be opened or that thread's queue is full, they are freed at once.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
+    // Keep the file open across the unlink, so that its blocks stay. Do not follow a symbolic link, or wait on a FIFO.
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     let file = File::options().write(true).custom_flags(flags).open(path);
     fs::remove_file(path)?;
     if let Some(file) = file.ok().filter(|file| bytes_to_free(file) > STEP_BYTES) {
-        REMOVED.try_send(file).ok();
+        FILES_TO_FREE.try_send(file).ok();
     }
     Ok(())
 }
@@ -63,23 +64,25 @@ fn free_all(removed: &mpsc::Receiver<File>) {
         }
         waiting.extend(removed.try_iter());
         waiting.retain(|file| !try_free(file));
-        waiting.truncate(WAITING_MAX);
+        // Close the files beyond the limit. Their blocks are freed at once when their last reader closes them.
+        waiting.truncate(WAITING_FILES_MAX);
         if !waiting.is_empty() {
-            thread::sleep(RETRY);
+            thread::sleep(RETRY_PAUSE);
         }
     }
 }
 
 /// Shortens a removed file in steps. Returns false if it still has a reader. After an error, closing the file frees the rest.
 fn try_free(file: &File) -> bool {
+    // Readers hold a shared lock (see `protect`). If locks do not work here, a truncation is not safe.
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => return false,
         Err(TryLockError::Error(_)) => return true,
         Ok(()) => {}
     }
-    for step in (0..bytes_to_free(file).div_ceil(STEP_BYTES)).rev() {
+    for steps_left in (0..bytes_to_free(file).div_ceil(STEP_BYTES)).rev() {
         let begun = Instant::now();
-        if file.set_len(step * STEP_BYTES).is_err() {
+        if file.set_len(steps_left * STEP_BYTES).is_err() {
             break;
         }
         // Pause as long as this truncation took, so that other writes get the disk for half of the time.

@@ -1,9 +1,8 @@
 //! A disk in memory that fails on demand, for tests and for the simulator.
 //!
-//! Each file has two images: `written`, what a reader sees now, and `durable`, what a power cut
-//! leaves for certain. In between lie the pieces that were written and are not durable yet: a power
-//! cut keeps any subset of them, down to single sectors ([`MemoryDisk::after_crash`]). Names behave
-//! the same way: a change of the directory may be lost until the directory is synced.
+//! Each file has two images: `visible`, what a reader sees now, and `durable`, what a power cut leaves for certain. In between
+//! lie the writes that are not durable yet: a power cut keeps any subset of them, down to single sectors
+//! ([`MemoryDisk::after_crash`]). Names behave the same way: a change of the directory may be lost until the directory is synced.
 //!
 //! Faults, and what the log must do about each:
 //!
@@ -60,7 +59,7 @@ enum Durability {
     /// A write is durable when it returns.
     EachWrite,
     /// A write is durable only after its file is synced.
-    Synced,
+    OnSync,
 }
 
 /// A fault injected into one operation.
@@ -99,14 +98,14 @@ struct Inode(u64);
 
 #[derive(Clone, Default)]
 struct Content {
-    written: Vec<u8>,
+    visible: Vec<u8>,
     durable: Vec<u8>,
     /// Writes, complete or in flight, that are not durable.
-    pieces: Vec<Piece>,
+    unsynced: Vec<UnsyncedWrite>,
 }
 
 #[derive(Clone)]
-struct Piece {
+struct UnsyncedWrite {
     number: u64,
     offset: usize,
     data: Vec<u8>,
@@ -152,13 +151,13 @@ struct Space {
 
 #[derive(Default)]
 struct State {
-    block: u32,
+    block_bytes: u32,
     files: BTreeMap<Inode, Content>,
     names: BTreeMap<String, Inode>,
     names_durable: BTreeMap<String, Inode>,
-    changes: Vec<Change>,
-    inode_next: u64,
-    piece_next: u64,
+    name_changes: Vec<Change>,
+    next_inode: u64,
+    next_write_number: u64,
     /// Number of writes, syncs and directory changes that have begun. Faults and power cuts are scheduled by this count.
     operations: u64,
     crash_at: Option<u64>,
@@ -167,15 +166,15 @@ struct State {
     latency: Latency,
     random: Random,
     /// At each operation, a killed process's write in flight reaches the disk with a chance of one in this many.
-    orphan_odds: u64,
+    orphan_arrives_one_in: u64,
     /// Whether writes are reported as durable although a power cut can lose them.
-    lies: bool,
+    lies_about_durability: bool,
 }
 
 impl MemoryDisk {
-    /// An empty directory on a device with blocks of `block` bytes.
-    pub fn new(block: u32) -> MemoryDisk {
-        MemoryDisk::of(State::new(block))
+    /// An empty directory on a device with blocks of `block_bytes` bytes.
+    pub fn new(block_bytes: u32) -> MemoryDisk {
+        MemoryDisk::of(State::new(block_bytes))
     }
 
     fn of(state: State) -> MemoryDisk {
@@ -227,7 +226,7 @@ impl MemoryDisk {
 
     /// Simulates a disk that lies: writes are reported as durable, but a power cut can lose them.
     pub fn set_lying(&self, lies: bool) {
-        self.state.borrow_mut().lies = lies;
+        self.state.borrow_mut().lies_about_durability = lies;
     }
 
     /// Sets the source of [`ReadDisk::file_path`], until the next kill or power cut.
@@ -239,38 +238,38 @@ impl MemoryDisk {
     pub fn after_crash(&self, survival: Survival, seed: u64) -> MemoryDisk {
         let state = self.state.borrow();
         let mut random = Random::new(seed);
-        let mut after = State { inode_next: state.inode_next, ..State::new(state.block) };
-        after.names = surviving_names(&state, survival, &mut random);
-        after.names_durable = after.names.clone();
-        for inode in after.names.values() {
+        let mut survivor = State { next_inode: state.next_inode, ..State::new(state.block_bytes) };
+        survivor.names = surviving_names(&state, survival, &mut random);
+        survivor.names_durable = survivor.names.clone();
+        for inode in survivor.names.values() {
             let content = state.files.get(inode).cloned().unwrap_or_default();
             let bytes = content.after_crash(survival, &mut random);
-            after.files.insert(*inode, Content::settled(bytes));
+            survivor.files.insert(*inode, Content::all_durable(bytes));
         }
-        MemoryDisk::of(after)
+        MemoryDisk::of(survivor)
     }
 
-    /// The directory as the next process finds it after this one was killed. Completed writes are
-    /// still seen, durable or not. Of the direct writes in flight some have arrived, some never will,
-    /// and some arrive while the next process runs. Writes through the page cache end before their
-    /// process does.
+    /// The directory as the next process finds it after this one was killed. Completed writes are still seen, durable or not. Of
+    /// the direct writes in flight some have arrived, some never will, and some arrive while the next process runs. Writes
+    /// through the page cache end before their process does.
     pub fn after_kill(&self, seed: u64) -> MemoryDisk {
         let state = self.state.borrow();
         let mut random = Random::new(seed);
         let mut files = state.files.clone();
         for content in files.values_mut() {
-            content.pieces.retain_mut(|piece| {
-                let in_flight = piece.progress == Progress::InFlight;
+            content.unsynced.retain_mut(|write| {
+                let in_flight = write.progress == Progress::InFlight;
                 if in_flight {
-                    piece.progress = Progress::Orphaned;
+                    write.progress = Progress::Orphaned;
                 }
+                // A third of the writes in flight never arrive.
                 !in_flight || random.below(3) != 0
             });
-            for nth in 0..content.pieces.len() {
-                let Piece { durability, progress, .. } = content.pieces[nth];
-                let may_be_late = durability == Durability::EachWrite;
-                if progress == Progress::Orphaned && (!may_be_late || random.coin()) {
-                    content.land(nth);
+            for nth in 0..content.unsynced.len() {
+                let UnsyncedWrite { durability, progress, .. } = content.unsynced[nth];
+                let is_direct = durability == Durability::EachWrite;
+                if progress == Progress::Orphaned && (!is_direct || random.coin()) {
+                    content.complete_write(nth);
                 }
             }
         }
@@ -278,13 +277,13 @@ impl MemoryDisk {
             files,
             names: state.names.clone(),
             names_durable: state.names_durable.clone(),
-            changes: state.changes.clone(),
-            inode_next: state.inode_next,
-            piece_next: state.piece_next,
+            name_changes: state.name_changes.clone(),
+            next_inode: state.next_inode,
+            next_write_number: state.next_write_number,
             // The killed process's remaining writes arrive either soon or late: at one in 4 or one in 64 later operations.
-            orphan_odds: if random.coin() { 4 } else { 64 },
+            orphan_arrives_one_in: if random.coin() { 4 } else { 64 },
             random,
-            ..State::new(state.block)
+            ..State::new(state.block_bytes)
         })
     }
 
@@ -301,19 +300,20 @@ impl MemoryDisk {
         self.state.borrow().names.keys().cloned().collect()
     }
 
+    /// The contents of a file as readers see them, durable or not. Empty if the file does not exist.
     pub fn bytes(&self, name: &str) -> Vec<u8> {
         let state = self.state.borrow();
         let content = state.names.get(name).and_then(|inode| state.files.get(inode));
-        content.map(|content| content.written.clone()).unwrap_or_default()
+        content.map(|content| content.visible.clone()).unwrap_or_default()
     }
 
     /// Creates or replaces a file, durably.
     pub fn put(&self, name: &str, bytes: Vec<u8>) {
         let mut state = self.state.borrow_mut();
-        let inode = state.inode();
+        let inode = state.allocate_inode();
         state.names.insert(name.to_owned(), inode);
         state.names_durable.insert(name.to_owned(), inode);
-        state.files.insert(inode, Content::settled(bytes));
+        state.files.insert(inode, Content::all_durable(bytes));
     }
 
     /// Removes a file, durably.
@@ -337,7 +337,7 @@ impl MemoryDisk {
         let mut state = self.state.borrow_mut();
         let Some(inode) = state.names.get(name).copied() else { return };
         let content = state.files.entry(inode).or_default();
-        for image in [&mut content.written, &mut content.durable] {
+        for image in [&mut content.visible, &mut content.durable] {
             if let Some(byte) = image.get_mut(offset) {
                 *byte ^= mask;
             }
@@ -345,21 +345,24 @@ impl MemoryDisk {
     }
 
     /// Runs `change` on the directory as one disk operation. It may take effect even if the power is cut during that operation.
-    async fn change<T>(&self, change: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
-        self.state.borrow_mut().begin_or_fail()?;
+    async fn apply_to_directory<T>(
+        &self,
+        change: impl FnOnce(&mut State) -> io::Result<T>,
+    ) -> io::Result<T> {
+        self.state.borrow_mut().begin_operation_or_fail()?;
         let result = change(&mut self.state.borrow_mut());
-        alive(&self.state).await;
+        hang_if_power_is_cut(&self.state).await;
         result
     }
 }
 
 /// Completes at once, unless the simulated disk has lost power: then it never completes.
-async fn alive(state: &Rc<RefCell<State>>) {
-    wait(state, 0).await;
+async fn hang_if_power_is_cut(state: &Rc<RefCell<State>>) {
+    simulate_latency(state, 0).await;
 }
 
 /// Simulates I/O latency by returning `Pending` `polls` times. Never completes once the simulated disk has lost power.
-async fn wait(state: &Rc<RefCell<State>>, mut polls: u64) {
+async fn simulate_latency(state: &Rc<RefCell<State>>, mut polls: u64) {
     poll_fn(|context| {
         if state.borrow().crashed() {
             return Poll::Pending;
@@ -375,62 +378,63 @@ async fn wait(state: &Rc<RefCell<State>>, mut polls: u64) {
 }
 
 impl State {
-    fn new(block: u32) -> State {
-        State { block, orphan_odds: 1, ..State::default() }
+    fn new(block_bytes: u32) -> State {
+        State { block_bytes, orphan_arrives_one_in: 1, ..State::default() }
     }
 
     /// Draws the simulated latency of a file's next sync: how often its future returns `Pending`.
-    fn draw_flush(&mut self) -> u64 {
+    fn draw_sync_polls(&mut self) -> u64 {
         match u64::from(self.latency.flush) {
             0 => 0,
-            most => self.random.below(most + 1),
+            polls_max => self.random.below(polls_max + 1),
         }
     }
 
     /// Drops files that no name refers to, now or after a power cut.
-    fn forget_unnamed(&mut self) {
-        let State { files, names, names_durable, changes, .. } = self;
+    fn drop_unnamed_files(&mut self) {
+        let State { files, names, names_durable, name_changes, .. } = self;
         let mut named: Vec<Inode> = names.values().chain(names_durable.values()).copied().collect();
-        named.extend(changes.iter().map(|change| change.inode));
+        named.extend(name_changes.iter().map(|change| change.inode));
         files.retain(|inode, _| named.contains(inode));
     }
 
-    fn inode(&mut self) -> Inode {
-        self.inode_next += 1;
-        Inode(self.inode_next - 1)
+    fn allocate_inode(&mut self) -> Inode {
+        self.next_inode += 1;
+        Inode(self.next_inode - 1)
     }
 
     fn crashed(&self) -> bool {
         self.crash_at.is_some_and(|number| self.operations > number)
     }
 
-    fn begin(&mut self) -> Option<InjectedFault> {
+    /// Counts a new disk operation, and returns the fault injected into it, if any. A killed process's writes may arrive now.
+    fn begin_operation(&mut self) -> Option<InjectedFault> {
         let fault = self.faults.get(&self.operations).copied();
         self.operations += 1;
-        self.land_orphan();
+        self.maybe_complete_orphans();
         fault
     }
 
     /// Counts a new disk operation, and returns an I/O error if a fault of any kind was injected into it.
-    fn begin_or_fail(&mut self) -> io::Result<()> {
-        self.begin().map_or(Ok(()), |_| Err(io::Error::other("injected fault")))
+    fn begin_operation_or_fail(&mut self) -> io::Result<()> {
+        self.begin_operation().map_or(Ok(()), |_| Err(io::Error::other("injected fault")))
     }
 
     /// For each file, randomly decides whether to complete a write that a killed process has left in flight.
-    fn land_orphan(&mut self) {
+    fn maybe_complete_orphans(&mut self) {
         for content in self.files.values_mut() {
-            let orphaned = |piece: &Piece| piece.progress == Progress::Orphaned;
-            if let Some(nth) = content.pieces.iter().position(orphaned)
-                && self.random.below(self.orphan_odds) == 0
+            let orphaned = |write: &UnsyncedWrite| write.progress == Progress::Orphaned;
+            if let Some(nth) = content.unsynced.iter().position(orphaned)
+                && self.random.below(self.orphan_arrives_one_in) == 0
             {
-                content.land(nth);
+                content.complete_write(nth);
             }
         }
     }
 
     /// The length of a file, as readers see it.
     fn length(&self, inode: &Inode) -> u64 {
-        self.files.get(inode).map_or(0, |content| content.written.len() as u64)
+        self.files.get(inode).map_or(0, |content| content.visible.len() as u64)
     }
 
     /// Fails if the files would exceed the capacity after growing by `bytes`.
@@ -448,11 +452,12 @@ impl State {
 }
 
 impl Content {
-    fn settled(bytes: Vec<u8>) -> Content {
-        Content { written: bytes.clone(), durable: bytes, pieces: Vec::new() }
+    fn all_durable(bytes: Vec<u8>) -> Content {
+        Content { visible: bytes.clone(), durable: bytes, unsynced: Vec::new() }
     }
 
-    fn put(image: &mut Vec<u8>, offset: usize, data: &[u8]) {
+    /// Copies `data` to `offset` in a file's contents `image`, which grow with zeros if necessary.
+    fn write_at(image: &mut Vec<u8>, offset: usize, data: &[u8]) {
         if image.len() < offset + data.len() {
             image.resize(offset + data.len(), 0);
         }
@@ -471,28 +476,28 @@ impl Content {
     }
 
     /// Completes the file's `nth` unsynced write: readers see its data from now on, but a power cut may still lose it.
-    fn land(&mut self, nth: usize) {
-        let piece = &mut self.pieces[nth];
-        piece.progress = Progress::Done;
-        Content::put(&mut self.written, piece.offset, &piece.data);
+    fn complete_write(&mut self, nth: usize) {
+        let write = &mut self.unsynced[nth];
+        write.progress = Progress::Done;
+        Content::write_at(&mut self.visible, write.offset, &write.data);
     }
 
     /// The file's bytes after a power cut: the durable ones, plus those sectors of the unsynced writes that `survival` keeps.
     fn after_crash(mut self, survival: Survival, random: &mut Random) -> Vec<u8> {
-        for piece in std::mem::take(&mut self.pieces) {
-            let sectors = piece.data.len().div_ceil(SECTOR_BYTES) as u64;
-            let prefix = random.below(sectors + 1);
-            let whole = random.coin();
-            for (nth, sector) in piece.data.chunks(SECTOR_BYTES).enumerate() {
+        for write in std::mem::take(&mut self.unsynced) {
+            let sectors = write.data.len().div_ceil(SECTOR_BYTES) as u64;
+            let surviving_prefix = random.below(sectors + 1);
+            let survives_whole = random.coin();
+            for (nth, sector) in write.data.chunks(SECTOR_BYTES).enumerate() {
                 let survives = match survival {
                     Survival::None => false,
                     Survival::All => true,
-                    Survival::Pieces => whole,
-                    Survival::Prefixes => (nth as u64) < prefix,
+                    Survival::Pieces => survives_whole,
+                    Survival::Prefixes => (nth as u64) < surviving_prefix,
                     Survival::Sectors => random.coin(),
                 };
                 if survives {
-                    Content::put(&mut self.durable, piece.offset + nth * SECTOR_BYTES, sector);
+                    Content::write_at(&mut self.durable, write.offset + nth * SECTOR_BYTES, sector);
                 }
             }
         }
@@ -508,15 +513,15 @@ fn surviving_names(
     random: &mut Random,
 ) -> BTreeMap<String, Inode> {
     let mut names = state.names_durable.clone();
-    let mut lost = Vec::new();
-    for Change { inode, from, to } in &state.changes {
+    let mut inodes_with_lost_change = Vec::new();
+    for Change { inode, from, to } in &state.name_changes {
         let survives = match survival {
             Survival::None => false,
             Survival::All => true,
             Survival::Pieces | Survival::Prefixes | Survival::Sectors => random.coin(),
         };
-        if !survives || lost.contains(&inode) {
-            lost.push(inode);
+        if !survives || inodes_with_lost_change.contains(&inode) {
+            inodes_with_lost_change.push(inode);
             continue;
         }
         if let Some(from) = from {
@@ -535,7 +540,7 @@ impl ReadDisk for MemoryDisk {
     }
 
     async fn list(&self) -> io::Result<Vec<DirectoryEntry>> {
-        alive(&self.state).await;
+        hang_if_power_is_cut(&self.state).await;
         let state = self.state.borrow();
         let listed = |(name, inode)| DirectoryEntry {
             name: String::clone(name),
@@ -549,12 +554,13 @@ impl ReadDisk for MemoryDisk {
         hook(self, name)
     }
 
+    /// Copies `range` of the file as readers see it: a simulated file cannot be mapped.
     fn map(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
         let state = self.state.borrow();
         let inode = state.names.get(name).ok_or_else(|| State::not_found(name))?;
         let content = state.files.get(inode).ok_or_else(|| State::not_found(name))?;
         let range = range.start as usize..range.end as usize;
-        let bytes = content.written.get(range);
+        let bytes = content.visible.get(range);
         Ok(bytes.ok_or(io::ErrorKind::UnexpectedEof)?.to_vec())
     }
 }
@@ -564,7 +570,7 @@ impl Disk for MemoryDisk {
     type Buffer = Vec<u8>;
 
     fn block_bytes(&self) -> u32 {
-        self.state.borrow().block
+        self.state.borrow().block_bytes
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -576,103 +582,110 @@ impl Disk for MemoryDisk {
         vec![0xa5; bytes]
     }
 
+    /// Creates or replaces a file. A power cut may undo that until the directory is synced.
     async fn create(&self, name: &str) -> io::Result<MemoryFile> {
         let link = |state: &mut State| {
-            let inode = state.inode();
+            let inode = state.allocate_inode();
             state.files.insert(inode, Content::default());
             state.names.insert(name.to_owned(), inode);
-            state.changes.push(Change { inode, from: None, to: Some(name.into()) });
+            state.name_changes.push(Change { inode, from: None, to: Some(name.into()) });
             Ok(inode)
         };
-        let inode = self.change(link).await?;
-        Ok(MemoryFile { state: self.state.clone(), inode, durability: Durability::Synced })
+        let inode = self.apply_to_directory(link).await?;
+        Ok(MemoryFile { state: self.state.clone(), inode, durability: Durability::OnSync })
     }
 
+    /// Opens an existing file for writes that are durable when they return.
     async fn open(&self, name: &str) -> io::Result<MemoryFile> {
-        alive(&self.state).await;
+        hang_if_power_is_cut(&self.state).await;
         let inode = self.state.borrow().names.get(name).copied();
         let inode = inode.ok_or_else(|| State::not_found(name))?;
         Ok(MemoryFile { state: self.state.clone(), inode, durability: Durability::EachWrite })
     }
 
+    /// Opens or creates a file whose writes are durable only after a sync.
     async fn open_cached(&self, name: &str) -> io::Result<MemoryFile> {
         let existing = self.state.borrow().names.get(name).copied();
         match existing {
             Some(inode) => {
-                alive(&self.state).await;
-                Ok(MemoryFile { state: self.state.clone(), inode, durability: Durability::Synced })
+                hang_if_power_is_cut(&self.state).await;
+                Ok(MemoryFile { state: self.state.clone(), inode, durability: Durability::OnSync })
             }
             None => self.create(name).await,
         }
     }
 
+    /// Renames a file. A power cut may undo that until the directory is synced.
     async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let rename = |state: &mut State| {
             let inode = state.names.remove(from).ok_or_else(|| State::not_found(from))?;
             state.names.insert(to.to_owned(), inode);
-            state.changes.push(Change { inode, from: Some(from.into()), to: Some(to.into()) });
+            state.name_changes.push(Change { inode, from: Some(from.into()), to: Some(to.into()) });
             Ok(())
         };
-        self.change(rename).await
+        self.apply_to_directory(rename).await
     }
 
+    /// Removes a file's name. A power cut may undo that until the directory is synced.
     async fn remove(&self, name: &str) -> io::Result<()> {
         let unlink = |state: &mut State| {
             let inode = state.names.remove(name).ok_or_else(|| State::not_found(name))?;
-            state.changes.push(Change { inode, from: Some(name.into()), to: None });
+            state.name_changes.push(Change { inode, from: Some(name.into()), to: None });
             Ok(())
         };
-        self.change(unlink).await
+        self.apply_to_directory(unlink).await
     }
 
+    /// Makes all creations, renames and removals so far durable.
     async fn sync_directory(&self) -> io::Result<()> {
         let sync = |state: &mut State| {
             // A sync during which the power is cut makes nothing durable.
             if !state.crashed() {
-                state.changes.clear();
+                state.name_changes.clear();
                 state.names_durable = state.names.clone();
-                state.forget_unnamed();
+                state.drop_unnamed_files();
             }
             Ok(())
         };
-        self.change(sync).await
+        self.apply_to_directory(sync).await
     }
 }
 
 impl MemoryFile {
-    /// Accepts a write. From here on a power cut may keep any part of it.
+    /// Begins a simulated write: applies an injected fault, checks the free space, and draws the latency in polls. From here on a
+    /// power cut may keep any part of the write.
     fn submit(&self, mut offset: u64, mut data: Vec<u8>) -> io::Result<Submitted> {
         let mut state = self.state.borrow_mut();
-        let block = u64::from(state.block);
+        let block_bytes = u64::from(state.block_bytes);
         let length = data.len() as u64;
-        if !offset.is_multiple_of(block) || !length.is_multiple_of(block) {
+        if !offset.is_multiple_of(block_bytes) || !length.is_multiple_of(block_bytes) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "a write of unaligned bytes"));
         }
-        let fault = state.begin();
+        let fault = state.begin_operation();
         match fault {
             None | Some(InjectedFault::Drop) => {}
             Some(InjectedFault::Fail) => return Err(io::Error::other("injected fault")),
             Some(InjectedFault::Short) => data.truncate(data.len() / 2),
-            Some(InjectedFault::Misdirect(further)) => offset += further,
+            Some(InjectedFault::Misdirect(shift_bytes)) => offset += shift_bytes,
         }
         let length = data.len();
-        let grows = (offset + length as u64).saturating_sub(state.length(&self.inode));
+        let growth_bytes = (offset + length as u64).saturating_sub(state.length(&self.inode));
         if state.space.copies_on_write {
             state.check_space(length as u64)?;
         }
-        if grows > 0 {
-            state.check_space(grows)?;
+        if growth_bytes > 0 {
+            state.check_space(growth_bytes)?;
         }
-        let number = state.piece_next;
-        state.piece_next += 1;
-        let bound = u64::from(state.latency.write) + 1;
-        let polls = state.random.below(bound);
+        let number = state.next_write_number;
+        state.next_write_number += 1;
+        let polls_bound = u64::from(state.latency.write) + 1;
+        let polls = state.random.below(polls_bound);
         if fault != Some(InjectedFault::Drop) {
             let content = state.files.entry(self.inode).or_default();
             let offset = offset as usize;
             let progress = Progress::InFlight;
             let durability = self.durability;
-            content.pieces.push(Piece { number, offset, data, durability, progress });
+            content.unsynced.push(UnsyncedWrite { number, offset, data, durability, progress });
         }
         Ok(Submitted { number, length, polls })
     }
@@ -680,15 +693,16 @@ impl MemoryFile {
     /// Completes a write: makes it visible to readers, and durable if the file was opened for synchronous writes.
     fn finish(&self, number: u64) {
         let mut state = self.state.borrow_mut();
-        let lies = state.lies;
+        let lies_about_durability = state.lies_about_durability;
         let content = state.files.entry(self.inode).or_default();
-        let Some(nth) = content.pieces.iter().position(|piece| piece.number == number) else {
+        // The write is gone if an injected fault has dropped it, or a truncation has cut it off.
+        let Some(nth) = content.unsynced.iter().position(|write| write.number == number) else {
             return;
         };
-        content.land(nth);
-        if self.durability == Durability::EachWrite && !lies {
-            let piece = content.pieces.remove(nth);
-            Content::put(&mut content.durable, piece.offset, &piece.data);
+        content.complete_write(nth);
+        if self.durability == Durability::EachWrite && !lies_about_durability {
+            let write = content.unsynced.remove(nth);
+            Content::write_at(&mut content.durable, write.offset, &write.data);
         }
     }
 }
@@ -704,11 +718,12 @@ impl File for MemoryFile {
 
     async fn write(&self, offset: u64, buffer: Vec<u8>) -> io::Result<usize> {
         let Submitted { number, length, polls } = self.submit(offset, buffer)?;
-        wait(&self.state, polls).await;
+        simulate_latency(&self.state, polls).await;
         self.finish(number);
         Ok(length)
     }
 
+    /// Writes each `(offset, bytes)`, and never syncs on the way. An error has the offset of the failed piece.
     async fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
@@ -728,53 +743,56 @@ impl File for MemoryFile {
     /// Makes durable the writes that were complete when the sync began, and the length that the file had then. Writes that
     /// complete during its simulated latency stay unsynced.
     async fn sync(&self) -> io::Result<()> {
-        let (meant, bytes, polls) = {
+        let (to_sync, file_bytes, polls) = {
             let mut state = self.state.borrow_mut();
-            state.begin_or_fail()?;
+            state.begin_operation_or_fail()?;
             let content = state.files.entry(self.inode).or_default();
-            let done = content.pieces.iter().filter(|piece| piece.progress == Progress::Done);
-            let meant: Vec<u64> = done.map(|piece| piece.number).collect();
-            (meant, content.written.len(), state.draw_flush())
+            let completed =
+                content.unsynced.iter().filter(|write| write.progress == Progress::Done);
+            let to_sync: Vec<u64> = completed.map(|write| write.number).collect();
+            (to_sync, content.visible.len(), state.draw_sync_polls())
         };
-        wait(&self.state, polls).await;
+        simulate_latency(&self.state, polls).await;
         let mut state = self.state.borrow_mut();
         let content = state.files.entry(self.inode).or_default();
-        for piece in content.pieces.extract_if(.., |piece| meant.contains(&piece.number)) {
-            Content::put(&mut content.durable, piece.offset, &piece.data);
+        for write in content.unsynced.extract_if(.., |write| to_sync.contains(&write.number)) {
+            Content::write_at(&mut content.durable, write.offset, &write.data);
         }
-        let bytes = bytes.min(content.written.len());
-        if content.durable.len() < bytes {
-            Content::lengthen(&mut content.durable, bytes);
+        let file_bytes = file_bytes.min(content.visible.len());
+        if content.durable.len() < file_bytes {
+            Content::lengthen(&mut content.durable, file_bytes);
         }
         Ok(())
     }
 
+    /// Extends the file with zeros to the length `bytes`, if it is shorter. The new length is durable only after a sync.
     async fn allocate(&self, bytes: u64) -> io::Result<()> {
-        self.state.borrow_mut().begin_or_fail()?;
-        alive(&self.state).await;
+        self.state.borrow_mut().begin_operation_or_fail()?;
+        hang_if_power_is_cut(&self.state).await;
         let mut state = self.state.borrow_mut();
-        let has = state.length(&self.inode);
-        state.check_space(bytes.saturating_sub(has))?;
+        let old_bytes = state.length(&self.inode);
+        state.check_space(bytes.saturating_sub(old_bytes))?;
         let content = state.files.entry(self.inode).or_default();
-        Content::lengthen(&mut content.written, has.max(bytes) as usize);
+        Content::lengthen(&mut content.visible, old_bytes.max(bytes) as usize);
         Ok(())
     }
 
+    /// Shortens the file to `bytes`, durably at once. Drops the unsynced writes that end beyond that length.
     async fn truncate(&self, bytes: u64) -> io::Result<()> {
-        self.state.borrow_mut().begin_or_fail()?;
+        self.state.borrow_mut().begin_operation_or_fail()?;
         {
             let mut state = self.state.borrow_mut();
             let content = state.files.entry(self.inode).or_default();
-            content.written.truncate(bytes as usize);
+            content.visible.truncate(bytes as usize);
             content.durable.truncate(bytes as usize);
-            content.pieces.retain(|piece| piece.offset + piece.data.len() <= bytes as usize);
+            content.unsynced.retain(|write| write.offset + write.data.len() <= bytes as usize);
         }
-        alive(&self.state).await;
+        hang_if_power_is_cut(&self.state).await;
         Ok(())
     }
 
     async fn close(self) -> io::Result<()> {
-        alive(&self.state).await;
+        hang_if_power_is_cut(&self.state).await;
         Ok(())
     }
 }

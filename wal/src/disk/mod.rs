@@ -116,11 +116,11 @@ pub trait File: 'static {
     fn write(&self, offset: u64, buffer: Self::Buffer) -> impl Future<Output = io::Result<usize>>;
 
     /// Writes each piece at its offset, in order, to a file from [`Disk::open_cached`], maybe on another thread. An error has the
-    /// failed piece's offset. May sync after every `at_once` bytes, so that no large flush delays writes to other files.
+    /// failed piece's offset. May sync after every `bytes_per_sync` bytes, so that no large flush delays writes to other files.
     fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
-        at_once: usize,
+        bytes_per_sync: usize,
     ) -> impl Future<Output = Result<(), (u64, io::Error)>>;
 
     /// Makes all writes that have returned durable, the file's size included.

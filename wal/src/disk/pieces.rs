@@ -12,35 +12,37 @@ use std::thread;
 /// An I/O error with a file offset: that of the failed write, or of the last write before a failed `fdatasync`.
 pub(super) type FailedWrite = (u64, io::Error);
 
-/// Writes each `(offset, bytes)` to `file`, with an `fdatasync` after every `at_once` bytes. A shorter remainder is not synced.
+/// Writes each `(offset, bytes)` to `file`, with an `fdatasync` after every `bytes_per_sync` bytes. A shorter remainder is not
+/// synced.
 pub(super) fn write(
     file: &File,
     pieces: impl Iterator<Item = (u64, Vec<u8>)>,
-    at_once: usize,
+    bytes_per_sync: usize,
 ) -> Result<(), FailedWrite> {
     let flush = |offset| file.sync_data().map_err(|error| (offset, error));
     thread::scope(|scope| {
         // Requests an `fdatasync` from a second thread. With no buffer, a send blocks until the previous `fdatasync` has ended.
-        let (portions, received) = mpsc::sync_channel(0);
+        let (flush_requests, received) = mpsc::sync_channel(0);
         let flusher = thread::Builder::new().name("urd-flush".to_owned());
         let flusher = flusher.spawn_scoped(scope, move || received.into_iter().try_for_each(flush));
-        let mut unflushed = 0;
+        let mut unflushed_bytes = 0;
         for (offset, bytes) in pieces {
             file.write_all_at(&bytes, offset).map_err(|error| (offset, error))?;
-            unflushed += bytes.len();
-            if unflushed < at_once {
+            unflushed_bytes += bytes.len();
+            if unflushed_bytes < bytes_per_sync {
                 continue;
             }
-            unflushed = 0;
+            unflushed_bytes = 0;
             if flusher.is_err() {
                 // The flush thread could not be started, so flush on this thread.
                 flush(offset)?;
-            } else if portions.send(offset).is_err() {
+            } else if flush_requests.send(offset).is_err() {
                 // The flush thread has ended with an error: stop writing, and return that error.
                 break;
             }
         }
-        drop(portions);
+        // Closing the channel ends the flush thread.
+        drop(flush_requests);
         flusher.map_or(Ok(()), |flusher| flusher.join().expect("invariant: a flush does not panic"))
     })
 }
@@ -65,8 +67,8 @@ mod tests {
     fn a_failed_flush_is_reported() {
         // It takes writes, but cannot be flushed.
         let file = File::options().write(true).open("/dev/null").unwrap();
-        for (at_once, offset) in [(250, 700), (1000, 0)] {
-            let (failed_at, error) = write(&file, pieces(), at_once).unwrap_err();
+        for (bytes_per_sync, offset) in [(250, 700), (1000, 0)] {
+            let (failed_at, error) = write(&file, pieces(), bytes_per_sync).unwrap_err();
             assert_eq!((failed_at, error.kind()), (offset, io::ErrorKind::InvalidInput));
         }
     }

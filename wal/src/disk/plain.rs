@@ -91,6 +91,7 @@ impl File for PlainFile {
         Ok(buffer.len())
     }
 
+    /// Writes each `(offset, bytes)`, and never syncs on the way. An error has the offset of the failed piece.
     async fn write_pieces(
         &self,
         mut pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
@@ -120,14 +121,14 @@ impl File for PlainFile {
 
 /// Reserves space with `fallocate` and extends the file to `bytes`, blocking the thread. A failure reserves nothing.
 pub(super) fn allocate(file: &fs::File, bytes: u64) -> io::Result<()> {
-    let before = file.metadata()?.len();
+    let old_bytes = file.metadata()?.len();
     match retry_on_intr(|| fallocate(file, FallocateFlags::empty(), 0, bytes)) {
         Ok(()) => Ok(()),
         // On a file system without `fallocate`, only extend the file.
-        Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.set_len(bytes.max(before)),
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.set_len(bytes.max(old_bytes)),
         Err(error) => {
             // Release a partial allocation: ext4 takes all free space before it reports a full disk.
-            file.set_len(before)?;
+            file.set_len(old_bytes)?;
             Err(error.into())
         }
     }

@@ -15,7 +15,7 @@ use crate::format;
 
 /// A temporary file that tests for `O_DIRECT` support when a directory is opened. If a crash leaves it behind, the next opening
 /// removes it, like any incomplete file.
-const PROBE: &str = "probe.fill";
+const PROBE_FILE: &str = "probe.fill";
 
 /// `f_type` of file systems in memory.
 const TMPFS_MAGIC: u32 = 0x0102_1994;
@@ -30,34 +30,34 @@ pub(super) struct Capabilities {
     /// Whether writes use `O_DIRECT`, and bypass the page cache.
     pub is_direct: bool,
     /// The block size in bytes: offsets and lengths of writes are multiples of it.
-    pub block: u32,
+    pub block_bytes: u32,
     pub warning: Option<String>,
 }
 
 impl Capabilities {
     fn cached(directory: &Path, warning: &str) -> Self {
         let warning = Some(format!("{}: {warning}", directory.display()));
-        Self { is_direct: false, block: format::HEADER_AREA_BYTES, warning }
+        Self { is_direct: false, block_bytes: format::HEADER_AREA_BYTES, warning }
     }
 }
 
 /// Finds out whether files in `directory` can be written with `O_DIRECT`, and their block size. Blocks the thread.
 pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
-    let kind = rustix::fs::statfs(directory)?.f_type as u32;
-    if kind == TMPFS_MAGIC || kind == RAMFS_MAGIC {
+    let file_system_type = rustix::fs::statfs(directory)?.f_type as u32;
+    if file_system_type == TMPFS_MAGIC || file_system_type == RAMFS_MAGIC {
         let warning =
             "a file system in memory: nothing written here survives a restart of the machine";
         return Ok(Capabilities::cached(directory, warning));
     }
-    let path = directory.join(PROBE);
+    let path = directory.join(PROBE_FILE);
     let file =
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
     let alignment = alignment(&path);
     // Close the file before removing it: NFS keeps a removed file under another name while it is open.
     drop(file);
     fs::remove_file(&path)?;
-    Ok(match block(alignment?) {
-        Ok(block) => Capabilities { is_direct: true, block, warning: None },
+    Ok(match direct_block_bytes(alignment?) {
+        Ok(block_bytes) => Capabilities { is_direct: true, block_bytes, warning: None },
         Err(reason) => Capabilities::cached(
             directory,
             &format!(
@@ -82,6 +82,7 @@ fn alignment(path: &Path) -> io::Result<Option<Alignment>> {
         && status.stx_mask & StatxFlags::DIOALIGN.bits() != 0
     {
         let offset = status.stx_dio_offset_align;
+        // The kernel reports 0 for a file that does not support `O_DIRECT`.
         if offset == 0 {
             return Ok(None);
         }
@@ -99,7 +100,7 @@ fn alignment(path: &Path) -> io::Result<Option<Alignment>> {
 }
 
 /// The unit of writes with `O_DIRECT`, or why the log cannot use that flag.
-fn block(alignment: Option<Alignment>) -> Result<u32, String> {
+fn direct_block_bytes(alignment: Option<Alignment>) -> Result<u32, String> {
     let Alignment { offset, memory } =
         alignment.ok_or("this file system does not support O_DIRECT")?;
     let block = offset.max(format::BLOCK_BYTES_MIN);
@@ -122,11 +123,11 @@ mod tests {
 
     #[test]
     fn an_alignment_that_the_log_cannot_keep_leads_to_the_page_cache() {
-        let of = |offset, memory| block(Some(Alignment { offset, memory }));
+        let of = |offset, memory| direct_block_bytes(Some(Alignment { offset, memory }));
         assert_eq!((of(1, 1), of(512, 4), of(65536, 4096)), (Ok(512), Ok(512), Ok(65536)));
         assert!(of(128 << 10, 4096).unwrap_err().contains("blocks of 131072 bytes"));
         assert!(of(1536, 512).unwrap_err().contains("blocks of 1536 bytes"));
         assert!(of(4096, 65536).unwrap_err().contains("aligned to 65536 bytes"));
-        assert!(block(None).unwrap_err().contains("does not support O_DIRECT"));
+        assert!(direct_block_bytes(None).unwrap_err().contains("does not support O_DIRECT"));
     }
 }

@@ -55,11 +55,13 @@ pub trait Threads: 'static {
 }
 
 /// A directory on a real file system.
-pub struct RealDisk<T>(Rc<Shared<T>>);
+pub struct RealDisk<T> {
+    shared: Rc<Shared<T>>,
+}
 
 impl<T> Clone for RealDisk<T> {
     fn clone(&self) -> Self {
-        Self(Rc::clone(&self.0))
+        Self { shared: Rc::clone(&self.shared) }
     }
 }
 
@@ -72,7 +74,7 @@ struct Shared<T> {
 }
 
 impl<T: Threads> RealDisk<T> {
-    /// Opens the directory `path`. If it does not exist, creates it durably.
+    /// Opens the directory `path`, and probes it for `O_DIRECT`. If it does not exist, creates it durably.
     pub async fn open(path: &Path, threads: T) -> io::Result<Self> {
         let path = path.to_owned();
         let open = move || -> io::Result<_> {
@@ -82,25 +84,26 @@ impl<T: Threads> RealDisk<T> {
         };
         let (directory, capabilities, path) = threads.run(open).await?;
         let buffers = Buffers::default();
-        Ok(Self(Rc::new(Shared { path, directory, capabilities, threads, buffers })))
+        Ok(Self { shared: Rc::new(Shared { path, directory, capabilities, threads, buffers }) })
     }
 
     /// Whether large writes go through io_uring, and not through threads.
     pub fn uses_ring(&self) -> bool {
-        self.0.threads.has_ring()
+        self.shared.threads.has_ring()
     }
 
+    /// Opens the file `name` for writing, off the executor's thread. `flags` are further flags of `open(2)`.
     async fn open_file(&self, name: &str, flags: OFlags) -> io::Result<RealFile<T>> {
-        let path = self.0.path.join(name);
+        let path = self.shared.path.join(name);
         let mut options = OpenOptions::new();
         options.write(true).mode(0o600).custom_flags(flags.bits() as i32);
-        let file = Arc::new(self.0.threads.run(move || options.open(path)).await?);
+        let file = Arc::new(self.shared.threads.run(move || options.open(path)).await?);
         Ok(RealFile { file, disk: self.clone() })
     }
 
     /// Opens a file for writes of whole blocks.
     async fn open_blocks(&self, name: &str, mut flags: OFlags) -> io::Result<RealFile<T>> {
-        flags.set(OFlags::DIRECT, self.0.capabilities.is_direct);
+        flags.set(OFlags::DIRECT, self.shared.capabilities.is_direct);
         self.open_file(name, flags).await
     }
 }
@@ -118,7 +121,7 @@ impl<T: Threads> RealFile<T> {
         work: impl FnOnce(&fs::File) -> R + Send + 'static,
     ) -> impl Future<Output = R> {
         let file = Arc::clone(&self.file);
-        self.disk.0.threads.run(move || work(&file))
+        self.disk.shared.threads.run(move || work(&file))
     }
 }
 
@@ -126,19 +129,20 @@ impl<T: Threads> File for RealFile<T> {
     type Buffer = RealBuffer;
 
     async fn write(&self, offset: u64, buffer: RealBuffer) -> io::Result<usize> {
-        self.disk.0.threads.write(Arc::clone(&self.file), offset, buffer).await
+        self.disk.shared.threads.write(Arc::clone(&self.file), offset, buffer).await
     }
 
-    /// Computes the pieces on a helper thread, which writes them through its own ring where it can.
+    /// Computes and writes the pieces on a helper thread, with an `fdatasync` after every `bytes_per_sync`. Uses that thread's
+    /// io_uring where it can. An error has the offset of the failed piece.
     async fn write_pieces(
         &self,
         pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
-        at_once: usize,
+        bytes_per_sync: usize,
     ) -> Result<(), (u64, io::Error)> {
         let has_ring = self.disk.uses_ring();
         let write = move |file: &fs::File| match has_ring && ring::is_available() {
-            true => ring::write_pieces(file, pieces, at_once),
-            false => pieces::write(file, pieces, at_once),
+            true => ring::write_pieces(file, pieces, bytes_per_sync),
+            false => pieces::write(file, pieces, bytes_per_sync),
         };
         self.run(write).await
     }
@@ -158,21 +162,21 @@ impl<T: Threads> File for RealFile<T> {
     async fn close(self) -> io::Result<()> {
         let Self { file, disk } = self;
         // Closing a file can wait for the file system's journal, or for a server.
-        disk.0.threads.run(move || drop(file)).await;
+        disk.shared.threads.run(move || drop(file)).await;
         Ok(())
     }
 }
 
 impl<T: Threads> read_only::Directory for RealDisk<T> {
     fn directory(&self) -> &Path {
-        &self.0.path
+        &self.shared.path
     }
 
     fn run<R: Send + 'static>(
         &self,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> impl Future<Output = R> {
-        self.0.threads.run(work)
+        self.shared.threads.run(work)
     }
 }
 
@@ -181,15 +185,15 @@ impl<T: Threads> Disk for RealDisk<T> {
     type Buffer = RealBuffer;
 
     fn block_bytes(&self) -> u32 {
-        self.0.capabilities.block
+        self.shared.capabilities.block_bytes
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.0.capabilities.warning.iter().cloned().collect()
+        self.shared.capabilities.warning.iter().cloned().collect()
     }
 
     fn buffer(&self, bytes: usize) -> RealBuffer {
-        self.0.buffers.take(bytes)
+        self.shared.buffers.take(bytes)
     }
 
     async fn create(&self, name: &str) -> io::Result<RealFile<T>> {
@@ -204,24 +208,25 @@ impl<T: Threads> Disk for RealDisk<T> {
         self.open_file(name, OFlags::CREATE).await
     }
 
+    /// Renames a file off the executor's thread, after all earlier renames and removals. Does not sync the directory.
     async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let from = self.0.path.join(from);
-        let to = self.0.path.join(to);
-        self.0.threads.run_in_order(move || fs::rename(from, to)).await
+        let from = self.shared.path.join(from);
+        let to = self.shared.path.join(to);
+        self.shared.threads.run_in_order(move || fs::rename(from, to)).await
     }
 
     async fn remove(&self, name: &str) -> io::Result<()> {
-        let path = self.0.path.join(name);
-        self.0.threads.run_in_order(move || fs::remove_file(path)).await
+        let path = self.shared.path.join(name);
+        self.shared.threads.run_in_order(move || fs::remove_file(path)).await
     }
 
     async fn remove_gradually(&self, name: &str) -> io::Result<()> {
-        let path = self.0.path.join(name);
-        self.0.threads.run_in_order(move || gradual::remove(&path)).await
+        let path = self.shared.path.join(name);
+        self.shared.threads.run_in_order(move || gradual::remove(&path)).await
     }
 
     async fn sync_directory(&self) -> io::Result<()> {
-        let directory = Arc::clone(&self.0.directory);
-        self.0.threads.run(move || directory.sync_all()).await
+        let directory = Arc::clone(&self.shared.directory);
+        self.shared.threads.run(move || directory.sync_all()).await
     }
 }

@@ -48,8 +48,9 @@ struct Ring {
 }
 
 impl Ring {
+    /// Sets up an io_uring and the buffer for its reads. `None` if the kernel refuses either.
     fn new() -> Option<Self> {
-        // The flags spare the thread an interrupt for each completion. They need Linux 6.1.
+        // The flags spare the thread an interrupt for each completion. They need Linux 6.1, so retry without them.
         let entries = READS_MAX as u32;
         let deferred =
             IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(entries);
@@ -57,18 +58,24 @@ impl Ring {
         Some(Self { uring, buffer: MmapMut::map_anon(READS_MAX * READ_BYTES_MAX).ok()? })
     }
 
+    /// Adds a request to the submission queue, without submitting it.
+    ///
     /// # Safety
-    /// The descriptor and the memory of `entry` stay valid until [`Ring::next`] has returned its completion.
+    /// The descriptor and the memory of `entry` stay valid until [`Ring::next_completion`] has returned its completion.
     unsafe fn push(&mut self, entry: &squeue::Entry) {
         // SAFETY: the caller keeps the entry valid.
         let pushed = unsafe { self.uring.submission().push(entry) };
         pushed.expect("invariant: no call has more requests than the ring has entries");
     }
 
-    /// Submits the pushed requests, and waits until `wanted` completions are there.
-    fn enter(&mut self, wanted: usize) {
-        while !self.uring.submission().is_empty() || self.uring.completion().len() < wanted {
-            match self.uring.submit_and_wait(wanted).map_err(|error| Errno::from_io_error(&error)) {
+    /// Submits the pushed requests, and waits until the completion queue has `completions` entries.
+    fn enter(&mut self, completions: usize) {
+        while !self.uring.submission().is_empty() || self.uring.completion().len() < completions {
+            match self
+                .uring
+                .submit_and_wait(completions)
+                .map_err(|error| Errno::from_io_error(&error))
+            {
                 Ok(_) | Err(Some(Errno::INTR)) => {}
                 Err(Some(Errno::AGAIN | Errno::NOMEM)) => std::thread::yield_now(),
                 // The kernel may still use the memory of submitted requests, so a panic that frees it would be unsound.
@@ -78,7 +85,7 @@ impl Ring {
     }
 
     /// Waits for a completion. Returns the request's `user_data` and its result.
-    fn next(&mut self) -> (u64, io::Result<usize>) {
+    fn next_completion(&mut self) -> (u64, io::Result<usize>) {
         self.enter(1);
         let completion = self.uring.completion().next().expect("invariant: `enter` has waited");
         let result = usize::try_from(completion.result());
@@ -89,68 +96,68 @@ impl Ring {
     }
 }
 
-/// Reads ranges of files that are open with `O_DIRECT`, all at once. `take` gets the bytes of each. It gets `None` for a read
+/// Reads ranges of files that are open with `O_DIRECT`, all at once. `consume` gets the bytes of each. It gets `None` for a read
 /// that is absent, is too long or has failed, for those after the first 128, and for all if the thread has no ring.
 pub fn read_all<T>(
     reads: &[Option<(&File, Range<usize>)>],
-    take: impl FnOnce(&[Option<&[u8]>]) -> T,
+    consume: impl FnOnce(&[Option<&[u8]>]) -> T,
 ) -> T {
     if reads.iter().all(Option::is_none) || !is_available() {
-        return take(&vec![None; reads.len()]);
+        return consume(&vec![None; reads.len()]);
     }
     RING.with_borrow_mut(|ring| {
         let ring = ring.as_mut().expect("invariant: the ring is available");
-        let mut count = 0;
-        let places = ring.buffer.as_mut_ptr();
+        let mut submitted = 0;
+        let buffer_start = ring.buffer.as_mut_ptr();
         for (number, read) in reads.iter().take(READS_MAX).enumerate() {
             let Some((file, range)) = read else { continue };
             if range.len() > READ_BYTES_MAX {
                 continue;
             }
-            let place = places.wrapping_add(number * READ_BYTES_MAX);
-            let read = opcode::Read::new(Fd(file.as_raw_fd()), place, range.len() as u32);
+            let destination = buffer_start.wrapping_add(number * READ_BYTES_MAX);
+            let read = opcode::Read::new(Fd(file.as_raw_fd()), destination, range.len() as u32);
             // SAFETY: each read has its own part of the buffer, and all completions are taken below.
             unsafe { ring.push(&read.offset(range.start as u64).build().user_data(number as u64)) };
-            count += 1;
+            submitted += 1;
         }
-        ring.enter(count);
-        let completions: Vec<_> = (0..count).map(|_| ring.next()).collect();
+        ring.enter(submitted);
+        let completions: Vec<_> = (0..submitted).map(|_| ring.next_completion()).collect();
         let mut copies = vec![None; reads.len()];
         for (number, result) in completions {
             let number = number as usize;
-            let wanted = reads[number].as_ref().map_or(0, |(_, range)| range.len());
-            if result.is_ok_and(|bytes| bytes == wanted) {
-                copies[number] = Some(&ring.buffer[number * READ_BYTES_MAX..][..wanted]);
+            let wanted_bytes = reads[number].as_ref().map_or(0, |(_, range)| range.len());
+            if result.is_ok_and(|bytes| bytes == wanted_bytes) {
+                copies[number] = Some(&ring.buffer[number * READ_BYTES_MAX..][..wanted_bytes]);
             }
         }
-        take(&copies)
+        consume(&copies)
     })
 }
 
-/// Writes each `(offset, bytes)` to `file`, with an `fdatasync` after every `at_once` bytes. A shorter remainder is not synced.
-/// The thread must have a ring. Workers of the kernel write and flush a piece while the thread computes the next one.
+/// Writes each `(offset, bytes)` to `file`, with an `fdatasync` after every `bytes_per_sync` bytes. A shorter remainder is not
+/// synced. The thread must have a ring. Workers of the kernel write and flush a piece while the thread computes the next one.
 pub(super) fn write_pieces(
     file: &File,
     pieces: impl Iterator<Item = (u64, Vec<u8>)>,
-    at_once: usize,
+    bytes_per_sync: usize,
 ) -> Result<(), FailedWrite> {
     RING.with_borrow_mut(|ring| {
         let ring = ring.as_mut().expect("invariant: the caller has checked that there is a ring");
-        let mut writer = Writer { ring, file, in_flight: VecDeque::new(), first: 0 };
-        let mut unflushed = 0;
+        let mut writer = Writer { ring, file, in_flight: VecDeque::new(), first_piece_number: 0 };
+        let mut unflushed_bytes = 0;
         for (offset, bytes) in pieces {
             // Writes may be reordered, so a piece waits for all earlier ones if it overlaps one of them.
             let range = offset..offset + bytes.len() as u64;
             let overlaps = writer.in_flight.iter().any(|piece| piece.overlaps(&range));
-            writer.finish(if overlaps { 0 } else { PIECES_IN_FLIGHT - 1 })?;
-            unflushed += bytes.len();
-            let flushes = unflushed >= at_once;
+            writer.wait_until_at_most(if overlaps { 0 } else { PIECES_IN_FLIGHT - 1 })?;
+            unflushed_bytes += bytes.len();
+            let flushes = unflushed_bytes >= bytes_per_sync;
             if flushes {
-                unflushed = 0;
+                unflushed_bytes = 0;
             }
             writer.submit(offset, bytes, flushes);
         }
-        writer.finish(0)
+        writer.wait_until_at_most(0)
     })
 }
 
@@ -174,7 +181,7 @@ impl Piece {
 
     /// The result of a complete piece. System calls do what the ring has left undone: the rest of a short write, so that its
     /// cause is reported, and requests for which the kernel could not start a worker.
-    fn result(self, file: &File) -> io::Result<()> {
+    fn complete(self, file: &File) -> io::Result<()> {
         let mut results = self.results.into_iter();
         let written = unless_cancelled(results.next())?.unwrap_or(0);
         let is_flushed = unless_cancelled(results.next())?.is_some() && written == self.bytes.len();
@@ -200,51 +207,56 @@ struct Writer<'a> {
     file: &'a File,
     in_flight: VecDeque<Piece>,
     /// The number of the first piece in flight. The `user_data` of a request is twice its piece's number, plus 1 for a flush.
-    first: u64,
+    first_piece_number: u64,
 }
 
 impl Writer<'_> {
     /// Starts the write of `bytes` at `offset`, without waiting. With `flushes`, an `fdatasync` is linked to run after it.
     fn submit(&mut self, offset: u64, bytes: Vec<u8>, flushes: bool) {
-        let number = self.first + self.in_flight.len() as u64;
+        // A request's `user_data` is twice its piece's number, plus 1 for a flush.
+        let piece_number = self.first_piece_number + self.in_flight.len() as u64;
         let file = Fd(self.file.as_raw_fd());
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         let write = opcode::Write::new(file, bytes.as_ptr(), length).offset(offset).build();
         let link = if flushes { squeue::Flags::IO_LINK } else { squeue::Flags::empty() };
         self.in_flight.push_back(Piece { offset, bytes, flushes, results: Vec::new() });
         // SAFETY: the piece stays in flight until it is complete, and `self` borrows the file.
-        unsafe { self.ring.push(&write.flags(link).user_data(2 * number)) };
+        unsafe { self.ring.push(&write.flags(link).user_data(2 * piece_number)) };
         if flushes {
             let flush = opcode::Fsync::new(file).flags(FsyncFlags::DATASYNC).build();
             // SAFETY: `self` borrows the file until the piece is complete.
-            unsafe { self.ring.push(&flush.user_data(2 * number + 1)) };
+            unsafe { self.ring.push(&flush.user_data(2 * piece_number + 1)) };
         }
         self.ring.enter(0);
     }
 
-    /// Waits for the oldest pieces until at most `left` are in flight.
-    fn finish(&mut self, left: usize) -> Result<(), FailedWrite> {
-        while self.in_flight.len() > left {
+    /// Waits for the oldest pieces until at most `in_flight_max` are in flight. Returns the first error among them.
+    fn wait_until_at_most(&mut self, in_flight_max: usize) -> Result<(), FailedWrite> {
+        while self.in_flight.len() > in_flight_max {
             let Some(piece) = self.in_flight.pop_front_if(|piece| piece.is_complete()) else {
                 self.take_completion();
                 continue;
             };
-            self.first += 1;
+            self.first_piece_number += 1;
             let offset = piece.offset;
-            piece.result(self.file).map_err(|error| (offset, error))?;
+            piece.complete(self.file).map_err(|error| (offset, error))?;
         }
         Ok(())
     }
 
+    /// Waits for one completion, and stores it in its piece: the write's result first, then the flush's. A request's `user_data`
+    /// is twice its piece's number, plus 1 for a flush.
     fn take_completion(&mut self) {
-        let (request, result) = self.ring.next();
-        let results = &mut self.in_flight[(request / 2 - self.first) as usize].results;
+        let (user_data, result) = self.ring.next_completion();
+        let results =
+            &mut self.in_flight[(user_data / 2 - self.first_piece_number) as usize].results;
         // A flush that a failed write has cancelled may complete before that write.
-        results.insert(results.len().min((request % 2) as usize), result);
+        results.insert(results.len().min((user_data % 2) as usize), result);
     }
 }
 
 impl Drop for Writer<'_> {
+    /// Waits for all requests in flight: the kernel uses the memory of their pieces until they complete.
     fn drop(&mut self) {
         while !self.in_flight.iter().all(Piece::is_complete) {
             self.take_completion();
@@ -275,9 +287,9 @@ mod tests {
     fn a_failed_write_or_flush_is_reported_and_the_ring_stays_usable() {
         // The first takes writes, but cannot be flushed.
         let cases = [("/dev/null", 250, 700, Errno::INVAL), ("/dev/full", 0, 900, Errno::NOSPC)];
-        for (path, at_once, offset, errno) in cases.into_iter().cycle().take(100) {
+        for (path, bytes_per_sync, offset, errno) in cases.into_iter().cycle().take(100) {
             let file = File::options().write(true).open(path).unwrap();
-            let (failed_at, error) = write_pieces(&file, pieces(), at_once).unwrap_err();
+            let (failed_at, error) = write_pieces(&file, pieces(), bytes_per_sync).unwrap_err();
             assert_eq!((failed_at, Errno::from_io_error(&error)), (offset, Some(errno)));
         }
     }

@@ -19,21 +19,22 @@ pub struct LogSummary {
     pub last: u64,
 }
 
-pub(super) fn checked(scan: &DirectoryScan) -> LogSummary {
+pub(super) fn summarize(scan: &DirectoryScan) -> LogSummary {
     LogSummary {
-        segments: scan.chain.len(),
-        writes: scan.chain.iter().map(SegmentScan::writes).sum(),
-        first: scan.index.first(),
-        last: scan.index.last(),
+        segments: scan.log_segments.len(),
+        writes: scan.log_segments.iter().map(SegmentScan::write_count).sum(),
+        first: scan.locations.first(),
+        last: scan.locations.last(),
     }
 }
 
 impl<D: Disk> Log<D> {
     /// The end of the durable writes in each segment. A scrub can verify the segments up to there while the log is open.
     pub fn durable_parts(&self) -> Vec<LogPosition> {
-        let end = self.window.durable_end();
-        let begun = self.segments.iter().filter(|segment| segment.header.id <= end.segment);
-        begun.map(|segment| segment.end_position().min(end)).collect()
+        let end = self.writes.durable_end();
+        let up_to_durable_end =
+            self.segments.iter().filter(|segment| segment.header.id <= end.segment);
+        up_to_durable_end.map(|segment| segment.end_position().min(end)).collect()
     }
 
     /// Reads all log segments again, and compares them with the log's state in memory. While writes are in flight, only checks
@@ -41,36 +42,39 @@ impl<D: Disk> Log<D> {
     /// which removes files.
     pub async fn check(&self) -> Result<LogSummary, CheckError> {
         let (scan, _) = recover::examine(&self.disk, crate::KnownEnd::default()).await?;
-        let durable_end = self.window.durable_end();
-        same("durable end", &scan.end().min(durable_end), &durable_end)?;
+        let durable_end = self.writes.durable_end();
+        // The files may extend beyond the durable end, but must not end before it.
+        expect_equal("durable end", &scan.end().min(durable_end), &durable_end)?;
         if self.in_flight() == 0 {
-            self.compare(&scan)?;
+            self.compare_with_disk(&scan)?;
         }
-        Ok(checked(&scan))
+        Ok(summarize(&scan))
     }
 
     /// Checks that `scan`, a new reading of the files, agrees with the log's state in memory. No write may be in flight.
-    fn compare(&self, scan: &DirectoryScan) -> Result<(), CheckError> {
-        same("end", &scan.end(), &self.tail().end_position())?;
-        let crc = scan.chain.last().map_or(0, SegmentScan::crc);
-        same("checksum of the last frame", &crc, &self.chain)?;
-        same("hard state", &scan.hard_state, &self.hard_state)?;
+    fn compare_with_disk(&self, scan: &DirectoryScan) -> Result<(), CheckError> {
+        expect_equal("end", &scan.end(), &self.tail().end_position())?;
+        let crc = scan.log_segments.last().map_or(0, SegmentScan::last_crc);
+        expect_equal("checksum of the last frame", &crc, &self.last_frame_crc)?;
+        expect_equal("hard state", &scan.hard_state, &self.hard_state)?;
         if self.restart_pending {
             // The entries on disk and in memory may differ: `Log::restart` has emptied the log in memory, but not on disk yet.
             return Ok(());
         }
-        let mut index = scan.index.clone();
-        index.trim(self.index.first());
-        let range = |index: &EntryLocations| (index.first(), index.last());
-        same("first and last entry", &range(&index), &range(&self.index))?;
-        for entry in self.index.first()..=self.index.last() {
-            same("place of an entry", &index.get(entry), &self.index.get(entry))?;
+        let mut on_disk = scan.locations.clone();
+        // The files may still have entries that are trimmed in memory.
+        on_disk.trim(self.locations.first());
+        let range = |locations: &EntryLocations| (locations.first(), locations.last());
+        expect_equal("first and last entry", &range(&on_disk), &range(&self.locations))?;
+        for entry in self.locations.first()..=self.locations.last() {
+            expect_equal("place of an entry", &on_disk.get(entry), &self.locations.get(entry))?;
         }
         Ok(())
     }
 }
 
-fn same<T: PartialEq + std::fmt::Debug>(
+/// Fails if the value `what` differs between the disk and the memory.
+fn expect_equal<T: PartialEq + std::fmt::Debug>(
     what: &'static str,
     disk: &T,
     memory: &T,

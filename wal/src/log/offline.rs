@@ -1,7 +1,7 @@
 //! A closed log, for tools: what the next opening would find, without its repairs and its first
 //! write.
 
-use super::check::{LogSummary, checked};
+use super::check::{LogSummary, summarize};
 use super::read::LogEntries;
 use crate::disk::ReadDisk;
 use crate::error::{LostEnd, OpenError};
@@ -34,7 +34,7 @@ impl<D: ReadDisk> Offline<D> {
     }
 
     pub fn checked(&self) -> LogSummary {
-        checked(&self.scan)
+        summarize(&self.scan)
     }
 
     pub fn hard_state(&self) -> Option<&[u8]> {
@@ -48,14 +48,15 @@ impl<D: ReadDisk> Offline<D> {
 
     /// Size of the segments, with their unused space.
     pub fn bytes(&self) -> u64 {
-        self.scan.chain.iter().map(|segment| u64::from(segment.header.bytes)).sum()
+        self.scan.log_segments.iter().map(|segment| u64::from(segment.header.bytes)).sum()
     }
 
+    /// A reader of the closed log's entries, up to the end of its valid writes.
     pub fn entries(&self) -> LogEntries<'_, D> {
-        let segments = self.scan.chain.iter().map(|segment| segment.header).collect();
+        let segments = self.scan.log_segments.iter().map(|segment| segment.header).collect();
         LogEntries {
             disk: &self.disk,
-            index: &self.scan.index,
+            locations: &self.scan.locations,
             segments,
             durable_end: self.scan.end(),
         }

@@ -2,7 +2,7 @@
 
 use super::Log;
 use crate::disk::{Disk, ReadDisk};
-use crate::error::{Damage, ReadError, failed};
+use crate::error::{Damage, ReadError, file_error};
 use crate::format::{Frame, FrameKind, LogPosition, SegmentHeader};
 use crate::index::{EntryLocation, EntryLocations};
 use crate::segment;
@@ -10,18 +10,19 @@ use crate::segment;
 /// The entries of an open log or of an [`Offline`](crate::Offline) one.
 pub struct LogEntries<'a, D> {
     pub(super) disk: &'a D,
-    pub(super) index: &'a EntryLocations,
+    pub(super) locations: &'a EntryLocations,
     pub(super) segments: Vec<SegmentHeader>,
     /// Frames that start before this position are durable.
     pub(super) durable_end: LogPosition,
 }
 
 impl<D: Disk> Log<D> {
+    /// A reader of the log's entries. It returns only those that are durable now.
     pub fn entries(&self) -> LogEntries<'_, D> {
         let segments = self.segments.iter().map(|segment| segment.header).collect();
         LogEntries {
             disk: &self.disk,
-            index: &self.index,
+            locations: &self.locations,
             segments,
             durable_end: self.durable_end(),
         }
@@ -38,16 +39,17 @@ impl<D: Disk> Log<D> {
     }
 
     /// Reads the payload of the entry at `index` without blocking the thread. The result is `None` if the entry is missing,
-    /// damaged or not durable, or if its segment is recycled meanwhile.
+    /// damaged or not durable, or if its segment is recycled meanwhile. The segment's salt is the seed of the entry's checksum.
     pub fn read_entry(&self, index: u64) -> impl Future<Output = Option<Vec<u8>>> + use<D> {
         let entries = self.entries();
-        let found = entries.locate(index).ok().map(|location| (location, entries.salt(&location)));
+        let location_and_salt =
+            entries.locate(index).ok().map(|location| (location, entries.salt(&location)));
         let disk = self.disk.clone();
         async move {
-            let (location, salt) = found?;
+            let (location, salt) = location_and_salt?;
             let bytes =
                 disk.read(&segment::segment_name(location.segment), location.frame()).await.ok()?;
-            verify(&disk, index, &location, salt, &bytes).ok().map(<[u8]>::to_vec)
+            verified_payload(&disk, index, &location, salt, &bytes).ok().map(<[u8]>::to_vec)
         }
     }
 }
@@ -55,12 +57,12 @@ impl<D: Disk> Log<D> {
 impl<D: ReadDisk> LogEntries<'_, D> {
     /// The index of the log's first entry; one more than [`last`](LogEntries::last) if the log is empty.
     pub fn first(&self) -> u64 {
-        self.index.first()
+        self.locations.first()
     }
 
     /// The index of the log's last entry, durable or not.
     pub fn last(&self) -> u64 {
-        self.index.last()
+        self.locations.last()
     }
 
     /// The index and payload of the durable entries in `lo..hi`: at least one, up to about `bytes_max`. Blocks the thread, so do
@@ -87,17 +89,18 @@ impl<D: ReadDisk> LogEntries<'_, D> {
             }
         }
         let mut entries = Vec::new();
-        for run in
+        // Read the entries of each segment together.
+        for group in
             locations.chunk_by(|one, next| one.segment == next.segment && one.offset < next.offset)
         {
-            self.read_run(lo + entries.len() as u64, run, &mut entries)?;
+            self.read_from_segment(lo + entries.len() as u64, group, &mut entries)?;
         }
         Ok(entries)
     }
 
     /// The location of the entry at `index`, which must be durable.
     fn locate(&self, index: u64) -> Result<EntryLocation, ReadError> {
-        match self.index.get(index) {
+        match self.locations.get(index) {
             Some(location) if location.position() < self.durable_end => Ok(location),
             Some(_) => Err(ReadError::InFlight { index }),
             None if index < self.first() => Err(ReadError::Trimmed { index, first: self.first() }),
@@ -105,30 +108,31 @@ impl<D: ReadDisk> LogEntries<'_, D> {
         }
     }
 
-    /// Reads the entries from `lo` on through one memory mapping. `run` has their locations, which ascend within one segment.
-    fn read_run(
+    /// Reads the entries from `lo` on through one memory mapping. Their `locations` ascend within one segment.
+    fn read_from_segment(
         &self,
         lo: u64,
-        run: &[EntryLocation],
+        locations: &[EntryLocation],
         entries: &mut Vec<(u64, Vec<u8>)>,
     ) -> Result<(), ReadError> {
-        let (Some(first), Some(last)) = (run.first(), run.last()) else {
+        let (Some(first), Some(last)) = (locations.first(), locations.last()) else {
             return Ok(());
         };
         let start = first.frame().start;
         let end = last.frame().end;
         let salt = self.salt(first);
         let name = segment::segment_name(first.segment);
-        let map = self.disk.map(&name, start..end).map_err(failed(self.disk, "read", &name))?;
-        for (index, location) in (lo..).zip(run) {
+        let map = self.disk.map(&name, start..end).map_err(file_error(self.disk, "read", &name))?;
+        for (index, location) in (lo..).zip(locations) {
             let at = location.frame().start - start;
             let rest = map.as_ref().get(at as usize..).unwrap_or_default();
-            let payload = verify(self.disk, index, location, salt, rest)?;
+            let payload = verified_payload(self.disk, index, location, salt, rest)?;
             entries.push((index, payload.to_vec()));
         }
         Ok(())
     }
 
+    /// The seed of the checksums in the segment that has `location`.
     fn salt(&self, location: &EntryLocation) -> u32 {
         let segment = self.segments.iter().find(|segment| segment.id == location.segment);
         segment.expect("invariant: an indexed entry is in a segment of the log").salt
@@ -137,7 +141,7 @@ impl<D: ReadDisk> LogEntries<'_, D> {
 
 /// Returns the payload of the entry whose frame begins `bytes`. The frame was valid when it was written or when the log was
 /// opened, but may have been damaged since.
-fn verify<'b>(
+fn verified_payload<'b>(
     disk: &impl ReadDisk,
     index: u64,
     location: &EntryLocation,

@@ -16,11 +16,11 @@ use crate::error::WriteError;
 #[derive(Default)]
 pub(super) struct SpaceWaiters {
     /// Whether log writes that find the disk full wait for free space instead of failing.
-    pub(super) is_awaited: Cell<bool>,
+    pub(super) may_wait: Cell<bool>,
     /// Number of log writes that have found the disk full and are not complete.
-    writes: Cell<usize>,
+    waiting_writes: Cell<usize>,
     /// The last error of the writes that wait for space.
-    error: RefCell<String>,
+    last_error: RefCell<String>,
     /// Counts the calls of [`SpaceWaiters::wake_writes`]. A write that waits for disk space tries again when this changes.
     attempt: Cell<u64>,
     wakers: RefCell<Vec<Waker>>,
@@ -28,17 +28,18 @@ pub(super) struct SpaceWaiters {
 
 impl SpaceWaiters {
     pub(super) fn has_waiting_writes(&self) -> bool {
-        self.writes.get() > 0
+        self.waiting_writes.get() > 0
     }
 
     /// The last error of the writes that wait for space, if there are any.
-    pub(super) fn error(&self) -> Option<String> {
+    pub(super) fn last_error(&self) -> Option<String> {
         if !self.has_waiting_writes() {
             return None;
         }
-        Some(self.error.borrow().clone())
+        Some(self.last_error.borrow().clone())
     }
 
+    /// Wakes the log writes that found the disk full, so that each tries again.
     pub(super) fn wake_writes(&self) {
         self.attempt.set(self.attempt.get() + 1);
         for waker in self.wakers.take() {
@@ -47,30 +48,30 @@ impl SpaceWaiters {
     }
 
     /// Retries a failed log write at each `Log::repeat_writes`, for as long as its error is a full disk.
-    pub(super) async fn repeat(
+    pub(super) async fn retry_while_full(
         &self,
         error: WriteError,
         write: impl AsyncFn() -> Result<(), WriteError>,
     ) -> Result<(), WriteError> {
-        self.writes.set(self.writes.get() + 1);
+        self.waiting_writes.set(self.waiting_writes.get() + 1);
         let mut result = Err(error);
         while let Err(error) = &result
             && error.is_full()
         {
-            self.error.replace(error.to_string());
+            self.last_error.replace(error.to_string());
             self.next_attempt().await;
             RarePath::RepeatedLogWrite.mark();
             result = write().await;
         }
-        self.writes.set(self.writes.get() - 1);
+        self.waiting_writes.set(self.waiting_writes.get() - 1);
         result
     }
 
     /// Waits for the next call of `wake_writes`, at which writes that found the disk full are tried again.
     async fn next_attempt(&self) {
-        let failed = self.attempt.get();
+        let failed_attempt = self.attempt.get();
         poll_fn(|context| {
-            if self.attempt.get() != failed {
+            if self.attempt.get() != failed_attempt {
                 return Poll::Ready(());
             }
             self.wakers.borrow_mut().push(context.waker().clone());

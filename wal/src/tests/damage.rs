@@ -17,11 +17,11 @@ fn writes(disk: &MemoryDisk, name: &str) -> Vec<(usize, usize)> {
     let bytes = disk.bytes(name);
     let header = SegmentHeader::decode(&bytes).expect("a header");
     let mut writes = Vec::new();
-    let mut at = format::data_offset(header.block) as usize;
+    let mut at = format::first_write_offset(header.block_bytes) as usize;
     while let Ok(frame) = Frame::decode(&bytes[at.min(bytes.len())..], header.salt) {
         let head = WriteHead::decode(&frame).expect("a head");
         writes.push((at, head.bytes as usize));
-        at += format::padded(head.bytes as usize, header.block);
+        at += format::padded(head.bytes as usize, header.block_bytes);
     }
     writes
 }
@@ -152,7 +152,7 @@ fn an_idle_log_writes_a_sync_marker() {
         finish(&mut log, marker);
         assert!(log.sync_marker().is_none(), "a marker needs no marker");
         let is_last = *writes(&disk, &name).last().expect("a write") == (at, bytes);
-        let is_first = at == format::data_offset(BLOCK) as usize;
+        let is_first = at == format::first_write_offset(BLOCK) as usize;
         let case = match (is_first, is_last) {
             (false, false) => 0,
             (false, true) => 1,
@@ -329,12 +329,12 @@ fn rewritten(bytes: &[u8], header: SegmentHeader) -> Vec<u8> {
     let old = SegmentHeader::decode(bytes).expect("a header");
     let mut new = vec![0; bytes.len()];
     new[..format::SEGMENT_HEADER_BYTES].copy_from_slice(&header.encode());
-    let mut at = format::data_offset(old.block) as usize;
+    let mut at = format::first_write_offset(old.block_bytes) as usize;
     let mut previous = None;
     while let Ok(head) = Frame::decode(&bytes[at..], old.salt) {
         let length = WriteHead::decode(&head).expect("a head").bytes as usize;
         let stamp = format::WriteStamp { segment: header.id, salt: header.salt };
-        let previous_crc = previous.unwrap_or(head.previous);
+        let previous_crc = previous.unwrap_or(head.previous_crc);
         let mut encoder = format::Encoder::new(&mut new[at..at + length], stamp, previous_crc);
         let mut inner = at;
         while inner < at + length {
@@ -343,16 +343,16 @@ fn rewritten(bytes: &[u8], header: SegmentHeader) -> Vec<u8> {
             if frame.kind == FrameKind::Write {
                 // Sync markers for the old segment become markers for the new one.
                 let mut head = WriteHead::decode(&frame).expect("a head");
-                if head.durable.segment == old.id {
-                    head.durable.segment = header.id;
+                if head.durable_end.segment == old.id {
+                    head.durable_end.segment = header.id;
                 }
                 payload = head.encode().to_vec();
             }
-            encoder.frame(frame.kind, frame.index, [&payload, &[]]);
+            encoder.push_frame(frame.kind, frame.index, [&payload, &[]]);
             inner += frame.bytes();
         }
         previous = Some(encoder.finish());
-        at += format::padded(length, old.block);
+        at += format::padded(length, old.block_bytes);
     }
     new
 }
@@ -389,7 +389,7 @@ fn a_header_is_refused_by_magic_then_version_then_checksum() {
     let encode = |header: SegmentHeader| {
         with(&|bytes| bytes[..format::SEGMENT_HEADER_BYTES].copy_from_slice(&header.encode()))
     };
-    let block = encode(SegmentHeader { block: 768, ..header });
+    let block = encode(SegmentHeader { block_bytes: 768, ..header });
     assert!(block.contains("offset 12: found blocks of 768 bytes"), "{block}");
     let bytes = encode(SegmentHeader { bytes: 4096, ..header });
     assert!(bytes.contains("offset 24: found a segment of 4096 bytes"), "{bytes}");
@@ -435,9 +435,9 @@ fn forged(segment: SegmentId, salt: u32) -> Vec<u8> {
     let durable = LogPosition { segment: SegmentId(u64::MAX), offset: u32::MAX };
     let mut value = vec![0; 5 * BLOCK as usize];
     for block in value.chunks_mut(BLOCK as usize) {
-        let head = WriteHead { durable, bytes: 48 };
+        let head = WriteHead { durable_end: durable, bytes: 48 };
         let mut encoder = format::Encoder::new(block, format::WriteStamp { segment, salt }, 0);
-        encoder.frame(FrameKind::Write, 0, [&head.encode(), &[]]);
+        encoder.push_frame(FrameKind::Write, 0, [&head.encode(), &[]]);
     }
     value
 }

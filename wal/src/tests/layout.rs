@@ -78,7 +78,8 @@ fn the_layout_is_the_one_in_format_md() {
 /// One whole segment, as an example for other implementations.
 #[test]
 fn a_segment_to_the_byte() {
-    let header = SegmentHeader { id: SegmentId(3), block: 512, bytes: 16384, salt: 0x01020304 };
+    let header =
+        SegmentHeader { id: SegmentId(3), block_bytes: 512, bytes: 16384, salt: 0x01020304 };
     assert_eq!(
         hex(&header.encode()),
         "7572642d77616c0a 01000000 00020000 0300000000000000 00400000 04030201 HEADER"
@@ -90,9 +91,9 @@ fn a_segment_to_the_byte() {
     let stamp = WriteStamp { segment: header.id, salt: header.salt };
     let mut encoder = Encoder::new(&mut write, stamp, 0x55667788);
     let durable = LogPosition { segment: SegmentId(2), offset: 8192 };
-    let head = WriteHead { durable, bytes: 48 + 36 };
-    assert_eq!(encoder.frame(FrameKind::Write, 41, [&head.encode(), &[]]), 0);
-    assert_eq!(encoder.frame(FrameKind::Entry, 42, [b"ab", b"cd"]), 48);
+    let head = WriteHead { durable_end: durable, bytes: 48 + 36 };
+    assert_eq!(encoder.push_frame(FrameKind::Write, 41, [&head.encode(), &[]]), 0);
+    assert_eq!(encoder.push_frame(FrameKind::Entry, 42, [b"ab", b"cd"]), 48);
     let last = encoder.finish();
     let crc = |covered: &[u8]| {
         let mut hasher = crc32fast::Hasher::new_with_initial(header.salt);
@@ -122,7 +123,7 @@ fn hex(bytes: &[u8]) -> String {
 #[test]
 fn decoding_never_panics() {
     let mut random = fastrand::Rng::with_seed(5);
-    let header = SegmentHeader { id: SegmentId(3), block: 512, bytes: 16384, salt: 9 };
+    let header = SegmentHeader { id: SegmentId(3), block_bytes: 512, bytes: 16384, salt: 9 };
     let mut sound = vec![0; 16384];
     sound[..SEGMENT_HEADER_BYTES].copy_from_slice(&header.encode());
     for round in 0..20_000 {

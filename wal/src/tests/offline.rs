@@ -62,7 +62,7 @@ fn damage_is_reported_and_not_changed() {
     let disk = MemoryDisk::new(BLOCK);
     drop(filled(&disk));
     let name = disk.names().into_iter().find(|name| name.ends_with(".segment")).expect("a segment");
-    let offset = format::data_offset(BLOCK) as usize;
+    let offset = format::first_write_offset(BLOCK) as usize;
     disk.corrupt(&name, offset + 20, 1);
     let before = files(&disk);
     match block_on(Offline::open(disk.clone())) {

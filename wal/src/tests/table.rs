@@ -8,29 +8,36 @@ use crate::disk::memory::InjectedFault;
 use crate::format::{
     Encoder, FrameKind, LogPosition, SegmentHeader, SegmentId, StartFrame, WriteHead, WriteStamp,
 };
-use crate::recover::{self, Case, Later, NextSegmentLink, RecoveryVerdict, TABLE};
-use crate::scan::RunEnd;
+use crate::recover::{
+    self, DECISION_TABLE, Findings, LaterWrites, NextSegmentLink, RecoveryVerdict,
+};
+use crate::scan::TrailingBytes;
 
 /// Up to the end of the segment.
 const WRITE_BYTES: usize = SEGMENT_BYTES as usize - END;
-const PLACES: [RunEnd; 4] = [RunEnd::Blank, RunEnd::Leftover, RunEnd::Torn, RunEnd::Contradiction];
+const PLACES: [TrailingBytes; 4] = [
+    TrailingBytes::Blank,
+    TrailingBytes::Leftover,
+    TrailingBytes::Torn,
+    TrailingBytes::Contradiction,
+];
 const NEXTS: [NextSegmentLink; 4] = [
     NextSegmentLink::Absent,
     NextSegmentLink::Headless,
     NextSegmentLink::Follows,
     NextSegmentLink::Astray,
 ];
-const LATERS: [Later; 3] = [Later::Nothing, Later::Within, Later::Beyond];
+const LATERS: [LaterWrites; 3] = [LaterWrites::Nothing, LaterWrites::Within, LaterWrites::Beyond];
 
 #[test]
 fn every_case_has_exactly_one_row() {
     for place in PLACES {
         for next in NEXTS {
             for later in LATERS {
-                let case = Case { place, next, later };
-                let rows: Vec<_> = TABLE.iter().filter(|row| row.covers(case)).collect();
+                let case = Findings { trailing: place, next_link: next, later_writes: later };
+                let rows: Vec<_> = DECISION_TABLE.iter().filter(|row| row.covers(case)).collect();
                 assert_eq!(rows.len(), 1, "{case:?}");
-                assert_eq!(rows[0].why, case.row().why);
+                assert_eq!(rows[0].why, case.decision_row().why);
             }
         }
     }
@@ -39,13 +46,13 @@ fn every_case_has_exactly_one_row() {
 /// Nothing before a later sync marker is ever cut.
 #[test]
 fn no_verdict_cuts_before_a_later_marker() {
-    for row in TABLE {
+    for row in DECISION_TABLE {
         let loses = matches!(row.verdict, RecoveryVerdict::End | RecoveryVerdict::Cut);
-        assert!(!loses || !row.later.contains(&Later::Beyond), "{}", row.why);
+        assert!(!loses || !row.later_writes.contains(&LaterWrites::Beyond), "{}", row.why);
         let silent = row.verdict == RecoveryVerdict::End;
-        assert!(!silent || row.later == [Later::Nothing], "{}", row.why);
+        assert!(!silent || row.later_writes == [LaterWrites::Nothing], "{}", row.why);
         let continues = row.verdict == RecoveryVerdict::Continue;
-        assert!(!continues || row.next == [NextSegmentLink::Follows], "{}", row.why);
+        assert!(!continues || row.next_link == [NextSegmentLink::Follows], "{}", row.why);
     }
 }
 
@@ -62,12 +69,12 @@ fn the_table_is_the_one_in_format_md() {
     let mut table =
         "| at the place | next segment | later writes | verdict | why |\n|---|---|---|---|---|\n"
             .to_owned();
-    for row in TABLE {
+    for row in DECISION_TABLE {
         table += &format!(
             "| {} | {} | {} | **{}** | {} |\n",
-            words(row.place, PLACES.len()),
-            words(row.next, NEXTS.len()),
-            words(row.later, LATERS.len()),
+            words(row.trailing, PLACES.len()),
+            words(row.next_link, NEXTS.len()),
+            words(row.later_writes, LATERS.len()),
             format!("{:?}", row.verdict).to_lowercase(),
             row.why,
         );
@@ -79,7 +86,7 @@ fn the_table_is_the_one_in_format_md() {
 struct Scenario {
     name: &'static str,
     disk: MemoryDisk,
-    case: (RunEnd, NextSegmentLink, Later),
+    case: (TrailingBytes, NextSegmentLink, LaterWrites),
     verdict: RecoveryVerdict,
     /// The last entry after the opening, if it succeeds.
     last: u64,
@@ -124,9 +131,9 @@ fn scenarios() -> Vec<Scenario> {
     let mut add = |name, disk: &MemoryDisk, case, verdict, last| {
         scenarios.push(Scenario { name, disk: disk.copy(), case, verdict, last });
     };
-    let place = RunEnd::Blank;
+    let place = TrailingBytes::Blank;
     let next = NextSegmentLink::Absent;
-    let later = Later::Nothing;
+    let later = LaterWrites::Nothing;
 
     let (disk, _log) = begun();
     add("a process that died at rest", &disk, (place, next, later), RecoveryVerdict::End, 5);
@@ -139,12 +146,12 @@ fn scenarios() -> Vec<Scenario> {
         append(&mut log, index, index + 1, 0, 1500);
         log.trim_prefix(index);
     }
-    let case = (RunEnd::Leftover, next, later);
+    let case = (TrailingBytes::Leftover, next, later);
     add("the same in a recycled segment", &disk, case, RecoveryVerdict::End, 39);
 
     let (disk, mut log) = begun();
     in_flight(&mut log, &disk, &[300, 300], &[0]);
-    let case = (place, next, Later::Within);
+    let case = (place, next, LaterWrites::Within);
     add("the first of two in flight was lost", &disk, case, RecoveryVerdict::Cut, 5);
 
     let (disk, mut log) = begun();
@@ -152,7 +159,7 @@ fn scenarios() -> Vec<Scenario> {
     let mut bytes = disk.bytes(FIRST);
     bytes[END + 512..END + 1024].fill(0);
     disk.put(FIRST, bytes.clone());
-    let case = (RunEnd::Torn, next, Later::Within);
+    let case = (TrailingBytes::Torn, next, LaterWrites::Within);
     add("the first of two in flight was torn", &disk, case, RecoveryVerdict::Cut, 5);
     bytes[END..END + 512].copy_from_slice(&[0; 512]);
     bytes[END + 16] = 1;
@@ -164,12 +171,12 @@ fn scenarios() -> Vec<Scenario> {
     let mut bytes = disk.bytes(FIRST);
     bytes[END + 40] ^= 1;
     disk.put(FIRST, bytes);
-    let case = (RunEnd::Torn, next, later);
+    let case = (TrailingBytes::Torn, next, later);
     add("a single write in flight was torn", &disk, case, RecoveryVerdict::Cut, 5);
 
     let (disk, mut log) = begun();
     in_flight(&mut log, &disk, &[300, 4000], &[0]);
-    let case = (place, NextSegmentLink::Astray, Later::Within);
+    let case = (place, NextSegmentLink::Astray, LaterWrites::Within);
     add(
         "the last of a segment was lost, not the first of the next",
         &disk,
@@ -180,7 +187,7 @@ fn scenarios() -> Vec<Scenario> {
 
     let (disk, mut log) = begun();
     in_flight(&mut log, &disk, &[4000, 300], &[0]);
-    let case = (place, NextSegmentLink::Headless, Later::Within);
+    let case = (place, NextSegmentLink::Headless, LaterWrites::Within);
     add("the first of a segment was lost, not the second", &disk, case, RecoveryVerdict::Cut, 5);
 
     let (disk, mut log) = begun();
@@ -193,11 +200,11 @@ fn scenarios() -> Vec<Scenario> {
     add("and the first one was trimmed", &copy, case, RecoveryVerdict::End, 7);
     let copy = disk.copy();
     copy.corrupt(FIRST, END - 2000, 1);
-    let case = (RunEnd::Torn, NextSegmentLink::Astray, Later::Beyond);
+    let case = (TrailingBytes::Torn, NextSegmentLink::Astray, LaterWrites::Beyond);
     add("a bit flipped in an earlier segment", &copy, case, RecoveryVerdict::Damaged, 0);
     let copy = disk.copy();
     copy.corrupt(SECOND, 4096 + 60, 1);
-    let case = (place, NextSegmentLink::Headless, Later::Beyond);
+    let case = (place, NextSegmentLink::Headless, LaterWrites::Beyond);
     add(
         "a bit flipped in the first write of a later segment",
         &copy,
@@ -212,9 +219,13 @@ fn scenarios() -> Vec<Scenario> {
 fn each_scenario_reaches_its_row() {
     for Scenario { name, disk, case: (place, next, later), verdict, last } in scenarios() {
         let scan = block_on(recover::scan(&disk)).expect("reads");
-        let (case, _) = recover::case(&scan);
-        assert_eq!(case, Case { place, next, later }, "{name}");
-        assert_eq!(case.row().verdict, verdict, "{name}");
+        let (case, _) = recover::findings_at_end(&scan);
+        assert_eq!(
+            case,
+            Findings { trailing: place, next_link: next, later_writes: later },
+            "{name}"
+        );
+        assert_eq!(case.decision_row().verdict, verdict, "{name}");
         match (verdict, block_on(Log::open(disk.clone(), options()))) {
             (RecoveryVerdict::End | RecoveryVerdict::Cut, Ok((mut log, recovered))) => {
                 assert_eq!(recovered.last, last, "{name}");
@@ -245,30 +256,30 @@ fn contradictions_are_refused() {
     let salt = |disk: &MemoryDisk| SegmentHeader::decode(&disk.bytes(FIRST)).expect("header").salt;
     let chain = |disk: &MemoryDisk| {
         let scan = block_on(recover::scan(disk)).expect("reads");
-        scan.chain.last().expect("a segment").crc()
+        scan.log_segments.last().expect("a segment").last_crc()
     };
     let refused_after = |last: u64, frames: Frames, durable: u32, previous: u32, expected: &str| {
         let (disk, _log) = begun();
         let segment = SegmentId(1);
         let length = frames.iter().map(|(_, _, payload)| format::frame_bytes(payload.len()));
         let head = WriteHead {
-            durable: LogPosition { segment, offset: durable },
+            durable_end: LogPosition { segment, offset: durable },
             bytes: length.sum::<usize>() as u32 + 48,
         };
         let mut write = vec![0; WRITE_BYTES];
         let stamp = WriteStamp { segment, salt: salt(&disk) };
         let mut encoder = Encoder::new(&mut write, stamp, chain(&disk) ^ previous);
-        encoder.frame(FrameKind::Write, last, [&head.encode(), &[]]);
+        encoder.push_frame(FrameKind::Write, last, [&head.encode(), &[]]);
         for (kind, index, payload) in frames {
-            encoder.frame(kind, index, [&payload, &[]]);
+            encoder.push_frame(kind, index, [&payload, &[]]);
         }
         encoder.finish();
         let mut bytes = disk.bytes(FIRST);
         bytes[END..END + WRITE_BYTES].copy_from_slice(&write);
         disk.put(FIRST, bytes);
         let scan = block_on(recover::scan(&disk)).expect("reads");
-        let (case, _) = recover::case(&scan);
-        assert_eq!(case.row().verdict, RecoveryVerdict::Contradiction, "{expected}");
+        let (case, _) = recover::findings_at_end(&scan);
+        assert_eq!(case.decision_row().verdict, RecoveryVerdict::Contradiction, "{expected}");
         match block_on(Log::open(disk, options())) {
             Err(OpenError::Damaged(damage)) => {
                 assert_eq!((damage.file.as_str(), damage.offset), (FIRST, END as u64));
@@ -283,7 +294,7 @@ fn contradictions_are_refused() {
     let refused = |frames, durable, previous, expected| {
         refused_after(5, frames, durable, previous, expected);
     };
-    let start = StartFrame { after: LogPosition::default() }.encode().to_vec();
+    let start = StartFrame { previous_end: LogPosition::default() }.encode().to_vec();
     refused(vec![(FrameKind::Entry, 7, vec![1])], end, 0, "index 7 after index 5");
     refused(vec![(FrameKind::Entry, 0, vec![1])], end, 0, "index 0 after index 5");
     let frames = vec![(FrameKind::Entry, 6, vec![1]), (FrameKind::Entry, 8, vec![1])];
